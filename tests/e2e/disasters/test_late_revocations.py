@@ -156,6 +156,23 @@ def test_regions_that_are_set_on_hold_forbid_one_that_only_an_unreachable_cell_k
 
 
 @one_cell
+def test_standby_that_is_found_in_a_forbidden_region_neither_follows_nor_takes_over(fleet, account):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    older = snapshot(fleet)
+    fleet.standby(account)
+    fleet.nodes("kill", "c3")
+    recover_directory_on_hold(fleet, older)
+    fleet.run("account", "regions", account.id, "us-east-1")
+
+    fleet.nodes("start", "c3")
+
+    wait("the report", lambda: "not an allowed region" in fleet.run("health", check=False).output)
+    assert "not an allowed region" in fleet.fails("account", "failover", account.id, "--force", "--yes")
+    fleet.run("account", "regions", account.id, "us-east-1", FAR)
+    fleet.caught_up()
+
+
+@one_cell
 def test_replication_rule_that_got_another_role_is_disabled(fleet, account):
     s3 = account.s3
     for bucket in ("data", "mirror"):

@@ -101,6 +101,7 @@ async fn fail_over(
     }
 
     if let Some((_, to)) = most_recent_copy {
+        moves::plan::residency::check_region(&cx, id, &to).map_err(|error| copies::failover_rejection(id, error))?;
         if request.force || is_current_cell_down(&cx, &current_cell, id).await? {
             warnings.extend(other_copies::compare_with_chosen(&cx, id, &to).await?.warnings());
             warnings.extend(backups::check_against_last_backup(&cx, id, &current_cell, &to, request.force).await?);

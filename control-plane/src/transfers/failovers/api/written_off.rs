@@ -11,7 +11,10 @@ use crate::{
     http::error::HttpError,
     limits::backups::EPOCHS_SKIPPED_ON_RESTORE,
     transfers::{
-        moves::{command::MoveCommand, plan::release},
+        moves::{
+            command::MoveCommand,
+            plan::{release, residency},
+        },
         standbys::plan::{
             activation::{self, ActivationSource},
             names,
@@ -75,6 +78,8 @@ pub(super) async fn fail_over(
             );
 
             let cell_client = copies::choose_failover_copy(cx, id, request, no_copy_reason).await?.cell_client;
+            residency::check_region(cx, id, &cell_client.cell)
+                .map_err(|error| copies::failover_rejection(id, error))?;
             if let Some(backup_warning) =
                 super::backups::check_against_last_backup(cx, id, &from, &cell_client.cell, request.force).await?
             {

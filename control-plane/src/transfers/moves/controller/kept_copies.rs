@@ -243,6 +243,10 @@ impl CopyMaintainer<'_> {
         let cx = self.cx;
         let account = self.account;
         let copy_epoch = observed.record.start_epoch;
+        if let Err(failure) = crate::transfers::moves::plan::residency::check_region(cx, account, self.cell) {
+            return Ok(Err(failure));
+        }
+
         let task = match ImportSeries::begin(copy_client, copy_epoch).await {
             Ok(series) => UpdateKeptCopy { series },
             Err(failure) => return Ok(Err(failure)),

@@ -1,6 +1,7 @@
 //! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
 pub mod release;
+pub mod residency;
 
 use super::{
     command::MoveCommand,

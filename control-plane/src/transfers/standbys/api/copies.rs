@@ -7,7 +7,7 @@ use crate::{
     http::error::HttpError,
     transfers::{
         moves::{
-            plan::{copy_feed_position, release::is_served_by_cell},
+            plan::{copy_feed_position, release::is_served_by_cell, residency},
             rules::move_blocker,
         },
         standbys::command::StandbyCommand,
@@ -106,6 +106,7 @@ pub(crate) async fn fail_over(
 ) -> Result<(), HttpError> {
     let account = cell_client.account;
     let to = cell_client.cell.clone();
+    residency::check_region(cx, account, &to).map_err(|error| failover_rejection(account, error))?;
     if is_stale && is_served_by_cell(cx, current_cell, account).await {
         let reason = format!(
             "cell {current_cell} still serves the account, and the copy in cell {to} is out of date; to move without \

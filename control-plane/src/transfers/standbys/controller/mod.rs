@@ -169,6 +169,8 @@ async fn prepare_update_job(
     serving_client: &CellClient,
     copy_client: &CellClient,
 ) -> Result<ImportSeries, TransferFailure> {
+    moves::plan::residency::check_region(cx, copy_client.account, &copy_client.cell)?;
+
     let transient = |failure: TransferFailure| TransferFailure::Transient(failure.to_string());
     if let Some(other_cell) = find_unexpected_source(cx, observed, serving_client, copy_client)
         .await

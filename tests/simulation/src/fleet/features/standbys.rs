@@ -91,6 +91,8 @@ impl Feature for Standbys {
                 }
             } else if reason.contains("cannot be copied") && is_stuck {
                 fleet.run_cli_and_record("give-up", account, format!("account unsent {id} --abandon --yes")).await;
+            } else if reason.contains(FORBIDDEN_REGION_TEXT) {
+                allow_all_regions(fleet, account).await;
             } else if reason.contains("add the standby again") {
                 fleet.run_cli_and_record("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
             } else if reason.contains("moves release") && is_stuck {
@@ -146,7 +148,7 @@ async fn add_standby(fleet: &Fleet, step: Step) {
     let command_line = format!("account standby add {id} --to c{standby_cell} {WAIT_OPTION}");
     let mut command_result = fleet.run_cli_and_record("add-standby", account, command_line.clone()).await;
     if command_result.text.contains("account regions") {
-        fleet.run_cli_and_record("regions", account, format!("account regions {id} east west")).await;
+        allow_all_regions(fleet, account).await;
         command_result = fleet.run_cli_and_record("add-standby", account, command_line).await;
     }
 
@@ -170,6 +172,14 @@ async fn add_standby(fleet: &Fleet, step: Step) {
     });
 }
 
+/// Part of the error for a copy in a forbidden region.
+const FORBIDDEN_REGION_TEXT: &str = "not an allowed region for the account; allow it";
+
+async fn allow_all_regions(fleet: &Fleet, account: usize) {
+    let command_line = format!("account regions {} east west", fleet.account_id(account));
+    fleet.run_cli_and_record("regions", account, command_line).await;
+}
+
 /// Fails an account over, and records a forced failover in the history. Returns whether the command succeeded.
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     let event_index = fleet.history().events.len();
@@ -188,6 +198,10 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
             format!("account failover {} {options} --yes {WAIT_OPTION}", fleet.account_id(account)),
         )
         .await;
+
+    if command_result.text.contains(FORBIDDEN_REGION_TEXT) {
+        allow_all_regions(fleet, account).await;
+    }
 
     let Ok([failover_json]) = command_result.json::<[Value; 1]>() else { return false };
     if !command_result.is_success() {
