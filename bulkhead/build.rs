@@ -38,7 +38,7 @@ fn main() -> io::Result<()> {
         let path = file.strip_prefix(WEB_DIR).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
         let [plain, gzip] =
             ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
-        asset_entries += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
+        asset_entries += &format!("Asset {{ path: {path:?}, etag: {etag:?}, uncompressed: {plain}, gzip: {gzip} }},\n");
     }
 
     fs::write(out_dir.join("assets.rs"), format!("&[\n{asset_entries}]\n"))

@@ -17,12 +17,12 @@ const RUN_TIME: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() {
-    let cluster = Cluster::start_formed(64 << 20).await;
+    let cluster = Cluster::start_three_node_group(64 << 20).await;
     let leader = cluster.leader().await;
     let replica = &cluster.node(leader.0).replica;
     let value = "x".repeat(COMMAND_BYTES);
     let started_at = now();
-    let syncs_before = replica.log_syncs();
+    let syncs_before = replica.log_sync_count();
 
     let proposers = (0..PROPOSERS).map(|proposer| {
         let value = &value;
@@ -41,7 +41,7 @@ async fn main() {
     let mut latencies: Vec<Duration> = futures::future::join_all(proposers).await.into_iter().flatten().collect();
     latencies.sort();
     let elapsed = started_at.elapsed();
-    let syncs = replica.log_syncs() - syncs_before;
+    let syncs = replica.log_sync_count() - syncs_before;
     let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
     let proposal_count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
     println!("{PROPOSERS} proposers of {COMMAND_BYTES} bytes, 3 replicas in this process, {} s", elapsed.as_secs());

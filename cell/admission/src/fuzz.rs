@@ -3,7 +3,7 @@
 use crate::quarantine;
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 2] =
-    [("crash_logs", quarantine::exchange::fuzz), ("noted_requests", quarantine::fuzz_slots)];
+    [("crash_logs", quarantine::exchange::fuzz), ("noted_requests", quarantine::fuzz_in_flight_entry)];
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {

@@ -51,7 +51,7 @@ pub struct ReplicationDestination {
     /// The KMS key that encrypts the replicas of SSE-KMS objects.
     pub kms_key: Option<String>,
     /// The storage class of replicas. `None` keeps the class of the source.
-    #[serde(with = "crate::storage_class::scheme_as_number")]
+    #[serde(with = "crate::storage_class::numbered")]
     pub storage_class: Option<StorageClass>,
     /// Whether the rule has `AccessControlTranslation`. This has no effect, because the destination's owner always owns
     /// the replicas.

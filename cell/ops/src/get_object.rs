@@ -64,7 +64,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     let data_key =
         data_keys::load_object_key(node, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
-    let ReadSelection { metadata: mut metadata, partial_range: range, byte_range } =
+    let ReadSelection { mut metadata, partial_range: range, byte_range } =
         read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
     metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
     metadata.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;

@@ -56,7 +56,7 @@ pub async fn run_for_call(
         check_customer_key(node, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
     }
 
-    let ReadSelection { metadata: mut metadata, partial_range: range, byte_range } =
+    let ReadSelection { mut metadata, partial_range: range, byte_range } =
         read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
     metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
 

@@ -78,7 +78,7 @@ impl KnownRoutes {
                 // Keep the entry if only the table's version has changed, which avoids a write to disk.
                 (Some(existing), Some(epoch)) if existing.epoch == *epoch => {}
                 (_, Some(&epoch)) => {
-                    drop(self.revocations.insert(*account, RouteRevocation { epoch, table_version: routes.version }))
+                    self.revocations.insert(*account, RouteRevocation { epoch, table_version: routes.version });
                 }
                 (_, None) => drop(self.revocations.remove(account)),
             }

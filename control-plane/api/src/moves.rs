@@ -20,7 +20,6 @@ pub struct MoveRequest {
 #[serde(rename_all = "snake_case")]
 pub enum MoveState {
     /// Returned by a dry run if the move is possible.
-    #[serde(rename = "possible")]
     Possible,
     /// The account is being copied, and the source still serves it.
     Copying,

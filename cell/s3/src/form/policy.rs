@@ -61,7 +61,8 @@ impl Form {
                 let (Some(min_bytes), Some(max_bytes)) = (min_bytes.as_u64(), max_bytes.as_u64()) else {
                     return Err(invalid("content-length-range needs two sizes."));
                 };
-                allowed_size_range = min_bytes.max(*allowed_size_range.start())..=max_bytes.min(*allowed_size_range.end());
+                allowed_size_range =
+                    min_bytes.max(*allowed_size_range.start())..=max_bytes.min(*allowed_size_range.end());
                 continue;
             }
 
@@ -148,7 +149,7 @@ mod tests {
         );
 
         let two_ranges = format!(r#"{KEY_CONDITIONS}, {size_condition}, ["content-length-range", 5, 200]"#);
-        assert_eq!(check(&two_ranges, &upload_fields).expect("allowed").allowed_size_range, 5..=100);
+        assert_eq!(check_form(&two_ranges, &upload_fields).expect("allowed").allowed_size_range, 5..=100);
 
         for (conditions, key, expected_text) in [
             (KEY_CONDITIONS.to_owned(), "other/a", "Condition failed"),

@@ -18,7 +18,7 @@ use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
     directory::rules::cell,
     limits::CELL_OBSERVATION_AGE_MAX,
-    provision::local::{plan, rollouts},
+    provision::local::{self, plan},
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
@@ -288,7 +288,7 @@ impl Fleet {
         if !api.supports(&rollouts::STATUS.spec).await? {
             for node in self.layout.control_plane_nodes() {
                 let name = self.layout.control_plane_spec(&node).name;
-                rollouts::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
+                local::rollouts::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
                 self.wait_for_control_plane().await?;
             }
         }

@@ -13,7 +13,10 @@ use crate::{
     },
     dispatch::Job,
     limits::COPY_EXPIRY_CHECK_INTERVAL,
-    transfers::moves::{command::MoveCommand, plan::propose},
+    transfers::moves::{
+        command::MoveCommand,
+        plan::{propose, residency},
+    },
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
@@ -243,7 +246,7 @@ impl CopyMaintainer<'_> {
         let cx = self.cx;
         let account = self.account;
         let copy_epoch = observed.record.start_epoch;
-        if let Err(failure) = crate::transfers::moves::plan::residency::check_region(cx, account, self.cell) {
+        if let Err(failure) = residency::check_region(cx, account, self.cell) {
             return Ok(Err(failure));
         }
 

@@ -63,7 +63,7 @@ impl BackupStore {
                 request_pattern: put_pattern,
                 status,
                 code,
-                is_executed: status == 500,
+                takes_effect: status == 500,
             });
             fleet.require(back_up(fleet, account).await, Invariant::OperationsFinish, || {
                 format!("one {code} makes a backup fail")
@@ -168,7 +168,7 @@ impl Feature for BackupStore {
             1 => self.fault_injector.hang_requests(".pack", cancel_drill(fleet, account)).await,
             2 => {
                 fleet.log("# the store ignores If-None-Match");
-                self.store.lock().ignores_conditions = true;
+                self.store.lock().ignores_if_none_match = true;
                 fleet.require(!back_up(fleet, account).await, Invariant::CommandsReportAccurately, || {
                     "backups can overwrite each other".into()
                 });

@@ -89,7 +89,7 @@ impl Feature for OperatorRevocations {
                 check_revocation(
                     fleet,
                     &event,
-                    &format!("{} Region({other_region:?})", account_record.account_id),
+                    &format!("{} ForbiddenRegion({other_region:?})", account_record.account_id),
                     !is_allowed,
                 )
                 .await;

@@ -27,7 +27,7 @@ pub async fn crash_during_moves(fleet: &Fleet) {
     crash_at_each_call_kind(fleet, &["WriteChunk", "in the fence"], async || {
         let to = other_cell_in_region(fleet.current_cell(ACCOUNT).await);
         // Write an object just before the source cell is fenced, so that there is data left to copy during the cutover.
-        let cutover_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "Sample");
+        let cutover_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "ExportSample");
         let late_write = async {
             cutover_signal.await.expect("the watcher stays registered until a call matches");
             write_version(fleet).await
@@ -50,7 +50,7 @@ pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step
     .await;
 
     Replication.perform_action(fleet, step).await;
-    crash_at_each_call_kind(fleet, &["Deliver", "WriteChunk", "Settle"], async || {
+    crash_at_each_call_kind(fleet, &["StoreReplica", "WriteChunk", "RecordReplicationOutcomes"], async || {
         write_and_expect_replica(fleet).await
     })
     .await;
@@ -59,7 +59,7 @@ pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step
 pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let bucket = objects::unversioned_bucket(ACCOUNT);
-    crash_at_each_call_kind(fleet, &["BackSealed", "ReadChunk"], async || {
+    crash_at_each_call_kind(fleet, &["ExportBackupSealed", "ReadChunk"], async || {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     })
