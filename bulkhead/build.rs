@@ -35,7 +35,10 @@ fn main() -> io::Result<()> {
         hasher.write(&content);
         // Use a weak ETag, because the uncompressed and the gzip response share it.
         let etag = format!("W/\"{:016x}\"", hasher.finish());
-        let path = file.strip_prefix(WEB_DIR).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
+        let path = file
+            .strip_prefix(WEB_DIR)
+            .or_else(|_| file.strip_prefix(".."))
+            .expect("the file is part of the web console or of the documentation");
         let [plain, gzip] =
             ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
         asset_entries += &format!("Asset {{ path: {path:?}, etag: {etag:?}, uncompressed: {plain}, gzip: {gzip} }},\n");

@@ -58,12 +58,12 @@ fn main() -> Result<()> {
 
 /// Returns the throughput in megabytes per second of CPU time. Each pass must process all of the data.
 fn measure_rate(run_pass: impl Fn() -> Result<()>) -> Result<f64> {
-    let cpu_before_ns = cpu_nanoseconds()?;
+    let cpu_before_ns = thread_cpu_time_ns()?;
     (0..PASSES).try_for_each(|_| run_pass())?;
-    Ok((DATA_BYTES * PASSES) as f64 * 1e3 / (cpu_nanoseconds()? - cpu_before_ns))
+    Ok((DATA_BYTES * PASSES) as f64 * 1e3 / (thread_cpu_time_ns()? - cpu_before_ns))
 }
 
-fn cpu_nanoseconds() -> Result<f64> {
+fn thread_cpu_time_ns() -> Result<f64> {
     let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").context("cannot read the CPU time")?;
     Ok(schedstat.split(' ').next().unwrap_or_default().parse()?)
 }

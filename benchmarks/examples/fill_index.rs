@@ -97,7 +97,8 @@ fn load_node_configs(cell_dir: &Path) -> anyhow::Result<Vec<Config>> {
 async fn fill(node_config: &Config, arguments: &Arguments) -> anyhow::Result<()> {
     let sizes = &node_config.blueprint.sizes;
     let state_machine = Arc::new(
-        IndexStateMachine::new(node_config.blueprint.capacity.clone()).with_erasure(node_config.blueprint.erasure()),
+        IndexStateMachine::new(node_config.blueprint.capacity.clone())
+            .with_erasure(node_config.blueprint.erasure_config()),
     );
     let cache_bytes = usize::try_from(sizes.index_cache_bytes)?;
     let resource_limits = bulkhead_raft_store::ResourceLimits::from_blueprint(&node_config.blueprint);
@@ -131,7 +132,8 @@ async fn fill(node_config: &Config, arguments: &Arguments) -> anyhow::Result<()>
     }
 
     store.flush_and_compact()?;
-    // Write a final checkpoint. A lagging node is sent the last checkpoint, so it must contain all of the new objects.
+    // Write a final checkpoint. A lagging node is sent the last checkpoint, so that checkpoint must contain all of the
+    // new objects.
     Ok(store.checkpoint()?)
 }
 
@@ -196,7 +198,7 @@ impl BenchmarkBucket {
             layout: Layout::Inline(blob),
             body: Some(
                 BlobCipher::new(&self.account_key.secret, blob)
-                    .encrypt(ChunkPosition::single(len as u32), &plaintext)
+                    .encrypt(ChunkPosition::only_chunk(len as u32), &plaintext)
                     .into(),
             ),
             attributes,

@@ -1,7 +1,8 @@
 //! Measures what a PUT, a GET and a page of a listing cost in the index, by number of objects. `make index` runs it.
 //!
 //! The benchmark drives the index of one node directly. The store, options, batches and checkpoints are those of a real
-//! node, but there is no network, no log and no other node. Every size gets the same requests, for random keys.
+//! node, but there is no network, no Raft log and no other node. The same number of requests, for random keys, is
+//! measured at each index size.
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_index::{
@@ -52,9 +53,9 @@ const BODY_BYTES: usize = 1 << 10;
 const KEYS_PER_PAGE: usize = 1_000;
 /// The number of commands that a node applies at once when 64 clients write.
 const COMMANDS_PER_BATCH: u64 = 32;
-/// The number of PUTs per tick at the highest rate that a small cell accepts. A tick is a command, proposed once a
-/// minute, that expires old recorded outcomes. The index stores the outcome of each PUT for [`OUTCOME_RETENTION_TICKS`]
-/// ticks, so this rate affects its size.
+/// The number of PUTs between two ticks at the highest rate that a small cell accepts. A tick is a command, proposed
+/// once a minute, that expires old recorded outcomes. The index stores the outcome of each PUT for
+/// [`OUTCOME_RETENTION_TICKS`] ticks, so this rate affects the size of the index.
 const PUTS_PER_TICK: u64 = LEGACY_OUTCOMES_MAX / (OUTCOME_RETENTION_TICKS + 2);
 
 fn main() -> anyhow::Result<()> {
@@ -69,7 +70,7 @@ fn main() -> anyhow::Result<()> {
         let add_feed_consumer = FeedCommand::AddConsumer { account: account(0), consumer: "bench".into() };
         index.apply(vec![
             Command::Feed(add_feed_consumer),
-            Command::Feed(FeedCommand::ExtendDigest { bucket: index.bucket }),
+            Command::Feed(FeedCommand::HashNextDigestBatch { bucket: index.bucket }),
         ])?;
     }
 
@@ -115,18 +116,18 @@ struct Cost {
 }
 
 fn measure_cost(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
-    let cpu_before_ms = cpu_ms()?;
+    let cpu_before_ms = process_cpu_time_ms()?;
     let read_before = BlocksRead::by_this_thread();
     run(requests)?;
     let per_request = |total: u64| total as f64 / requests.max(1) as f64;
     Ok(Cost {
-        cpu_micros: per_request(cpu_ms()? - cpu_before_ms) * 1_000.0,
+        cpu_micros: per_request(process_cpu_time_ms()? - cpu_before_ms) * 1_000.0,
         read_kib: per_request(BlocksRead::by_this_thread().bytes - read_before.bytes) / 1_024.0,
     })
 }
 
 /// The CPU time of this process.
-fn cpu_ms() -> anyhow::Result<u64> {
+fn process_cpu_time_ms() -> anyhow::Result<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     let (_, fields_after_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
     let ticks = fields_after_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);

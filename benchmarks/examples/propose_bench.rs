@@ -1,8 +1,8 @@
-//! Measures the proposals per second of three replicas in one process over loopback:
+//! Measures the proposals per second of three Raft replicas in one process over loopback:
 //! `cargo run --example propose_bench`.
 //!
 //! 64 proposers send commands of 4 KiB to the leader. Prints the rate, the latency, and how many proposals shared one
-//! sync.
+//! sync of the Raft log.
 
 #[allow(dead_code, reason = "the tests use more of it")]
 #[path = "../../crates/raft-store/tests/group/cluster.rs"]

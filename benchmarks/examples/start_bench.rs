@@ -57,7 +57,8 @@ async fn main() -> anyhow::Result<()> {
         write_extent(dir, extent)?;
     }
 
-    let directories = ChunkDirectories { first_dir: dirs.remove(0), additional_dirs: dirs, first_accepts_writes: true };
+    let directories =
+        ChunkDirectories { first_dir: dirs.remove(0), additional_dirs: dirs, first_dir_accepts_writes: true };
     let disk_factory =
         slow_disk_factory(DiskSpeed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
     let memory_before = resident_bytes()?;

@@ -69,8 +69,8 @@ fn measure_and_print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Resu
     });
 
     ensure!(decode_result? == table, "the fetched table differs from the published one");
-    let one_change_time = measure_changes(env, &mut table, 1)?;
-    let thousand_changes_time = measure_changes(env, &mut table, 1_000)?;
+    let one_change_time = measure_bucket_additions(env, &mut table, 1)?;
+    let thousand_changes_time = measure_bucket_additions(env, &mut table, 1_000)?;
     let LookupNanos { bucket, unknown_bucket, key, account } = measure_lookups(env, &table, accounts, lookups)?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
 
@@ -138,7 +138,7 @@ fn build_table(accounts: u64) -> anyhow::Result<RoutingTable> {
 
 /// Returns the time to publish `count` new buckets at once by changing a copy of the table, as the router does. The
 /// result is the median of eleven runs.
-fn measure_changes(env: &Env, table: &mut RoutingTable, count: u64) -> anyhow::Result<Duration> {
+fn measure_bucket_additions(env: &Env, table: &mut RoutingTable, count: u64) -> anyhow::Result<Duration> {
     let mut durations = Vec::new();
     for _ in 0..11 {
         let batch = (1..=count).map(|n| {

@@ -1,7 +1,8 @@
 //! Checks that the index accepts a sustained rate of PUTs. `make write-rate` runs it.
 //!
-//! Every PUT is applied to the RocksDB of one node, without a log or network. Time is simulated, so the result shows
-//! that no limit rejects the rate. It does not show that this machine reaches the rate.
+//! Every PUT is applied to the RocksDB of one node, without a Raft log or network. Time is simulated, so the result
+//! shows only that none of the index's limits rejects writes at this rate. It does not show that this machine reaches
+//! the rate.
 
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell_index::{

@@ -49,7 +49,8 @@ fn run_router() -> ExitCode {
 }
 
 fn run_cli() -> ExitCode {
-    // Only packaging and rollouts use these two commands, so the help omits them.
+    // Only packaging and rollouts use the commands `pages` (writes the manual pages) and `about` (prints the build
+    // information), so the help omits them.
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
         [command, share_dir] if command == "pages" => {

@@ -1,4 +1,5 @@
-//! Runs the `bulkhead` executable with this process's name as `argv[0]`, which selects the program to run.
+//! The launcher shared by `bulkhead-cell`, `bulkhead-router` and the other names under which `bulkhead` can be started.
+//! It runs the `bulkhead` executable with this process's name as `argv[0]`, which selects the program to run.
 
 use std::{
     os::unix::process::CommandExt as _,

@@ -1,10 +1,10 @@
-//! Generates the manual pages and shell completions for packages.
+//! Generates the manual pages and shell completions that the installation packages include.
 
 use clap::Command;
 use clap_complete::{Shell, generate_to};
 use std::{fs, io, path::Path};
 
-/// Writes the files to their standard locations under `share_dir`.
+/// Writes the manual pages and shell completions of `programs` to their standard locations under `share_dir`.
 ///
 /// # Errors
 /// Fails if a file cannot be written.

@@ -28,9 +28,9 @@ pub fn agreed_time(previous_time: Option<Timestamp>, local_time: Timestamp, peer
     }
 }
 
-/// Whether a node that has no agreed time yet may trust the clocks that it has seen. It may if it is the only voter, if
-/// another clock agrees with its own, or if two other nodes have reported, so that there is a median. `voter_count` is
-/// zero for a node that has yet to join its Raft group, and such a node must wait for its peers.
+/// Whether a node that has no agreed time yet has enough clock readings to compute one. It has if it is the only voter,
+/// if another clock agrees with its own, or if two other nodes have reported, so that there is a median. `voter_count`
+/// is zero for a node that has yet to join its Raft group, and such a node must wait for its peers.
 pub fn can_trust_clocks(local_time: Timestamp, peer_times: &[Timestamp], voter_count: usize) -> bool {
     let is_within_skew_limit =
         |other: &Timestamp| local_time.0.abs_diff(other.0) <= CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);

@@ -3,7 +3,7 @@
 //! Properties that define a type of cell, such as sizes and capacity, are in the blueprint, which all nodes of a cell
 //! share.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_model::{Az, Blueprint, CellId, NodeId};
 use bulkhead_router::endpoint::EndpointConfig;
@@ -163,7 +163,7 @@ impl ConfigFile {
         if self.endpoint.is_none() && file.try_exists().map_err(unreadable_error)? {
             let EndpointFile { endpoint } = config::load(&file)?;
             endpoint
-                .validate(&self.domains, &self.listeners())
+                .validate(&self.domains, &self.internal_listen_addresses())
                 .map_err(|reason| ConfigError::Malformed { file, reason })?;
             self.endpoint = Some(endpoint);
         }
@@ -171,11 +171,11 @@ impl ConfigFile {
         Ok(())
     }
 
-    fn listeners(&self) -> [(&'static str, SocketAddr); 3] {
+    fn internal_listen_addresses(&self) -> [(&'static str, SocketAddr); 3] {
         [("s3", self.s3), ("admin", self.admin), ("peer", self.peer)]
     }
 
-    /// The file of root keys, whether or not it exists.
+    /// The path of the file that lists the root keys. The file need not exist.
     pub fn root_keys_path(&self) -> PathBuf {
         self.root_keys_file.clone().unwrap_or_else(|| self.cell_key_file.with_file_name("root-keys.toml"))
     }
@@ -197,9 +197,9 @@ impl Validate for ConfigFile {
             }
         }
 
-        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &self.listeners())?;
+        check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &self.internal_listen_addresses())?;
         if let Some(endpoint) = &self.endpoint {
-            endpoint.validate(&self.domains, &self.listeners())?;
+            endpoint.validate(&self.domains, &self.internal_listen_addresses())?;
         }
         self.telemetry.validate()
     }

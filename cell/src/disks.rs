@@ -11,7 +11,11 @@ fn chunk_directories(config: &Config) -> Result<ChunkDirectories, OpenError> {
     let additional_dirs =
         SavedDiskChanges::load(&config.file.data).map_err(unreadable_error)?.apply_to(&config.file.disks);
     let first_accepts_writes = additional_dirs.is_empty() || !config.blueprint.has_index_disk();
-    Ok(ChunkDirectories { first_dir: config.file.data.join("chunks"), additional_dirs, first_accepts_writes })
+    Ok(ChunkDirectories {
+        first_dir: config.file.data.join("chunks"),
+        additional_dirs,
+        first_dir_accepts_writes: first_accepts_writes,
+    })
 }
 
 pub(crate) async fn open(config: &Config, store_config: LocalStoreConfig, env: &Env) -> Result<LocalStore, OpenError> {
@@ -24,12 +28,12 @@ pub(crate) async fn open_simulated(
     disks: SimulatedDisks,
     env: &Env,
 ) -> Result<LocalStore, OpenError> {
-    let Some(open_additional) = disks.disk_opener else {
+    let Some(open_additional_disk) = disks.disk_opener else {
         return LocalStore::open(store_config, disks.chunk_disk, env).await;
     };
     let chunk_directories = chunk_directories(config)?;
     let first_dir = chunk_directories.first_dir.clone();
     let opener: DiskFactory =
-        Arc::new(move |dir| if dir == first_dir { Arc::clone(&disks.chunk_disk) } else { open_additional(dir) });
+        Arc::new(move |dir| if dir == first_dir { Arc::clone(&disks.chunk_disk) } else { open_additional_disk(dir) });
     LocalStore::open_disks(store_config, chunk_directories, opener, env).await
 }

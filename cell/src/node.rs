@@ -32,12 +32,12 @@ use bulkhead_cell_chunks::{
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{
-    apply::IndexStateMachine, cell_key::CellKey, day::DayLengthSource, encryption::encrypted_size, format::V15,
+    apply::IndexStateMachine, cell_key::CellKey, day_length::DayLengthSource, encryption::encrypted_size, format::V15,
     index::IndexHandle,
 };
 use bulkhead_cell_jobs::{
-    JobContext, JobRunner, MaintenanceJobs, coding, pace::TenantLoad, purge::PurgeRequests,
-    startup_reserve::StartupReserve, stats::JobStats,
+    JobContext, JobRunner, MaintenanceJobs, coding, purge::PurgeRequests, startup_reserve::StartupReserve,
+    stats::JobStats, throttling::TenantLoad,
 };
 use bulkhead_cell_limits::ROUTER_STALL_TIMEOUT;
 use bulkhead_cell_ops::{
@@ -70,13 +70,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot open the index")]
-    Index(#[from] bulkhead_raft_store::OpenError),
+    OpenIndex(#[from] bulkhead_raft_store::OpenError),
     #[error("the index cannot be read")]
-    Read(#[from] bulkhead_raft_store::StoreError),
+    ReadIndex(#[from] bulkhead_raft_store::StoreError),
     #[error("cannot open the chunk store")]
-    Chunks(#[from] bulkhead_cell_chunks::OpenError),
+    OpenChunkStore(#[from] bulkhead_cell_chunks::OpenError),
     #[error("cannot open a disk of the chunk store")]
-    Disk(#[from] std::io::Error),
+    OpenDisk(#[from] std::io::Error),
     #[error(transparent)]
     Keys(#[from] startup_keys::StartupKeyError),
     #[error(transparent)]
@@ -92,8 +92,8 @@ pub enum StartError {
 pub struct SimulatedDisks {
     pub index: MemoryDisk,
     pub chunk_disk: Arc<dyn Disk>,
-    /// Provides the configured disks and those added later. Without it, `chunk_disk` is the only disk and is not
-    /// monitored.
+    /// Opens the additional disks: those in the configuration and those added later. Without it, `chunk_disk` is the
+    /// only disk and its health is not monitored.
     pub disk_opener: Option<DiskFactory>,
     /// Replaces the index's state machine, to imitate an older build.
     pub state_machine: Option<Arc<dyn StateMachine>>,
@@ -230,7 +230,7 @@ impl Node {
         let servers =
             serve(&config, &transport, Services { peer: peer_routes, admin: admin_state, metrics, s3 }, &endpoint)
                 .await?;
-        report_certificates(&config, transport, Arc::clone(&endpoint), control_plane, &env);
+        report_tls_certificates(&config, transport, Arc::clone(&endpoint), control_plane, &env);
         Ok(Self { env, replica, chunks, endpoint, servers })
     }
 
@@ -280,34 +280,35 @@ async fn serve(
 ) -> Result<Vec<ServerHandle>, StartError> {
     let config_file = &config.file;
     let node_context = services.admin.node_context.clone();
-    // Simulated disks are not directories.
+    // These jobs work on the disks' directories, which simulated disks do not have.
     if node_context.env.tasks.simulated_disk_delay().is_none() {
         services.admin.job_runner.start(DiskAdoptionJob::new(services.admin.clone()));
         services.admin.job_runner.start(DiskLabelJob::new(services.admin.clone()));
     }
 
     let public_endpoint = Arc::clone(endpoint);
-    let summary_sources = SummaryCollector {
+    let summary_collector = SummaryCollector {
         admin: services.admin.clone(),
         peer_client: Client::new(Some(&config.peer_token), transport.client_config()),
         get_endpoint_status: Box::new(move || Arc::clone(&public_endpoint).admin_status().boxed()),
     };
 
-    let [cell_summary, node_summary] = summary_sources.routes(config.admin_token.clone(), config.peer_token.clone());
+    let [cell_summary_routes, node_summary_routes] =
+        summary_collector.routes(config.admin_token.clone(), config.peer_token.clone());
     let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
     let admin_routes = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
     let s3 = endpoint.with_status_handler(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
-        [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_options()]
+        [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_listener_options()]
             .map(|options| options.with_transport_security(transport));
-    let peer_routes = services.peer.merge(node_summary).merge(endpoint.peer_api(config.peer_token.clone()));
+    let peer_routes = services.peer.merge(node_summary_routes).merge(endpoint.peer_api(config.peer_token.clone()));
     let peer_server =
         listen("peer", config_file.peer, http::serve(&node_context.env, config_file.peer, peer_options, peer_routes))
             .await?;
 
     // The endpoint starts before the admin listener, so that a node that reports ready also accepts clients.
     let admin_routes = admin_routes
-        .merge(cell_summary)
+        .merge(cell_summary_routes)
         .merge(endpoint.start(config, node_context.clone(), services.s3, transport).await);
     let admin_server = listen(
         "admin",
@@ -329,7 +330,7 @@ async fn listen(
 }
 
 /// Options of the S3 listener, whose clients are routers.
-pub fn s3_options() -> ListenerOptions {
+pub fn s3_listener_options() -> ListenerOptions {
     ListenerOptions {
         stall_timeout: ROUTER_STALL_TIMEOUT,
         slow_client_lag_max: ROUTER_STALL_TIMEOUT,
@@ -368,8 +369,9 @@ async fn open_stores(
     let sizes = &config.blueprint.sizes;
     let store_config = chunk_store_config(config.file.node, sizes);
     let index_config = replica_config(config, sizes, transport);
-    let state_machine =
-        Arc::new(IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
+    let state_machine = Arc::new(
+        IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure_config()),
+    );
     let client = || Client::new(Some(&config.peer_token), transport.client_config());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
 
@@ -382,7 +384,7 @@ async fn open_stores(
 
     let mut startup_reserve = StartupReserve::new(&config.file.data, store_config.reserve_bytes(), env.tasks.clone());
     startup_reserve.release_if_disk_full();
-    redundancy::check_or_record(&config.file.data, &index_config.dir, config.blueprint.erasure())?;
+    redundancy::check_or_record(&config.file.data, &index_config.dir, config.blueprint.erasure_config())?;
 
     let replica = Replica::open(index_config, state_machine, env.clone()).await?;
     if config.blueprint.is_dev() {
@@ -405,8 +407,9 @@ fn with_journals(
     Ok(NodeContext { journals: Some(journals), ..node_context })
 }
 
-/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks. The
-/// number of voters is maintained only once the cell uses data format version 15 (`V15`).
+/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks. The task
+/// that keeps the number of voters at the blueprint's value acts only once the cell uses data format version 15
+/// (`V15`).
 fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: MaintenanceJobs, job_runner: &JobRunner) {
     coding::start(
         &maintenance_jobs.cx,
@@ -476,10 +479,10 @@ fn build_rate_limiter(config: &Config, index: &IndexHandle, env: &Env) -> RateLi
     RateLimiter::new(Arc::new(limits_source), env.clock.clone())
 }
 
-/// Opens the record of requests that were in flight when earlier processes of this node died. Tenants are served even
-/// if the record cannot be opened.
+/// Opens the quarantine, which records on disk the requests that were in flight when earlier processes of this node
+/// died. Tenants are served even if that record cannot be opened.
 fn open_quarantine(config: &Config, env: &Env) -> Quarantine {
-    // Simulations keep no record on disk, because it relies on counters of the real kernel.
+    // Simulations keep no record on disk, because the record relies on counters that only a real kernel provides.
     if env.tasks.simulated_disk_delay().is_some() {
         return Quarantine::without_persistence(config.file.node, env.clock.clone());
     }
@@ -501,7 +504,7 @@ fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
         voter_count: config.blueprint.voter_count() as usize,
         lists_all_extents: config.blueprint.hardware.disks.is_none(),
         min_data_disks: config.blueprint.disks_per_node_min(),
-        erasure_scheme: config.blueprint.erasure().map(|erasure| erasure.scheme),
+        erasure_scheme: config.blueprint.erasure_config().map(|erasure| erasure.scheme),
         build: build::current_build().to_owned(),
         region: config.file.region.clone(),
         s3_address: config.file.s3,
@@ -531,8 +534,8 @@ fn build_failover_client(config: &Config, transport: &TransportSecurity) -> Fail
     )
 }
 
-/// Tells the control plane when this node's certificates expire.
-fn report_certificates(
+/// Tells the control plane when this node's TLS certificates expire.
+fn report_tls_certificates(
     config: &Config,
     transport: TransportSecurity,
     endpoint: Arc<PublicEndpoint>,
@@ -589,8 +592,8 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
             waiting_for.push("rate-limit leases to expire".to_owned());
         }
 
-        // Check the keys here as well as at startup. A node that started without data learns which keys the cell needs
-        // only after it has copied the index from the other nodes.
+        // Check the encryption keys here as well as at startup. A node that started without data learns which keys the
+        // cell needs only after it has copied the index from the other nodes.
         if let Some(reason) = startup::not_ready_reason(&keyring, &index.local_view()) {
             waiting_for.push(reason);
         }

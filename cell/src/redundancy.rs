@@ -32,8 +32,8 @@ pub enum RedundancyError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Compares `configured` with the record in `data_dir`. A new erasure-coded node writes the record first. Must run
-/// before the index is opened.
+/// Compares `configured` with the erasure-coding configuration that is recorded in `data_dir`. A new erasure-coded node
+/// records its configuration instead. Must run before the index is opened.
 pub(crate) fn check_or_record(
     data_dir: &Path,
     index_dir: &Path,

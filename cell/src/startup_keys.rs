@@ -1,12 +1,12 @@
-//! Checks at startup that a node has the keys that its data needs. With a wrong key, the node would reject every
-//! request, and might store secrets that no other node can read.
+//! Checks at startup that a node has the cell key and root keys that its data needs. With a wrong key, the node would
+//! reject every request, and might store secrets that no other node can read.
 
 use crate::config::Config;
 use bulkhead_cell_index::{cell_key::CellKey, view::IndexView};
 use bulkhead_cell_limits::encryption::CELL_KEY_CHECK_SAMPLE_SIZE;
 use bulkhead_cell_ops::encryption::{
     Keyring, RootKeyError,
-    roots::{RootKey, RootKeyList},
+    root_keys::{RootKey, RootKeyList},
 };
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{config::ConfigError, env::Tasks};
@@ -20,13 +20,13 @@ pub enum StartupKeyError {
          file from another node in the cell or from your backup",
         file.display()
     )]
-    CellKey { file: PathBuf },
+    WrongCellKey { file: PathBuf },
     #[error(
         "{reason}, which is required to decrypt the cell's data. Available keys: {available}. No keys or objects were \
          changed. Add the key to {}, as on the cell's other nodes",
         file.display()
     )]
-    RootKey { reason: RootKeyError, available: String, file: PathBuf },
+    MissingRootKey { reason: RootKeyError, available: String, file: PathBuf },
     #[error(transparent)]
     File(#[from] ConfigError),
     #[error(transparent)]
@@ -46,14 +46,14 @@ pub fn build_keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result
     if !credentials.is_empty()
         && credentials.iter().all(|(id, credential)| cell_key.decrypt_secret(id, credential).is_err())
     {
-        return Err(StartupKeyError::CellKey { file: config.file.cell_key_file.clone() });
+        return Err(StartupKeyError::WrongCellKey { file: config.file.cell_key_file.clone() });
     }
 
     let file = config.file.root_keys_path();
     let root_keys = RootKey::open_all(&RootKeyList::read(&file, config.cell_key)?, tasks)?;
     let available = root_keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let keyring = Keyring::from_cell_key(config.cell_key);
-    keyring.set_root_keys(root_keys, view.root_keys()?.as_ref()).map_err(|reason| StartupKeyError::RootKey {
+    keyring.set_root_keys(root_keys, view.root_keys()?.as_ref()).map_err(|reason| StartupKeyError::MissingRootKey {
         reason,
         available,
         file,

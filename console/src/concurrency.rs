@@ -1,4 +1,4 @@
-//! Limits concurrent work, in total and for each client address.
+//! Limits concurrent work, in total and for each source, which is the network address from which a client connects.
 
 use crate::error::ConsoleError;
 use bulkhead_service::http::ClientAddress;
@@ -10,41 +10,41 @@ pub struct ConcurrencyLimiter {
     work_name: &'static str,
     total_max: usize,
     per_source_max: usize,
-    permit_holder_ips: Arc<Mutex<Vec<IpAddr>>>,
+    permit_holder_sources: Arc<Mutex<Vec<IpAddr>>>,
 }
 
 /// Permission to run one unit of work. It is released when dropped.
 pub struct Permit {
     source: IpAddr,
-    permit_holder_ips: Arc<Mutex<Vec<IpAddr>>>,
+    permit_holder_sources: Arc<Mutex<Vec<IpAddr>>>,
 }
 
 impl ConcurrencyLimiter {
     pub fn new(work_name: &'static str, total_max: usize, per_source_max: usize) -> Self {
-        Self { work_name, total_max, per_source_max, permit_holder_ips: Arc::default() }
+        Self { work_name, total_max, per_source_max, permit_holder_sources: Arc::default() }
     }
 
-    pub fn acquire(&self, peer: ClientAddress) -> Result<Permit, ConsoleError> {
-        let source = peer.source_network();
-        let mut permit_holder_ips = self.permit_holder_ips.lock();
-        let held_by_source = permit_holder_ips.iter().filter(|source_ip| **source_ip == source).count();
-        if permit_holder_ips.len() >= self.total_max || held_by_source >= self.per_source_max {
+    pub fn acquire(&self, client_address: ClientAddress) -> Result<Permit, ConsoleError> {
+        let source = client_address.source_network();
+        let mut permit_holder_sources = self.permit_holder_sources.lock();
+        let held_by_source = permit_holder_sources.iter().filter(|holder_source| **holder_source == source).count();
+        if permit_holder_sources.len() >= self.total_max || held_by_source >= self.per_source_max {
             return Err(ConsoleError::unavailable(format!(
                 "too many {} are in progress; try again later",
                 self.work_name
             )));
         }
 
-        permit_holder_ips.push(source);
-        Ok(Permit { source, permit_holder_ips: Arc::clone(&self.permit_holder_ips) })
+        permit_holder_sources.push(source);
+        Ok(Permit { source, permit_holder_sources: Arc::clone(&self.permit_holder_sources) })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut permit_holder_ips = self.permit_holder_ips.lock();
-        if let Some(index) = permit_holder_ips.iter().position(|source_ip| *source_ip == self.source) {
-            permit_holder_ips.swap_remove(index);
+        let mut permit_holder_sources = self.permit_holder_sources.lock();
+        if let Some(index) = permit_holder_sources.iter().position(|holder_source| *holder_source == self.source) {
+            permit_holder_sources.swap_remove(index);
         }
     }
 }

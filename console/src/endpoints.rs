@@ -1,6 +1,7 @@
 //! `/api/endpoints`: tells a tenant the URLs of its account's cell endpoint.
 //!
-//! The request is a signed `GetCallerIdentity` call. The cell authenticates it and returns the account.
+//! The request is a signed STS `GetCallerIdentity` call. The cell authenticates it and returns the account id, for
+//! which the URLs are then looked up.
 
 use crate::{client_address, concurrency::ConcurrencyLimiter, error::ConsoleError, limits, read_body, s3};
 use axum::{
@@ -42,7 +43,7 @@ impl EndpointsHandler {
         Self { lookup, limiter, clock }
     }
 
-    pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
+    pub async fn list_urls(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         let client_address = client_address(&head);
         let body = read_body(body, limits::SMALL_REQUEST_BYTES_MAX).await?;
         // Accept only this exact call. A tenant can control the response to other calls, such as GetObject, and could

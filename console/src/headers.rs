@@ -14,8 +14,8 @@ const SECURITY_HEADERS: [(&str, &str); 4] = [
 /// The content security policy of all responses except the console's own files.
 const DENY_ALL_POLICY: &str = "default-src 'none'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
-/// Headers whose values a tenant can set and that change a browser's behaviour. They are forwarded with the prefix
-/// `x-console-`, so that only the console's scripts read them.
+/// Response headers whose values a tenant can set and that change a browser's behaviour. They are forwarded with the
+/// prefix `x-console-`, so that only the console's scripts read them.
 const TENANT_CONTROLLED_HEADERS: [&str; 6] =
     ["content-type", "content-encoding", "content-disposition", "cache-control", "expires", "location"];
 
@@ -38,7 +38,8 @@ pub fn add_security_headers(headers: &mut HeaderMap) {
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
 }
 
-/// Rewrites the headers of a forwarded response so that a browser does not render, decode, cache or follow it.
+/// Rewrites the headers of a response from S3 or the control plane so that a browser does not render, decode or cache
+/// it, or follow a redirect in it.
 pub fn sanitize_forwarded_response(original: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in original {

@@ -118,7 +118,7 @@ impl Console {
             }
             (&Method::GET, ["api", "config"]) => Ok(Json(self.public_config(&head, &s3_origin)).into_response()),
             (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
-            (&Method::POST, ["api", "endpoints"]) => self.endpoints.list(&self.s3, head, body).await,
+            (&Method::POST, ["api", "endpoints"]) => self.endpoints.list_urls(&self.s3, head, body).await,
             (&Method::POST, ["api", "zip"]) => {
                 Ok(self.downloads.start(head, body).await.unwrap_or_else(ConsoleError::into_download_error_page))
             }

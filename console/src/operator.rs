@@ -23,7 +23,7 @@ use std::{
 
 const OPERATOR_PATH_PREFIX: &str = "/api/operator";
 const SIGN_IN_PATH: &str = "/v1/sessions";
-/// The control plane serves this path without checking the token, so the console does not forward it.
+/// The control plane serves this path without authenticating the caller, so the console does not forward it.
 const UNAUTHENTICATED_PATH: &str = "/v1/openapi.json";
 const SESSION_BEARER_PREFIX: &str = "Bearer session:";
 const JSON_CONTENT_TYPE: &str = "application/json";
@@ -35,14 +35,14 @@ type ForwardResult = Result<http::Response<Bytes>, ClientError>;
 
 pub struct Forwarder {
     client: Client,
-    nodes: Vec<SocketAddr>,
+    control_plane_nodes: Vec<SocketAddr>,
     /// Index of the node to try first.
     preferred_node_index: AtomicUsize,
     limiter: ConcurrencyLimiter,
 }
 
 impl Forwarder {
-    pub fn new(nodes: &[SocketAddr], transport: &TransportSecurity) -> Self {
+    pub fn new(control_plane_nodes: &[SocketAddr], transport: &TransportSecurity) -> Self {
         let limiter = ConcurrencyLimiter::new(
             "requests",
             limits::OPERATOR_REQUESTS_MAX,
@@ -51,7 +51,7 @@ impl Forwarder {
 
         Self {
             client: Client::new(None, transport.client_config()),
-            nodes: nodes.to_vec(),
+            control_plane_nodes: control_plane_nodes.to_vec(),
             preferred_node_index: AtomicUsize::new(0),
             limiter,
         }
@@ -78,16 +78,20 @@ impl Forwarder {
     async fn send(&self, head: &Parts, target: &str, body: Bytes) -> ForwardResult {
         let first_index = self.preferred_node_index.load(Ordering::Relaxed);
         let mut outcome = Err(ClientError::Unreachable("no address is configured".into()));
-        for index in (first_index..self.nodes.len()).chain(0..first_index) {
-            let mut request =
-                self.client.build_request(head.method.clone(), self.nodes[index], target, full_body(body.clone()))?;
+        for index in (first_index..self.control_plane_nodes.len()).chain(0..first_index) {
+            let mut request = self.client.build_request(
+                head.method.clone(),
+                self.control_plane_nodes[index],
+                target,
+                full_body(body.clone()),
+            )?;
             *request.headers_mut() = headers::copy_by_name(&head.headers, &FORWARDED_REQUEST_HEADERS);
             outcome = self.client.call(request, limits::OPERATOR_TIMEOUT, limits::OPERATOR_RESPONSE_BYTES_MAX).await;
             if outcome.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 break;
             }
 
-            self.preferred_node_index.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
+            self.preferred_node_index.store((index + 1) % self.control_plane_nodes.len(), Ordering::Relaxed);
             if !head.method.is_safe() && may_have_executed(&outcome) {
                 break;
             }

@@ -26,8 +26,8 @@ pub fn s3_origin(console_origin: &Origin, configured: Option<&Origin>, ports: S3
         }
     };
 
-    // Compare hosts and explicit ports, but not schemes. A proxy may terminate TLS without telling the console.
-    // Browsers omit default ports, so this comparison detects a shared origin even then.
+    // Compare hosts and explicit ports, but not schemes, because a proxy may terminate TLS without telling the console.
+    // Browsers omit default ports, so a shared origin is detected even if the console has the scheme wrong.
     if s3.host() == console_origin.host() && s3.explicit_port() == console_origin.explicit_port() {
         return Err(ConsoleError::internal(format!(
             "the console and S3 must not share the origin {s3}, because uploaded pages could read users' credentials; \

@@ -35,7 +35,8 @@ pub fn request_target(request_headers: &HeaderMap) -> Result<PathAndQuery, Conso
         })
 }
 
-/// Drops the headers that the browser added. For example, S3 would store its `Cache-Control` with an uploaded object.
+/// Returns the signed headers and [`ALWAYS_FORWARDED_HEADERS`]. Other headers, which the browser added, are dropped.
+/// Otherwise S3 would, for example, store the browser's `Cache-Control` with an uploaded object.
 fn forwarded_headers(request_headers: &HeaderMap) -> HeaderMap {
     let mut fields = headers::value_or_empty(request_headers, header::AUTHORIZATION).split([' ', ',']);
     let signed_headers = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The configuration of `bulkhead-control-plane`.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     certification::CertificationConfig,
@@ -120,7 +120,7 @@ pub struct WorkersConfig {
 }
 
 fn default_az() -> Az {
-    "az-a".parse().expect("a label")
+    "az-a".parse().expect("a valid name")
 }
 
 impl Config {
@@ -132,7 +132,8 @@ impl Config {
         self.members.clone()
     }
 
-    /// API addresses for the configuration of cells, in the same order on every node.
+    /// Returns the API addresses of all control plane nodes, which are written to the configuration of cells. The order
+    /// is the same on every node.
     pub fn api_addresses(&self) -> Vec<SocketAddr> {
         if self.apis.is_empty() { vec![self.api] } else { self.apis.clone() }
     }
@@ -341,8 +342,8 @@ ca = "/var/lib/bulkhead/host/tls/ca.crt"
 impl Validate for Config {
     fn validate(&self) -> Result<(), String> {
         self.validate_members()?;
-        // The addresses in `local.hosts` belong to network namespaces of this machine, so they also count as one
-        // machine.
+        // The addresses in `local.node_addresses` belong to network namespaces of this machine, so they also count as
+        // one machine.
         let is_one_machine = match &self.provision {
             ProvisionConfig::Local(local) => {
                 self.api.ip().is_loopback() || (!local.node_addresses.is_empty() && !self.api.ip().is_unspecified())

@@ -6,11 +6,11 @@
 pub mod access;
 pub mod accounts;
 pub mod acme;
-pub mod authority;
 pub mod buckets;
 pub mod cell_client;
 pub mod cell_recovery;
 pub mod cells;
+pub mod certificate_authority;
 pub mod certification;
 pub mod config;
 pub mod context;

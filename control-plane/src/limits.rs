@@ -1,8 +1,8 @@
 //! All limits of the control plane. Any number that limits something belongs here.
 
 pub mod backups;
-pub mod damage;
 pub mod hosts;
+pub mod lost_chunks;
 pub mod rollouts;
 pub mod sessions;
 pub mod standbys;
@@ -11,11 +11,11 @@ pub mod workers;
 use std::time::Duration;
 
 /// The maximum length of an account's display name, in characters.
-pub const NAME_CHARS_MAX: usize = 64;
+pub const ACCOUNT_NAME_CHARS_MAX: usize = 64;
 /// The maximum length of an email address, as in RFC 5321.
 pub const EMAIL_BYTES_MAX: usize = 254;
 /// The maximum number of access keys of one account, including keys that are being created or deleted.
-pub const KEYS_PER_ACCOUNT_MAX: usize = 16;
+pub const ACCESS_KEYS_PER_ACCOUNT_MAX: usize = 16;
 /// The maximum number of bucket names that one account may hold. It is higher than a cell allows, so that the cell's
 /// own limit applies first.
 pub const BUCKET_CLAIMS_PER_ACCOUNT_MAX: u64 = 2_000;
@@ -40,18 +40,19 @@ pub const CELL_OBSERVATION_AGE_MAX: Duration = Duration::from_secs(30);
 /// A cell that has been down for this long no longer counts towards its region's free capacity, which may cause another
 /// cell to be stamped.
 pub const PROLONGED_OUTAGE_AFTER: Duration = Duration::from_secs(5 * 60);
-/// When a command needs a cell that was down at the last observation, it waits this long for each node's status, and up
-/// to [`CELL_STARTUP_TIMEOUT`] for a cell that appears to be starting.
+/// When an operator's command needs a cell that was down at the last observation, it waits this long for each node's
+/// status, and up to [`CELL_STARTUP_TIMEOUT`] for a cell that appears to be starting.
 pub const DOWN_CELL_RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub const CELL_STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 // A planned failover may wait for two cells in turn, and both waits must fit in one API request.
 const _: () =
     assert!(2 * (CELL_STARTUP_TIMEOUT.as_secs() + DOWN_CELL_RECHECK_TIMEOUT.as_secs()) < API_REQUEST_TIMEOUT.as_secs());
-/// Minimum time between two observations for computing a rate.
-pub const RATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const _: () = assert!(RATE_INTERVAL_MIN.as_secs() < CELL_OBSERVATION_INTERVAL.as_secs());
+/// The minimum time between two observations of a cell from which a request rate is computed.
+pub const REQUEST_RATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const _: () = assert!(REQUEST_RATE_INTERVAL_MIN.as_secs() < CELL_OBSERVATION_INTERVAL.as_secs());
 
-/// The number of operations that are kept. Older ones are deleted once they have finished.
+/// The number of operations (progress records of long-running work) that are kept. Older ones are deleted once they
+/// have finished.
 pub const OPERATIONS_KEPT: u64 = 1_000;
 /// The number of steps that are kept for one operation.
 pub const OPERATION_STEPS_MAX: usize = 64;
@@ -59,20 +60,21 @@ pub const OPERATION_STEPS_MAX: usize = 64;
 pub const AUDIT_ENTRIES_KEPT: u64 = 100_000;
 /// The maximum number of audit entries or operations in one response.
 pub const HISTORY_ENTRIES_PER_RESPONSE: usize = 500;
-/// Accounts in one response.
+/// The maximum number of accounts in one API response.
 pub const ACCOUNTS_PER_RESPONSE: usize = 1_000;
-/// DNS names in one response.
+/// The maximum number of DNS names in one API response.
 pub const DNS_NAMES_PER_RESPONSE: usize = 1_000;
 /// The number of idempotency keys that are kept.
 pub const IDEMPOTENCY_KEYS_KEPT: u64 = 10_000;
 /// The maximum size of a response that is stored under an idempotency key. Longer responses are not stored.
 pub const IDEMPOTENT_RESPONSE_BYTES_MAX: usize = 16 << 10;
-/// Characters of an idempotency key.
+/// The maximum length of an idempotency key, in characters.
 pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 128;
-/// The number of cells that can have their own value of one setting, whether it was set by wave or individually.
+/// The number of cells that can have their own value of one setting, whether it was set for a wave of cells or for the
+/// cell individually.
 pub const SETTING_OVERRIDES_MAX: u64 = 1_000;
-/// In a fleet with at least this many cells, processes wait for settings with long polls. Long polls cost less, but
-/// detect a hung control plane node later.
+/// In a fleet with at least this many cells, routers and cells wait for changes of the settings with long polls. Long
+/// polls cost less than frequent requests, but detect a hung control plane node later.
 pub const SETTINGS_LONG_POLL_CELLS_MIN: u64 = 50;
 /// The number of earlier values that are kept for each setting.
 pub const SETTING_HISTORY_KEPT: usize = 8;
@@ -81,12 +83,13 @@ pub const BAKE_SECONDS_DEFAULT: u64 = 60;
 pub const BAKE_SECONDS_MIN: u64 = 10;
 pub const BAKE_SECONDS_MAX: u64 = 86_400;
 /// A cell counts as failing if at least this many requests failed between two observations, and they were at least one
-/// in [`FAILING_RATIO_DENOMINATOR`] of all requests.
+/// in [`FAILED_REQUESTS_ONE_IN`] of all requests.
 pub const FAILED_REQUESTS_THRESHOLD: u64 = 10;
-pub const FAILING_RATIO_DENOMINATOR: u64 = 100;
+pub const FAILED_REQUESTS_ONE_IN: u64 = 100;
 /// Maximum age of an observation that shows that a cell is ready now.
 pub const READY_OBSERVATION_AGE_MAX: Duration = Duration::from_secs(6);
-// The cell must be observed again within the bake time, and its nodes take up to three seconds to receive a change.
+// The cell must be observed again within the bake time, and its nodes take up to three seconds to receive a changed
+// setting.
 const _: () = assert!(READY_OBSERVATION_AGE_MAX.as_secs() >= 2 * CELL_OBSERVATION_INTERVAL.as_secs());
 const _: () = assert!(BAKE_SECONDS_MIN >= READY_OBSERVATION_AGE_MAX.as_secs() + 3);
 /// The maximum number of API tokens, in addition to the token in the configuration.
@@ -99,9 +102,9 @@ pub const LOAD_TEST_TRACE_BYTES_MAX: usize = 8 << 20;
 /// [`RENEWED_CELL_CERTIFICATE_VALIDITY`].
 pub const CELL_CERTIFICATE_RENEWAL_LEAD_TIME: Duration = Duration::from_hours(24);
 pub const RENEWED_CELL_CERTIFICATE_VALIDITY: Duration = Duration::from_hours(90 * 24);
-/// Deadline of a certification, after which it is stopped and the cell fails.
+/// How long a certification may run. After that it is stopped, and the cell is marked as failed.
 pub const CERTIFICATION_TIMEOUT: Duration = Duration::from_secs(6 * 60 * 60);
-/// The number of excluded cells that are listed in the recorded reason for a placement.
+/// The number of excluded cells that are listed in the record of why an account was placed in its cell.
 pub const EXCLUSION_REASONS_LISTED_MAX: usize = 32;
 /// The number of objects of a purged account that are deleted concurrently. After [`PURGE_PAGES_PER_ROUND`] pages of
 /// 1,000 objects, the purge switches to the next account.
@@ -114,14 +117,14 @@ pub const PURGE_OBJECT_LOCK_RETRY_PAUSE: Duration = Duration::from_hours(1);
 pub const UNDELETE_DAYS_MAX: u64 = 3_650;
 /// The value of the setting `cell.undo-days` in a new fleet.
 pub const NEW_FLEET_UNDO_DAYS: u64 = 7;
-/// The number of accounts or bucket names that are read in one batch when a cell is written off. Those that belong to
-/// the cell then go into one or more commands.
+/// The number of accounts or bucket names that are read from the directory in one batch when a cell is written off.
+/// Those that belong to the cell are then written off by one or more commands.
 pub const WRITE_OFF_SCAN_BATCH: usize = 1_000;
 // A batch may take at most a quarter of a Raft entry. A bucket name takes at most 64 bytes, including its length byte.
 const _: () = assert!(WRITE_OFF_SCAN_BATCH * 64 * 4 <= bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
 /// The number of accounts in one write-off command. It is small because each account has many records.
 pub const WRITE_OFF_ACCOUNTS_PER_COMMAND: usize = 50;
-/// The number of affected accounts that are listed before a cell is written off.
+/// The number of affected accounts that are shown to the operator before a cell is written off.
 pub const AFFECTED_ACCOUNTS_LISTED_MAX: usize = 20;
 /// The number of accounts of a recovered cell that are checked concurrently.
 pub const CONCURRENT_ACCOUNT_CHECKS: usize = 32;
@@ -132,8 +135,8 @@ pub const WRITTEN_OFF_BUCKETS_PER_RESPONSE: usize = 10_000;
 pub const REGIONS_MAX: usize = 16;
 /// Characters in the name of a region or of an anti-affinity group.
 pub const LABEL_CHARS_MAX: usize = 32;
-/// The number of attempts to stamp a cell when headroom is low, and the pause after the first attempt. The pause
-/// doubles with each attempt.
+/// The number of attempts to stamp a cell automatically when headroom is low, and the pause after the first attempt.
+/// The pause doubles with each attempt.
 pub const STAMP_ATTEMPTS_MAX: u32 = 4;
 pub const STAMP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
 /// Automatic stamping stops once this many cells have failed all their attempts. A single failure may be due to a bad
@@ -142,8 +145,8 @@ pub const FAILED_AUTO_STAMPS_MAX: usize = 2;
 /// The largest percentage of a cell's capacity that one account may reserve, so that capacity remains for other
 /// accounts.
 pub const ACCOUNT_SHARE_PERCENT_MAX: u64 = 50;
-/// The number of cells that are compared for a new account. It is small, so that one account's placement does not
-/// depend on the whole fleet.
+/// The number of candidate cells that are compared for a new account. It is small, so that one account's placement does
+/// not depend on the whole fleet.
 pub const PLACEMENT_CANDIDATES: usize = 3;
 /// The number of points of each cell on the placement hash ring. Changing it changes every placement.
 pub const HASH_RING_POINTS_PER_CELL: usize = 64;
@@ -155,39 +158,41 @@ pub const RECORD_BYTES_MAX: usize = 4 << 20;
 pub const RECORD_BYTES_MAX_V11: usize = 1 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
 const _: () = assert!(RECORD_BYTES_MAX_V11 < bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
-/// The batch sizes of a recovery: the bytes of records, the accounts, and the buckets in one command. Each command must
-/// fit one Raft entry.
+/// The batch sizes of a recovery of the directory. One command holds at most this many bytes of snapshot rows, this
+/// many accounts, or this many entries such as buckets and tombstones. Each command must fit one Raft entry.
 pub const IMPORT_BYTES_PER_COMMAND: usize = 256 << 10;
 pub const RECOVERY_ACCOUNTS_PER_COMMAND: usize = 200;
 pub const RECOVERY_ENTRIES_PER_COMMAND: usize = 1_000;
 /// The number of account import commands that a recovery proposes concurrently, so that they can share one sync of the
 /// Raft log.
 pub const CONCURRENT_ACCOUNT_IMPORTS: usize = 5;
-/// The number of admin tokens that a search for cells fetches concurrently. Each fetch may start a process.
+/// The number of cell admin tokens that are fetched concurrently while a recovery of the directory searches for cells.
+/// Each fetch may start a process.
 pub const CONCURRENT_TOKEN_FETCHES: usize = 32;
-/// Limits on the entries in the recovery notes, a summary of the fleet that every cell stores in case the directory is
-/// lost. The notes must fit one call of a cell's admin API.
+/// Limits on the cells, reserved bucket names, write-offs and backed-up accounts in the recovery notes. The notes are a
+/// summary of the fleet that every cell stores in case the directory is lost, and must fit one call of a cell's admin
+/// API.
 pub const RECOVERY_NOTES_CELLS_MAX: usize = 2_000;
-pub const RECOVERY_NOTES_NAMES_MAX: usize = 2_000;
+pub const RECOVERY_NOTES_BUCKET_NAMES_MAX: usize = 2_000;
 pub const RECOVERY_NOTES_WRITE_OFFS_MAX: usize = 20;
 pub const RECOVERY_NOTES_ACCOUNTS_MAX: usize = 2_000;
 /// The number of processes that the recovery notes list with their builds. The notes of a larger fleet record only
 /// finished rollouts.
 pub const RECOVERY_NOTES_PROCESSES_MAX: usize = 1_000;
-/// The maximum number of node addresses that an operator can give to a running recovery.
+/// The maximum number of node addresses that an operator can give to a running recovery of the directory.
 pub const OPERATOR_SUPPLIED_NODES_MAX: usize = 10_000;
-/// How long `control-plane recovery --finish` waits for the comparison with the cells that respond.
+/// How long `control-plane recovery --finish` waits until the directory has been compared with the cells that respond.
 pub const RECOVERY_FINISH_WAIT: Duration = Duration::from_secs(10);
-/// How long a responsive node may take to summarise its accounts and buckets.
+/// How long a responsive node may take to compute the digest of its accounts and buckets.
 pub const INVENTORY_DIGEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The concurrency of each stage in a comparison of the directory with the cells: identifying nodes, summarising cells,
-/// and listing the contents of cells.
+/// The concurrency of each stage in a comparison of the directory with the cells: identifying nodes, requesting a
+/// digest of each cell's accounts and buckets, and listing the contents of cells.
 pub const CONCURRENT_NODE_IDENTIFICATIONS: usize = 1_024;
 pub const CONCURRENT_DIGEST_REQUESTS: usize = 128;
 pub const CONCURRENT_CELL_LISTINGS: usize = 16;
 /// The maximum number of conflicts that a comparison of the directory with the cells reports.
 pub const RECOVERY_CONFLICTS_MAX: usize = 1_000;
-/// Interval between comparisons with cells that did not respond.
+/// The pause before the directory is compared again with cells that did not respond.
 pub const CELL_COMPARISON_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The number of node ids that are skipped when a cell's record is rebuilt from its nodes, because abandoned
 /// replacements may have used them.
@@ -197,12 +202,12 @@ pub const NODE_IDS_SKIPPED_ON_RECOVERY: u64 = 1_000;
 pub const SNAPSHOT_INTERVAL_SECONDS_MIN: u64 = 60;
 pub const SNAPSHOT_RETENTION_DAYS_MAX: u64 = 3_650;
 
-/// How many versions a router's table may be ahead of a directory that was restored to an earlier state.
+/// How many versions a router's routing table may be ahead of a directory that was restored to an earlier state.
 pub const ROUTING_VERSION_GAP_MAX: u64 = 1 << 53;
-/// The size of a generation's range of version numbers. A recovered directory starts a new generation, whose first
-/// version is the Unix time in seconds multiplied by this value. It is far more than the number of changes that the
-/// directory can make in a second, and small enough for versions to be exact in JSON and in metrics until the year
-/// 2242.
+/// The size of a generation, which is a range of routing and settings version numbers. A recovered directory starts a
+/// new generation, whose first version is the Unix time in seconds multiplied by this value. It is far more than the
+/// number of changes that the directory can make in a second, and small enough for versions to be exact in JSON and in
+/// metrics until the year 2242.
 pub const VERSIONS_PER_GENERATION: u64 = 1 << 20;
 
 /// The number of routing changes that are kept for the feed from which routers update their tables. A router that is
@@ -220,19 +225,19 @@ pub const ROUTING_FRESHNESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// this node refresh it at once.
 pub const ROUTING_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Connections to the API. Each node, router and host keeps a few open.
+/// The maximum number of connections to the API. Each node, router and host keeps a few open.
 pub const API_CONNECTIONS_MAX: usize = 65_536;
-/// Bytes of a request body of the API.
+/// The maximum size of a request body of the API.
 pub const BODY_BYTES_MAX: usize = 512 << 10;
 const _: () = assert!(CERTIFICATE_BYTES_MAX < BODY_BYTES_MAX);
-/// The maximum number of ACME certificate states in the directory. `apply` depends on this number, so changing it
-/// requires a new command.
+/// The maximum number of states of ACME (automatically issued TLS) certificates in the directory. The outcome of a
+/// logged command depends on this number, so changing it requires a new command.
 pub const ACME_STATES_MAX: usize = 64;
 /// The maximum size of one ACME certificate state, and of its id.
 pub const ACME_STATE_BYTES_MAX: usize = 96 << 10;
 pub const ACME_ID_BYTES_MAX: usize = 64;
 const _: () = assert!(2 * ACME_STATE_BYTES_MAX < BODY_BYTES_MAX);
-/// Deadline of one API request, except for long polls for routing changes and for stamping a cell.
+/// The timeout of one API request. It does not apply to stamping a cell, or to long polls for routing changes.
 pub const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Deadline of one command or read of the directory.
 pub const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -265,15 +270,17 @@ pub const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub const QUEUED_MESSAGE_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 // The request that started a creation must have timed out before the creation is rolled back.
 const _: () = assert!(CREATION_TIMEOUT.as_secs() > 2 * API_REQUEST_TIMEOUT.as_secs());
-/// The number of consecutive failed passes after which the error is recorded in the cell's operation.
+/// The number of consecutive failed passes of the cell controller after which the error is recorded in the cell's
+/// operation.
 pub const FAILED_PASSES_BEFORE_REPORT: u32 = 6;
 /// Interval between the passes of each controller.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a controller that is waiting checks whether this node is still leader. It also checks before each step.
 pub const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a controller is shown as failing after one of its concurrent tasks has failed.
-pub const WORKER_FAILURE_REPORT_DURATION: Duration = Duration::from_secs(5);
-/// The average number of cells with no lifecycle change in progress that the cell controller visits in one round.
+pub const TASK_FAILURE_REPORT_DURATION: Duration = Duration::from_secs(5);
+/// The average number of idle cells (those with no lifecycle change in progress) that the cell controller checks in one
+/// round.
 pub const IDLE_CELLS_CHECKED_PER_ROUND: usize = 32;
 
 /// A new node becomes a voter once it is at most this many entries behind the leader. A node that is further behind
@@ -281,7 +288,7 @@ pub const IDLE_CELLS_CHECKED_PER_ROUND: usize = 32;
 pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 1_000;
 /// How long a cell may stay in `Provisioning` or `Forming`.
 pub const STAMPING_STEP_TIMEOUT: Duration = Duration::from_secs(90);
-/// Like [`STAMPING_STEP_TIMEOUT`], for nodes on machines that must start first and fetch their build.
+/// Like [`STAMPING_STEP_TIMEOUT`], for nodes whose machines must first boot and download their build.
 pub const MACHINE_STARTUP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The timeout of `terraform init`. Every other Terraform step uses [`TERRAFORM_TIMEOUT`], which includes the creation
 /// of machines and the wait for another run's state lock ([`TERRAFORM_LOCK_TIMEOUT`]).
@@ -291,16 +298,16 @@ pub const TERRAFORM_LOCK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const _: () = assert!(TERRAFORM_LOCK_TIMEOUT.as_secs() < TERRAFORM_TIMEOUT.as_secs());
 /// How long an interrupted terraform may take to save its state.
 pub const TERRAFORM_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause after a failure of terraform before it is retried automatically, when a cell is removed or a node replaced.
+/// The pause before Terraform is run again after it has failed to remove a cell or to replace a node.
 pub const TERRAFORM_RETRY_PAUSE: Duration = Duration::from_secs(60);
-/// Attempts to apply a plan that becomes stale because of another terraform run.
+/// The number of attempts to apply a Terraform plan that becomes stale because of another Terraform run.
 pub const TERRAFORM_ATTEMPTS_MAX: u32 = 3;
 /// The number of lines and characters of Terraform's error output that are included in the reason for a failure.
 pub const TERRAFORM_ERROR_LINES_MAX: usize = 8;
 pub const TERRAFORM_ERROR_CHARS_MAX: usize = 600;
-/// Deadline of the command that prints a cell's admin token.
+/// The timeout of the external program that prints a cell's admin token.
 pub const TOKEN_COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
-/// The number of ports above the base port that are tried for one cell.
+/// The number of ports above the base port that the local provisioner tries for the nodes of one cell.
 pub const PORTS_TRIED_MAX: u16 = 10_000;
 /// The number of processes whose TLS certificates are tracked, and the number of certificates per process. The
 /// certificates that expire first are kept.
@@ -315,25 +322,28 @@ const _: () = assert!(
 /// The number of nodes that are queried concurrently for their full state. It exceeds the maximum number of nodes in a
 /// cell.
 pub const CONCURRENT_NODE_QUERIES: usize = 64;
-/// Age after which the state of a cell's nodes is unknown. Longer than two observations of a hung cell.
+/// The age after which a report of the state of a cell's nodes is no longer used. It is longer than two observations of
+/// a hung cell take.
 pub const CELL_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// The maximum number of cells that one health check queries directly because they have no recent observation.
 pub const UNOBSERVED_CELLS_QUERIED_MAX: usize = 16;
 /// Observations and probes of different cells start at staggered times. This is the maximum delay between two
 /// successive cells.
 pub const STAGGER_DELAY_MAX: Duration = Duration::from_millis(50);
-/// Routers through which a cell is probed in one round.
+/// The number of routers through which a cell is probed in one round.
 pub const ROUTERS_PER_PROBE: usize = 2;
-/// How long the headroom controller relies on a verified certificate while nothing about its cell changes.
+/// How long the headroom controller reuses the result of verifying a cell's certificate, as long as nothing about the
+/// cell changes.
 pub const CERTIFICATE_VERIFICATION_TTL: Duration = Duration::from_secs(60);
-/// How often the metrics of the fleet's problems are updated.
-pub const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
+/// How often the metrics that count the fleet's health problems are updated.
+pub const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// A region with less free capacity than this, in percent of one cell, is reported as a problem, regardless of the
 /// threshold for automatic stamping.
 pub const HEADROOM_LOW_PERCENT: u64 = 20;
 /// The maximum number of health problems that are kept and displayed.
 pub const HEALTH_PROBLEMS_MAX: usize = 1_000;
-/// The minimum time between two freshness markers of one cell is this value multiplied by the number of cells.
+/// A freshness marker is a timestamp that reveals a rollback of a cell's disks. The minimum time between two markers of
+/// one cell is this value multiplied by the number of cells.
 pub const FRESHNESS_MARKER_INTERVAL_PER_CELL: Duration = Duration::from_millis(100);
 /// How long `bulkhead health` reports that a cell was started from outdated copies of its disks.
 pub const DISK_ROLLBACK_REPORT_DURATION: Duration = Duration::from_hours(24);
@@ -343,39 +353,39 @@ pub const RETIRED_CELL_CONTACT_REPORT_DURATION: Duration = Duration::from_secs(9
 /// A router or control plane node that has not reported for this long is considered down.
 pub const PROCESS_DOWN_AFTER: Duration = Duration::from_secs(6);
 const _: () = assert!(
-    PROCESS_DOWN_AFTER.as_secs() + HEALTH_INTERVAL.as_secs() < 10,
+    PROCESS_DOWN_AFTER.as_secs() + HEALTH_CHECK_INTERVAL.as_secs() < 10,
     "every fault is reported within ten seconds"
 );
 /// The number of consecutive failures after which a background job is reported as a problem.
 pub const JOB_FAILURES_BEFORE_REPORT: u32 = 3;
-/// An operation without a new step for this long is stuck.
+/// An operation that has recorded no progress for this long is considered stuck.
 pub const OPERATION_STUCK_AFTER: Duration = Duration::from_secs(20 * 60);
 /// The number of recent operations that a health check examines.
 pub const OPERATIONS_PER_HEALTH_CHECK: usize = 100;
-/// How long the certificates of a process are kept after it stops reporting them. The process may have been removed, or
-/// its certificate may have expired.
+/// How long the reported TLS certificates of a process are remembered after it stops reporting them. The process may
+/// have been removed, or its certificate may have expired.
 pub const TLS_REPORT_RETENTION: Duration = Duration::from_hours(7 * 24);
 /// Pause between two checks of an awaited condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of changed keys that are tracked for one reader of a table. After more changes, the reader reads the
-/// whole table again.
-pub const TRACKED_KEYS_MAX: usize = 100_000;
+/// The number of changed keys that are tracked for one reader of a directory table. After more changes, the reader
+/// reads the whole table again.
+pub const TRACKED_CHANGED_KEYS_MAX: usize = 100_000;
 /// The size of the directory's block cache.
 pub const DIRECTORY_CACHE_BYTES: u64 = 32 << 20;
-/// Log bytes after which the directory takes a checkpoint.
+/// The number of bytes of Raft log after which the directory takes a checkpoint.
 pub const DIRECTORY_CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 /// How long background work may take to finish at shutdown.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// A disk is slow when its p99 latency exceeds both this multiple of the median of its cell's nodes and
+/// A disk is slow when its p99 latency exceeds both this multiple of the median for its cell and
 /// [`SLOW_DISK_MIN_MICROSECONDS`]. Disks with fewer than [`SLOW_DISK_SAMPLES_MIN`] operations in the last minute are
 /// not evaluated.
 pub const SLOW_DISK_RATIO: u64 = 4;
 pub const SLOW_DISK_MIN_MICROSECONDS: u64 = 20_000;
 pub const SLOW_DISK_SAMPLES_MIN: u64 = 100;
 
-/// The number of cells whose change journals one call searches concurrently.
-pub const CONCURRENT_CELL_SEARCHES: usize = 32;
+/// The number of cells whose request journals one API call searches concurrently.
+pub const CONCURRENT_JOURNAL_SEARCHES: usize = 32;
 /// The default number of seconds between two rounds of probes.
 pub const PROBE_INTERVAL_SECONDS_DEFAULT: u64 = 5;
 /// The maximum number of seconds between two rounds of probes.
@@ -391,7 +401,7 @@ pub const PROBE_RESULT_AGE_MAX: Duration = Duration::from_secs(3 * PROBE_INTERVA
 /// Probes that have been failing for this long are reported as a problem.
 pub const PROBE_FAILURE_REPORT_AFTER: Duration = Duration::from_secs(10);
 /// A cell counts as having an outage if at least this percentage of tenant requests failed in each of the last
-/// [`OUTAGE_INTERVALS`] intervals that had any requests.
+/// [`OUTAGE_INTERVALS`] measurement intervals that had any requests.
 pub const OUTAGE_FAILURE_PERCENT: u64 = 5;
 /// The number of intervals in which [`OUTAGE_FAILURE_PERCENT`] must be reached. An election or a restart affects at
 /// most two.
@@ -416,7 +426,7 @@ pub const MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// again, in case the clock has jumped.
 pub const COPY_EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A move, a kept copy or a node replacement that has been failing or waiting for this long is reported to operators.
-/// It is longer than a Raft election.
+/// This time is longer than a Raft election takes.
 pub const STALL_REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The pacing of a cell drain: the accounts in one batch, the pause between batches, the pause between full scans, and
 /// the pause before an account that could not move is retried.
@@ -424,10 +434,11 @@ pub const DRAIN_BATCH_ACCOUNTS: usize = 4_096;
 pub const DRAIN_BATCH_PAUSE: Duration = Duration::from_millis(50);
 pub const DRAIN_SCAN_PAUSE: Duration = Duration::from_secs(1);
 pub const DRAIN_RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// Finished moves are kept for as long as their copies, but at least this long. The next two constants limit how many
-/// moves are listed, and how many one command deletes.
+/// The record of a finished move is kept for as long as the copy that the move left in the source cell, but at least
+/// this long. The next two constants limit how many moves are listed, and how many records one command deletes.
 pub const FINISHED_MOVE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 pub const MOVES_LISTED_MAX: usize = 1_000;
 pub const MOVES_DELETED_PER_COMMAND: usize = 4_096;
-/// How often the records of old moves are deleted, and proposed moves are started.
+/// How often the records of old moves are deleted, and the moves that the control plane proposes automatically are
+/// started.
 pub const MOVES_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);

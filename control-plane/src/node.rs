@@ -32,7 +32,7 @@ use crate::{
         Provisioner, local::files::FleetNodeSettings, nodes::NodeProvisioner, rollout_provisioner::RolloutProvisioner,
     },
     recovery::controller::{
-        DirectoryReconciler, RecoveryJob, send_notes::RecoveryNotesSender, snapshots::SnapshotJob,
+        DirectoryReconciler, RecoveryJob, recovery_notes_sender::RecoveryNotesSender, snapshots::SnapshotJob,
         write_off::WriteOffController,
     },
     rollouts::controller::RolloutController,
@@ -45,7 +45,7 @@ use crate::{
         },
         moves::controller::MoveController,
         replication,
-        standbys::controller::{change_source, workers::StandbyController, written_off::WrittenOffCellController},
+        standbys::controller::{source_change, tasks::StandbyController, written_off::WrittenOffCellController},
         workers::controller::WorkerTracker,
     },
 };
@@ -100,7 +100,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the directory, forms its Raft group if this node is the first member, serves the API, and starts the jobs.
+    /// Opens the directory, forms its Raft group if this node is the first member of a new fleet, serves the API, and
+    /// starts the jobs.
     ///
     /// # Errors
     /// Returns a [`StartError`] if any of these steps fails.
@@ -129,8 +130,9 @@ impl Node {
         BootstrapMode::check_can_start(&config.data)?;
 
         let replica = open_replica(&config, simulated.as_ref(), &transport, &env).await?;
-        // Refuse to start without data, unless a bootstrap mode was requested. Test for a formed Raft group rather than
-        // for files, because a process that crashed before forming the group leaves files but no data.
+        // Refuse to start without data, unless the operator has asked for that with a `BootstrapMode`, such as starting
+        // a new fleet or joining one. Test for a formed Raft group rather than for files, because a process that
+        // crashed before forming the group leaves files but no data.
         if BootstrapMode::load(&config.data)?.is_none() && !replica.is_formed().await? {
             replica.shutdown().await;
             return Err(BootstrapError::NoData { data_dir: config.data }.into());
@@ -170,7 +172,7 @@ impl Node {
         let cell_admin =
             CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
         let cx = Context {
-            dispatcher: new_transfer_dispatcher(&config, &directory, &cell_admin, &provisioner, &env),
+            transfer_dispatcher: new_transfer_dispatcher(&config, &directory, &cell_admin, &provisioner, &env),
             cell_admin,
             directory,
             provisioner,
@@ -212,7 +214,8 @@ impl Node {
         let notify_systemd_when_ready = health::notify_systemd(Arc::clone(&readiness_check));
         let routes = server::build_api_router(cx.clone(), publisher, tokens)
             .merge(health::routes(with_fleet_gauges(metrics, cx), readiness_check));
-        let api_server = http::serve(&env, config.api, api_options().with_transport_security(&transport), routes);
+        let api_server =
+            http::serve(&env, config.api, api_listener_options().with_transport_security(&transport), routes);
         let api_server = api_server.await.map_err(listen_error(config.api))?;
         env.tasks.spawn("tell systemd", notify_systemd_when_ready);
         Ok(Self { env, replica, servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect() })
@@ -281,7 +284,7 @@ fn new_transfer_dispatcher(
     Dispatcher::new(directory.clone(), cell_admin.clone(), location, config.moves.bytes_per_second, env.clone())
 }
 
-fn api_options() -> ListenerOptions {
+fn api_listener_options() -> ListenerOptions {
     ListenerOptions {
         connections_max: API_CONNECTIONS_MAX,
         connections_per_source_max: API_CONNECTIONS_MAX,
@@ -289,7 +292,7 @@ fn api_options() -> ListenerOptions {
     }
 }
 
-/// Starts the listener for joining hosts, if the fleet has hosts.
+/// Starts the listener through which new hosts join the fleet, if the fleet runs on hosts.
 async fn start_enrolment_server(cx: &Context, tls: Option<&TlsConfig>) -> Result<Option<ServerHandle>, StartError> {
     let Some((hosts, TlsConfig { certificate, key, .. })) = cx.provisioner.host_provisioner().zip(tls.cloned()) else {
         return Ok(None);
@@ -395,7 +398,7 @@ fn start_jobs(
     cx.start_controller(WorkerTracker::new(cx.clone()));
     cx.start_pool_controller(MoveController::new(
         Arc::clone(&inspection_permits),
-        change_source::change_source_of_standbys,
+        source_change::change_source_of_standbys,
     ));
     cx.start_pool_controller(StandbyController::new(inspection_permits));
     cx.start_pool_controller(BackupController::default());

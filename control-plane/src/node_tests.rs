@@ -38,7 +38,7 @@ fn address(node: u64, port: u16) -> SocketAddr {
 fn members() -> Vec<Member> {
     let member = |node| Member {
         node: NodeId(node),
-        az: format!("az-{node}").parse().expect("a label"),
+        az: format!("az-{node}").parse().expect("a valid name"),
         peer_address: address(node, 9003),
     };
     (1..=3).map(member).collect()
@@ -55,7 +55,7 @@ fn config(dir: &Path, node: u64) -> Config {
     let local = LocalConfig {
         cells_dir: data_dir.join("cells"),
         run_dir: data_dir.join("run"),
-        // No cell can be started here: these tests are about the directory.
+        // This path does not exist, so no cell can start. These tests need only the control plane's own database.
         binaries_dir: data_dir.join("nothing"),
         port_base: 9100,
         node_addresses: Vec::new(),
@@ -116,7 +116,7 @@ fn api_client(nodes: &[u64]) -> FailoverClient {
 /// Requests a new cell through `node`, and waits until the leader has recorded the cell and failed to start it.
 async fn request_cell_and_await_failure(node: u64, name: &str) {
     let request =
-        StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None, blueprint_text: None };
+        StampCell { name: name.parse().expect("a valid name"), blueprint: "dev".into(), region: None, blueprint_text: None };
     let operation: Result<Operation, _> =
         api_client(&[node]).call_json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
     let path = format!("/v1/operations/{}", operation.expect("the request is accepted").id);
@@ -142,7 +142,7 @@ async fn list_cells(node: u64) -> Vec<CellId> {
     cells
 }
 
-/// Waits until `node` is not ready, and returns its reason.
+/// Waits until `node` reports that it is not ready, and returns the reason that it gives.
 async fn wait_until_unready(node: u64) -> String {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
@@ -175,7 +175,7 @@ async fn sign_in(node: u64) -> Token {
 }
 
 fn cell_ids(names: &[&str]) -> Vec<CellId> {
-    names.iter().map(|name| name.parse().expect("a label")).collect()
+    names.iter().map(|name| name.parse().expect("a valid name")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,5 @@
-//! Generation of access keys. A secret is handed to the cell and to the caller, and stored nowhere else in the control
-//! plane.
+//! Generates access keys and tokens. The secret of an access key is handed to the cell and to the caller, and is not
+//! stored in the control plane.
 
 use bulkhead_model::AccessKeyId;
 use bulkhead_service::env::Rng;

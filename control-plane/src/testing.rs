@@ -6,7 +6,7 @@ use crate::{
     cell_client::CellAdminClient,
     certification::{
         CertificateVerifier,
-        gate::tests::{SIGNING_KEY_SEED, passing_statement, signed_document},
+        verification::tests::{SIGNING_KEY_SEED, passing_statement, signed_document},
     },
     context::{
         Context, cell_monitor::CellMonitor, config::HeadroomConfig, directory_verification::DirectoryVerification,
@@ -65,7 +65,7 @@ pub const BLUEPRINT: &str = include_str!("../../blueprints/dev.toml");
 
 type SharedFakeCell = Arc<Mutex<cell::FakeCell>>;
 
-/// The directory's state machine in a build that supports format versions only up to the given one.
+/// The directory's state machine, simulating a build whose newest supported format version is the given number.
 struct FormatLimitedStateMachine(u8);
 
 impl StateMachine for FormatLimitedStateMachine {
@@ -87,7 +87,7 @@ pub struct ControlPlaneFixture {
     pub cx: Context,
     pub fake_cell: SharedFakeCell,
     api_router: Router,
-    publisher: Arc<RoutingPublisher>,
+    routing_publisher: Arc<RoutingPublisher>,
     pub temp_dir: TempDir,
     pub cell_admin_address: SocketAddr,
 }
@@ -99,7 +99,8 @@ impl ControlPlaneFixture {
         fixture
     }
 
-    /// Starts a node that has not yet compared its directory with the cells.
+    /// Starts a node that has not yet compared its directory with the contents of the cells, as every node must at
+    /// startup.
     pub async fn start_with_unverified_directory() -> Self {
         Self::start_with_state_machine(Arc::new(DirectoryMachine)).await
     }
@@ -132,7 +133,7 @@ impl ControlPlaneFixture {
             is_single_machine: false,
         };
         let cx = Context {
-            dispatcher: Dispatcher::new(directory.clone(), cell_admin.clone(), location, 1 << 30, env.clone()),
+            transfer_dispatcher: Dispatcher::new(directory.clone(), cell_admin.clone(), location, 1 << 30, env.clone()),
             cell_admin,
             provisioner,
             certificate_verifier: CertificateVerifier::with_key(
@@ -162,18 +163,19 @@ impl ControlPlaneFixture {
             api_addresses: Vec::new(),
         };
 
-        let publisher = Arc::new(RoutingPublisher::new());
-        cx.job_runner.start(RoutingTableJob(Arc::clone(&publisher), cx.directory.clone()));
-        let api_router = build_api_router(&cx, &publisher);
-        let fixture = Self { cx, fake_cell: cell, api_router, publisher, temp_dir, cell_admin_address: admin_address };
+        let routing_publisher = Arc::new(RoutingPublisher::new());
+        cx.job_runner.start(RoutingTableJob(Arc::clone(&routing_publisher), cx.directory.clone()));
+        let api_router = build_api_router(&cx, &routing_publisher);
+        let fixture =
+            Self { cx, fake_cell: cell, api_router, routing_publisher, temp_dir, cell_admin_address: admin_address };
         fixture.add_cell("c1", "us-east-1", 100).await;
         fixture
     }
 
-    /// Adds a certified cell with the simulated admin API.
+    /// Adds a certified cell. All cells share the same simulated admin API.
     pub async fn add_cell(&self, name: &str, region: &str, account_capacity: u64) {
-        let cell: CellId = name.parse().expect("a label");
-        let az = "az-a".parse().expect("a label");
+        let cell: CellId = name.parse().expect("a valid name");
+        let az = "az-a".parse().expect("a valid name");
         let node = CellNode { node: NodeId(1), az, s3: loopback(), admin: self.cell_admin_address, peer: loopback() };
         let cell_dir = self.cells_dir().join(name);
         std::fs::create_dir_all(&cell_dir).expect("writable");
@@ -198,13 +200,13 @@ impl ControlPlaneFixture {
 
     /// Changes the state of a cell.
     pub async fn set_cell_state(&self, name: &str, to: CellState) {
-        let cell: CellId = name.parse().expect("a label");
+        let cell: CellId = name.parse().expect("a valid name");
         let state_entered_at = self.cell_record(name).state_entered_at;
         self.propose(Command::AdvanceCellState {
             cell,
             expected_state_entered_at: state_entered_at,
             to,
-            note: "moved by a test".into(),
+            progress_message: "moved by a test".into(),
         })
         .await;
     }
@@ -212,7 +214,7 @@ impl ControlPlaneFixture {
     /// A valid certificate for a simulated cell.
     pub fn certificate(&self, name: &str) -> String {
         let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-        signed_document(passing_statement(&name.parse().expect("a label"), &hash, BUILD, self.cx.env.clock.wall_time()))
+        signed_document(passing_statement(&name.parse().expect("a valid name"), &hash, BUILD, self.cx.env.clock.wall_time()))
     }
 
     /// Records a certificate as if it had passed verification.
@@ -227,13 +229,13 @@ impl ControlPlaneFixture {
             expires_at: statement.expires_at,
         };
 
-        let cell = name.parse().expect("a label");
+        let cell = name.parse().expect("a valid name");
         self.propose(Command::CertifyCell { cell, certificate_summary, document: document.into() }).await;
     }
 
     /// A cell's record.
     pub fn cell_record(&self, name: &str) -> crate::directory::record::Cell {
-        let cell: CellId = name.parse().expect("a label");
+        let cell: CellId = name.parse().expect("a valid name");
         self.cx.directory.local_cell(&cell).expect("readable").expect("requested")
     }
 
@@ -254,13 +256,13 @@ impl ControlPlaneFixture {
     /// Makes the API use this DNS configuration from now on.
     pub fn enable_dns(&mut self, dns: DnsConfig) {
         self.cx.dns_config = Some(Arc::new(dns));
-        self.api_router = build_api_router(&self.cx, &self.publisher);
+        self.api_router = build_api_router(&self.cx, &self.routing_publisher);
     }
 
-    /// Accounts that are deleted with their data from now on can be undeleted for a week.
+    /// Sets the undelete window to seven days for accounts that are deleted with their data from now on.
     pub fn allow_undelete_for_a_week(&mut self) {
         self.cx.undelete_window_days = 7;
-        self.api_router = build_api_router(&self.cx, &self.publisher);
+        self.api_router = build_api_router(&self.cx, &self.routing_publisher);
     }
 
     /// Calls the API with the admin token.
@@ -326,8 +328,8 @@ impl ControlPlaneFixture {
     }
 }
 
-fn build_api_router(cx: &Context, publisher: &Arc<RoutingPublisher>) -> Router {
-    crate::server::build_api_router(cx.clone(), Arc::clone(publisher), test_tokens(&cx.env))
+fn build_api_router(cx: &Context, routing_publisher: &Arc<RoutingPublisher>) -> Router {
+    crate::server::build_api_router(cx.clone(), Arc::clone(routing_publisher), test_tokens(&cx.env))
 }
 
 pub fn test_tokens(env: &Env) -> ConfiguredTokens {
@@ -343,7 +345,7 @@ pub fn test_tokens(env: &Env) -> ConfiguredTokens {
 
 async fn open_replica(temp_dir: &TempDir, state_machine: Arc<dyn StateMachine>, env: &Env) -> Replica {
     let node = NodeId(1);
-    let az = "az-a".parse().expect("a label");
+    let az = "az-a".parse().expect("a valid name");
     let peer = loopback();
     let config = ReplicaConfig {
         dir: temp_dir.path().join("directory"),
@@ -363,7 +365,7 @@ async fn open_replica(temp_dir: &TempDir, state_machine: Arc<dyn StateMachine>, 
     replica
 }
 
-/// A provisioner whose programs do not exist, so that every start fails.
+/// Returns a provisioner whose binaries directory does not exist, so that every attempt to start a node fails.
 fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
     let config = LocalConfig {
         cells_dir: temp_dir.join("cells"),

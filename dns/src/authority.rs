@@ -1,6 +1,6 @@
 //! Finds the records that answer a DNS query. Performs no I/O.
 
-use crate::{limits::ADDRESS_TTL_SECONDS, nodes::NodeTracker, zone::CurrentZone};
+use crate::{limits::ADDRESS_TTL_SECONDS, node_tracker::NodeTracker, zone::CurrentZone};
 use bulkhead_model::AccountId;
 use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::env::Rng;
@@ -41,8 +41,8 @@ impl Authority {
             return LookupResult::Rejected;
         }
 
-        // Read the flag before the table. In the opposite order, an old table could be paired with a newer flag and be
-        // mistaken for authoritative.
+        // Read whether the routing table is authoritative (complete and up to date) before reading the table. In the
+        // opposite order, an old table could be paired with a newer flag and be mistaken for authoritative.
         let is_authoritative = self.routing_table.is_authoritative();
         let table = self.routing_table.snapshot();
         let soa = || zone.soa(table.version);
@@ -65,8 +65,8 @@ impl Authority {
             return LookupResult::NoData { soa: soa() };
         }
 
-        let Some(routes) = table.cells.get(&account_route.cell) else { return LookupResult::CannotAnswer };
-        let addresses = self.node_tracker.addresses(account, &account_route.cell, routes);
+        let Some(node_routes) = table.cells.get(&account_route.cell) else { return LookupResult::CannotAnswer };
+        let addresses = self.node_tracker.account_addresses(account, &account_route.cell, node_routes);
         if addresses.is_empty() {
             return LookupResult::CannotAnswer;
         }

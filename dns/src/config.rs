@@ -1,6 +1,6 @@
 //! The DNS server's configuration file. The zone itself is configured in the control plane.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_service::{
     config::{DocumentedConfig, Validate},

@@ -9,7 +9,7 @@ pub mod config;
 mod limits;
 mod listeners;
 mod message;
-mod nodes;
+mod node_tracker;
 #[cfg(test)]
 mod tests;
 mod zone;
@@ -27,28 +27,28 @@ use bulkhead_service::{
     tls::TransportSecurity,
 };
 use config::Config;
-use nodes::NodeTracker;
+use node_tracker::NodeTracker;
 use std::sync::Arc;
 use zone::CurrentZone;
 
-/// Starts the server from its saved state, and returns the admin listener.
+/// Starts the DNS server from its saved state. Returns the HTTP server for health checks and metrics.
 async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
     let transport_security = TransportSecurity::open(config.tls.as_ref(), &[config.admin], env)?;
     let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client.clone(), &config.control_plane);
 
-    let saved_table = routing::load(&config.data).unwrap_or_else(|error| {
+    let saved_routing_table = routing::load(&config.data).unwrap_or_else(|error| {
         tracing::error!(%error, "starting without a routing table");
         None
     });
 
-    let table = Arc::new(SharedRoutingTable::new(saved_table.unwrap_or_default(), Box::new(|_| {})));
+    let routing_table = Arc::new(SharedRoutingTable::new(saved_routing_table.unwrap_or_default(), Box::new(|_| {})));
     let zone = CurrentZone::load(&config.data);
-    let node_tracker = NodeTracker::start(env, Arc::clone(&table), nodes::http_probe(client));
+    let node_tracker = NodeTracker::start(env, Arc::clone(&routing_table), node_tracker::http_probe(client));
     let authority = Arc::new(Authority {
         zone: zone.clone(),
-        routing_table: Arc::clone(&table),
+        routing_table: Arc::clone(&routing_table),
         node_tracker,
         rng: env.rng.clone(),
     });
@@ -62,8 +62,14 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
         "zone",
         Arc::clone(&fleet_membership).run_when_control_plane_allowed(env.clone(), zone_sync),
     );
-    routing::TableSync { env: env.clone(), table, control_plane, data_dir: config.data.clone(), fleet_membership }
-        .start();
+    routing::TableSync {
+        env: env.clone(),
+        table: routing_table,
+        control_plane,
+        data_dir: config.data.clone(),
+        fleet_membership,
+    }
+    .start();
 
     let readiness_check: ReadinessCheck = Arc::new(move || authority.unmet_readiness_conditions());
     spawn_until_stopped(env, "tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
@@ -79,8 +85,8 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
 
 /// Spawns a task that is cancelled at shutdown.
 fn spawn_until_stopped(env: &Env, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    let stopping = env.tasks.stop_token();
+    let stop_token = env.tasks.stop_token();
     env.tasks.spawn(name, async move {
-        stopping.run_until_cancelled(work).await;
+        stop_token.run_until_cancelled(work).await;
     });
 }

@@ -17,7 +17,7 @@ const _: () = assert!(PROBE_INTERVAL.as_secs() + PROBE_TIMEOUT.as_secs() + (ADDR
 pub const SOA_TTL_SECONDS: u32 = 5;
 pub const NS_TTL_SECONDS: u32 = 3600;
 
-/// The pause between two requests for the zone.
+/// The pause between two requests to the control plane for the DNS zone.
 pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between two requests for the zone while no zone is known yet.
 pub const ZONE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(1);

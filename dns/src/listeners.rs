@@ -6,7 +6,7 @@ use crate::{
     message::{Transport, respond},
     spawn_until_stopped,
 };
-use bulkhead_service::{Env, http::sources::SourceLimiter};
+use bulkhead_service::{Env, http::source_limiter::SourceLimiter};
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -27,11 +27,13 @@ pub async fn start(env: &Env, address: SocketAddr, authority: &Arc<Authority>) -
 async fn serve_udp(socket: UdpSocket, authority: Arc<Authority>) {
     let mut buffer = vec![0; MESSAGE_BYTES_MAX.into()];
     loop {
-        let Some((length, client)) = pause_on_error(socket.recv_from(&mut buffer).await).await else { continue };
+        let Some((length, client_address)) = pause_on_error(socket.recv_from(&mut buffer).await).await else {
+            continue;
+        };
         if let Some(response) = respond(&authority, &buffer[..length], Transport::Udp)
-            && let Err(error) = socket.send_to(&response, client).await
+            && let Err(error) = socket.send_to(&response, client_address).await
         {
-            tracing::debug!(%error, %client, "cannot send a DNS response");
+            tracing::debug!(%error, client = %client_address, "cannot send a DNS response");
         }
     }
 }
@@ -40,9 +42,11 @@ async fn serve_tcp(env: Env, listener: TcpListener, authority: Arc<Authority>) {
     let connection_permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let source_limiter = SourceLimiter::new(CONNECTIONS_PER_SOURCE_MAX);
     loop {
-        let Some((stream, client)) = pause_on_error(listener.accept().await).await else { continue };
-        let Some(permits) =
-            Arc::clone(&connection_permits).try_acquire_owned().ok().zip(source_limiter.try_acquire(client.ip()))
+        let Some((stream, client_address)) = pause_on_error(listener.accept().await).await else { continue };
+        let Some(permits) = Arc::clone(&connection_permits)
+            .try_acquire_owned()
+            .ok()
+            .zip(source_limiter.try_acquire(client_address.ip()))
         else {
             metrics::counter!("bulkhead_dns_connections_refused_total").increment(1);
             continue;
@@ -51,7 +55,7 @@ async fn serve_tcp(env: Env, listener: TcpListener, authority: Arc<Authority>) {
         let authority = Arc::clone(&authority);
         spawn_until_stopped(&env, "dns connection", async move {
             let reason = serve_connection(stream, &authority).await;
-            tracing::debug!(%reason, %client, "closed a DNS connection");
+            tracing::debug!(%reason, client = %client_address, "closed a DNS connection");
             drop(permits);
         });
     }

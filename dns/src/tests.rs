@@ -1,10 +1,11 @@
-//! Tests of the server with scripted nodes and a paused clock.
+//! Tests of the DNS server with a paused clock, and with simulated nodes whose responses to health probes the tests
+//! control.
 
 use crate::{
     authority::Authority,
     listeners::serve_connection,
     message::{Transport, respond},
-    nodes::{NodeTracker, Probe},
+    node_tracker::{NodeTracker, ProbeFn},
     zone::{CurrentZone, Zone},
 };
 use bulkhead_model::{
@@ -40,14 +41,14 @@ enum Fault {
 }
 
 #[derive(Default)]
-struct ProbeScript {
+struct SimulatedNodes {
     faults: HashMap<SocketAddr, Fault>,
     probe_count: usize,
 }
 
 struct TestFleet {
     authority: Authority,
-    script: Arc<Mutex<ProbeScript>>,
+    simulated_nodes: Arc<Mutex<SimulatedNodes>>,
 }
 
 fn account() -> AccountId {
@@ -76,7 +77,7 @@ fn routes(cell: u16, nodes: u16) -> Vec<NodeRoute> {
         .collect()
 }
 
-async fn scripted_status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
+async fn simulated_status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
     let cell = match fault {
         Some(Fault::Dead) => return Err(ClientError::ConnectionLost("connection reset".into())),
         Some(Fault::Hung) => std::future::pending().await,
@@ -105,16 +106,16 @@ impl TestFleet {
     /// A fleet whose only account is in cell 1.
     fn new(cells: u16, nodes: u16) -> Self {
         let env = Env::for_tests(1);
-        let script = Arc::<Mutex<ProbeScript>>::default();
+        let simulated_nodes = Arc::<Mutex<SimulatedNodes>>::default();
         let cells = (1..=cells).map(|cell| (cell_id(cell), routes(cell, nodes))).collect();
         let table =
             Arc::new(SharedRoutingTable::new(RoutingTable { cells, ..RoutingTable::default() }, Box::new(|_| {})));
-        let shared_script = Arc::clone(&script);
+        let probed_nodes = Arc::clone(&simulated_nodes);
 
-        let probe: Probe = Box::new(move |address| {
-            let mut script = shared_script.lock();
-            script.probe_count += 1;
-            Box::pin(scripted_status(address, script.faults.get(&address).copied()))
+        let probe: ProbeFn = Box::new(move |address| {
+            let mut simulated_nodes = probed_nodes.lock();
+            simulated_nodes.probe_count += 1;
+            Box::pin(simulated_status(address, simulated_nodes.faults.get(&address).copied()))
         });
 
         let node_tracker = NodeTracker::start(&env, Arc::clone(&table), probe);
@@ -122,21 +123,22 @@ impl TestFleet {
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
 
-        let fleet = Self { authority: Authority { zone, routing_table: table, node_tracker, rng: env.rng }, script };
-        fleet.apply(RoutingChange::Account {
+        let fleet =
+            Self { authority: Authority { zone, routing_table: table, node_tracker, rng: env.rng }, simulated_nodes };
+        fleet.apply_routing_change(RoutingChange::Account {
             account: account(),
             route: AccountRoute { cell: cell_id(1), epoch: Epoch(1) },
         });
         fleet
     }
 
-    fn apply(&self, change: RoutingChange) {
+    fn apply_routing_change(&self, change: RoutingChange) {
         let table = &self.authority.routing_table;
         table.apply_changes(vec![VersionedChange { version: table.snapshot().version + 1, change }]);
     }
 
     fn inject_fault(&self, cell: u16, node: u16, fault: Fault) {
-        self.script.lock().faults.insert(address(cell, node), fault);
+        self.simulated_nodes.lock().faults.insert(address(cell, node), fault);
     }
 
     fn send(&self, request: &Message, transport: Transport) -> Message {
@@ -155,7 +157,7 @@ impl TestFleet {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_node_is_dropped_within_ten_seconds_and_returns_on_recovery() {
+async fn failed_node_is_omitted_within_ten_seconds_and_returns_on_recovery() {
     for fault in [Fault::Dead, Fault::Hung, Fault::NotReady, Fault::AddressReused] {
         for offset_ms in (10..4000).step_by(250) {
             let fleet = TestFleet::new(1, 3);
@@ -164,7 +166,7 @@ async fn failed_node_is_dropped_within_ten_seconds_and_returns_on_recovery() {
             fleet.inject_fault(1, 2, fault);
             sleep(Duration::from_secs((10 - ttl).into())).await;
             assert_eq!(fleet.resolved_nodes(), [1, 3].into(), "{fault:?} after {offset_ms} ms");
-            fleet.script.lock().faults.clear();
+            fleet.simulated_nodes.lock().faults.clear();
             wait_for_probes().await;
             assert_eq!(fleet.resolved_nodes(), [1, 2, 3].into());
         }
@@ -186,22 +188,22 @@ async fn thousand_hung_cells_do_not_delay_the_probes_of_another() {
 async fn probes_track_changes_to_cell_membership() {
     let fleet = TestFleet::new(1, 3);
     wait_for_probes().await;
-    fleet.apply(RoutingChange::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
+    fleet.apply_routing_change(RoutingChange::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
     assert_eq!(fleet.resolved_nodes(), [2, 3].into());
     wait_for_probes().await;
     assert_eq!(fleet.resolved_nodes(), [2, 3, 4].into());
-    fleet.apply(RoutingChange::CellRemoved { cell: cell_id(1) });
-    fleet.script.lock().probe_count = 0;
+    fleet.apply_routing_change(RoutingChange::CellRemoved { cell: cell_id(1) });
+    fleet.simulated_nodes.lock().probe_count = 0;
     wait_for_probes().await;
-    assert_eq!(fleet.script.lock().probe_count, 0);
+    assert_eq!(fleet.simulated_nodes.lock().probe_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn account_resolves_to_its_assigned_nodes_until_all_are_down() {
     let fleet = TestFleet::new(1, 9);
-    let members: Vec<_> = routes(1, 9).into_iter().map(|route| (route.az, route.node)).collect();
+    let azs_and_nodes: Vec<_> = routes(1, 9).into_iter().map(|route| (route.az, route.node)).collect();
     let assigned_nodes: BTreeSet<_> =
-        shuffle_sharding::nodes_for_account(account(), &members).values().map(|node| node.0 as u16).collect();
+        shuffle_sharding::nodes_for_account(account(), &azs_and_nodes).values().map(|node| node.0 as u16).collect();
     for &node in &assigned_nodes {
         wait_for_probes().await;
         assert_eq!(fleet.resolved_nodes(), assigned_nodes.range(node..).copied().collect());
@@ -227,10 +229,10 @@ async fn cell_without_a_ready_node_resolves_to_its_healthiest_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_account_gets_nxdomain_only_from_a_current_table() {
+async fn unknown_account_gets_nxdomain_only_if_routing_table_is_up_to_date() {
     let fleet = TestFleet::new(1, 3);
-    for (is_current, code) in [(true, ResponseCode::NXDomain), (false, ResponseCode::ServFail)] {
-        fleet.authority.routing_table.set_up_to_date(is_current);
+    for (is_up_to_date, code) in [(true, ResponseCode::NXDomain), (false, ResponseCode::ServFail)] {
+        fleet.authority.routing_table.set_up_to_date(is_up_to_date);
         assert_eq!(fleet.query("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
         assert_eq!(fleet.query("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
     }
@@ -252,19 +254,19 @@ async fn malformed_queries_are_answered_and_responses_are_ignored() {
     let mut request = request(ACCOUNT_DNS_NAME, RecordType::AAAA);
     wait_for_probes().await;
 
-    let intact = request.set_edns(Edns::new()).to_vec().expect("a request");
+    let intact_request = request.set_edns(Edns::new()).to_vec().expect("a request");
     let response_code = |input: &[u8]| {
         let response = respond(&fleet.authority, input, Transport::Udp)?;
         Some(Message::from_vec(&response).expect("a valid response").metadata.response_code)
     };
 
-    for offset in 0..intact.len() {
-        assert_eq!(response_code(&intact[..offset]), (offset >= 12).then_some(ResponseCode::FormErr));
+    for offset in 0..intact_request.len() {
+        assert_eq!(response_code(&intact_request[..offset]), (offset >= 12).then_some(ResponseCode::FormErr));
         for byte in 0..=u8::MAX {
-            let mut damaged = intact.clone();
-            damaged[offset] = byte;
-            let is_response = damaged[2] & 0x80 != 0;
-            assert_eq!(response_code(&damaged).is_none(), is_response, "{damaged:?}");
+            let mut damaged_request = intact_request.clone();
+            damaged_request[offset] = byte;
+            let is_response = damaged_request[2] & 0x80 != 0;
+            assert_eq!(response_code(&damaged_request).is_none(), is_response, "{damaged_request:?}");
         }
     }
 }

@@ -24,7 +24,7 @@ const ZONE_FILE: &str = "zone.json";
 #[derive(Debug)]
 pub struct Zone {
     pub origin: Name,
-    contact: Name,
+    contact_mailbox: Name,
     /// Never empty.
     name_servers: Vec<Name>,
 }
@@ -35,7 +35,7 @@ impl Zone {
         let parse = |name: &String| Name::from_ascii(format!("{name}."));
         let origin = parse(&definition.zone)?;
         let name_servers = definition.name_servers.iter().map(parse).collect::<Result<_, _>>()?;
-        Ok(Self { contact: origin.prepend_label("hostmaster")?, origin, name_servers })
+        Ok(Self { contact_mailbox: origin.prepend_label("hostmaster")?, origin, name_servers })
     }
 
     /// The SOA record. Its serial number is the low 32 bits of the routing table's version.
@@ -48,7 +48,7 @@ impl Zone {
         let primary = self.name_servers[0].clone();
         let soa = SOA::new(
             primary,
-            self.contact.clone(),
+            self.contact_mailbox.clone(),
             routing_table_version as u32,
             refresh,
             retry,

@@ -1,4 +1,4 @@
-//! Client of a node's admin API. Each call uses its own connection, a token and a deadline.
+//! Client of a node's admin API. Each call opens its own connection, sends the cell's admin token, and has a timeout.
 
 use crate::{
     clock,
@@ -123,7 +123,7 @@ impl AdminClient {
     /// "ballast".
     ///
     /// # Errors
-    /// Fails if the node has no fault injection permission for certification.
+    /// Fails unless the node has been given a fault injection permission whose purpose is certification.
     pub async fn set_simulated_usage(&self, usage: SimulatedUsage) -> Result<(), CallError> {
         self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&usage)).await
     }
@@ -132,16 +132,16 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the cell rejects the request.
-    pub async fn put_account(&self, account: AccountId, put: &PutAccount) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}"), Some(put)).await
+    pub async fn put_account(&self, account: AccountId, request: &PutAccount) -> Result<(), CallError> {
+        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}"), Some(request)).await
     }
 
     /// Sets an account's limits.
     ///
     /// # Errors
     /// Fails if the cell rejects the request.
-    pub async fn put_limits(&self, account: AccountId, put: &PutLimits) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/limits"), Some(put)).await
+    pub async fn put_limits(&self, account: AccountId, request: &PutLimits) -> Result<(), CallError> {
+        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/limits"), Some(request)).await
     }
 
     /// Deletes an account without buckets.
@@ -160,9 +160,9 @@ impl AdminClient {
         &self,
         account: AccountId,
         key: &AccessKeyId,
-        put: &PlaintextSecretKey,
+        request: &PlaintextSecretKey,
     ) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(put)).await
+        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(request)).await
     }
 
     /// Deletes an access key.
@@ -186,8 +186,8 @@ impl AdminClient {
         readiness.await.map_err(|reason| anyhow::anyhow!("{} is not ready after {timeout:?}: {reason}", self.address))
     }
 
-    /// Returns the value of a counter with a single series. A counter that has never been incremented is not listed,
-    /// and is 0.
+    /// Returns the value of a Prometheus counter that has only one set of labels. A counter that has never been
+    /// incremented is not listed, and is 0.
     ///
     /// # Errors
     /// Fails if the node does not return its metrics.

@@ -86,8 +86,10 @@ pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
 
     certificate::verify(&certificate, &expected).context("the certificate is refused")?;
     let CertificateStatement { cell, blueprint, build, profile, criteria, .. } = &certificate.statement;
-    let criteria = criteria.len();
-    println!("good: cell {cell} of blueprint {blueprint}, build {build}, profile {profile}, {criteria} criteria met");
+    let criterion_count = criteria.len();
+    println!(
+        "good: cell {cell} of blueprint {blueprint}, build {build}, profile {profile}, {criterion_count} criteria met"
+    );
     Ok(())
 }
 
@@ -131,9 +133,13 @@ fn format_changes(
     let mut lines =
         vec![format!("{:<11} {:<28} {:>14} {:>14} {:>8}", "phase", "figure", "reference", "this", "change")];
     for phase in &reference.phases {
-        for (name, before) in &phase.measurements {
-            let Some(after) = candidate.measurement(phase.phase, name) else { continue };
-            let change = if *before == 0 { 0.0 } else { after as f64 / *before as f64 * 100.0 - 100.0 };
+        for (name, reference_value) in &phase.measurements {
+            let Some(candidate_value) = candidate.measurement(phase.phase, name) else { continue };
+            let change = if *reference_value == 0 {
+                0.0
+            } else {
+                candidate_value as f64 / *reference_value as f64 * 100.0 - 100.0
+            };
             let has_tolerance = TOLERANCE_METRICS.contains(&(phase.phase, name.as_str()));
             let annotation = match (has_tolerance, change.abs() > tolerance_percent as f64) {
                 (true, true) => "  outside the band",
@@ -141,7 +147,10 @@ fn format_changes(
                 (false, _) => "",
             };
 
-            lines.push(format!("{:<11} {name:<28} {before:>14} {after:>14} {change:>7.1}%{annotation}", phase.phase));
+            lines.push(format!(
+                "{:<11} {name:<28} {reference_value:>14} {candidate_value:>14} {change:>7.1}%{annotation}",
+                phase.phase
+            ));
         }
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest response that is read into memory: a listing page of 1,000 keys of 1,024 bytes, escaped.
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// The largest error document that is read.
-pub const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
-/// The size of one buffer of a generated body.
+/// The largest body that is read for an error or another short XML response.
+pub const SHORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The size of the buffers in which a request body is generated and sent.
 pub const BODY_BUFFER_BYTES: usize = 128 << 10;
 /// The timeout for a TCP connection to this machine or a nearby one.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,10 +49,12 @@ pub const SCHEDULER_SLEEP_MAX: Duration = Duration::from_millis(50);
 /// The part size of multipart uploads in a workload, which is the smallest that S3 allows.
 pub const MULTIPART_PART_BYTES: u64 = 5 << 20;
 /// The number of connections that write one account's objects before a run, or read them back afterwards.
-pub const ACCOUNT_FILL_CONNECTIONS: u32 = 8;
-/// Attempts to write an object that a run needs, while the service rejects requests because of overload.
+pub const FILL_AND_VERIFY_CONNECTIONS: u32 = 8;
+/// The maximum number of attempts to write one of a run's initial objects while the service is overloaded or does not
+/// respond.
 pub const FILL_WRITE_ATTEMPTS_MAX: u32 = 100;
-/// The maximum number of attempts to create a suitable account, for example one that is placed in the desired cell.
+/// The maximum number of attempts to create an account that a test can use, for example one that is placed in the
+/// desired cell.
 pub const ACCOUNT_CREATION_ATTEMPTS_MAX: usize = 12;
 /// The maximum number of connections per account in a certification's overload phase. The four test accounts together
 /// stay within the connection limit of one node.
@@ -67,13 +69,14 @@ pub const CELL_FILL_CONNECTIONS: usize = 64;
 /// Time after the last write within which every chunk must have all three copies. A write is acknowledged before its
 /// third copy is made.
 pub const ALL_COPIES_WRITTEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval between the probe writes that measure how long writes fail after the leader is killed.
+/// The interval between the probe writes that measure for how long the cell accepts no writes after its leader is
+/// killed.
 pub const WRITE_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout of each of those probe writes.
 pub const WRITE_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest time for which probe writes are sent after the leader is killed.
 pub const WRITE_PROBE_DURATION_MAX: Duration = Duration::from_secs(30);
-/// The number of messages in one request. This and [`LONG_POLL_SECONDS`] are the maximums that SQS allows.
+/// The number of queue messages in one batch request. This and [`LONG_POLL_SECONDS`] are the maximums that SQS allows.
 pub const MESSAGE_BATCH_SIZE: usize = 10;
 pub const LONG_POLL_SECONDS: u32 = 20;
 /// The maximum number of points per line in an HTML report's plot. Longer series are downsampled.

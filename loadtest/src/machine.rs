@@ -16,7 +16,7 @@ pub struct ProcessStats {
     pub cpu_millis: u64,
 }
 
-/// The process `pid`; `None` if it does not exist or is a zombie.
+/// Returns the stats of process `pid`, or `None` if it does not exist or is a zombie.
 pub fn process_stats(pid: u32) -> Option<ProcessStats> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name (field 2) is in parentheses and may contain any character. Parsing therefore starts after the
@@ -96,8 +96,8 @@ pub fn pin_to_cores(pid: u32, cores: Range<usize>) -> io::Result<()> {
     Ok(())
 }
 
-/// Switches this thread to the `SCHED_IDLE` policy. A high nice value is not enough, because such a thread still gets
-/// the processor for milliseconds after it has waited.
+/// Switches this thread to the `SCHED_IDLE` policy. A high nice value is not enough, because a thread with such a value
+/// can still run for milliseconds when it wakes up.
 ///
 /// # Errors
 /// Fails if permission is denied.
@@ -111,8 +111,8 @@ pub fn set_idle_priority() -> io::Result<()> {
 pub struct HighPriorityGuard;
 
 impl HighPriorityGuard {
-    /// Raises the priority. Without permission nothing changes, and the results then report how late requests were
-    /// sent.
+    /// Raises the priority, or does nothing if permission is denied. Any resulting delay in sending requests appears in
+    /// the load test's results.
     pub fn raise() -> Self {
         const NICE_LEVEL: i32 = -15;
         let _ignored = setpriority_process(Some(gettid()), NICE_LEVEL);

@@ -1,8 +1,8 @@
 //! A stub S3 server that does almost no work. It is used to find the highest load that the load test itself can
 //! generate, and to show how the load test reports a stalled server.
 //!
-//! It stores only the version and length of each object, and generates the bytes for reads. It can be configured to
-//! stop responding for one period.
+//! It stores only the length of each object and the version number from which its content was generated, and generates
+//! the same bytes again for reads. It can be configured to stop responding once, for a given time.
 
 use crate::{client::Payload, clock, workload::ObjectContent};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::{
 };
 use tokio::{net::TcpListener, task::JoinSet};
 
-const VERSION_HEADER: &str = "x-amz-meta-version";
+const CONTENT_VERSION_HEADER: &str = "x-amz-meta-version";
 const EMPTY_LISTING: &[u8] = b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
 
 /// The period in which the server does not respond.
@@ -110,7 +110,7 @@ impl Store {
             }
             Method::PUT => {
                 let version =
-                    headers.get(VERSION_HEADER).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(0);
+                    headers.get(CONTENT_VERSION_HEADER).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(0);
                 self.version_and_length_by_path.lock().insert(path.to_owned(), (version, length));
                 response.body(Payload::Empty)
             }
@@ -123,7 +123,8 @@ impl Store {
                 match object {
                     None => response.status(StatusCode::NOT_FOUND).body(Payload::Empty),
                     Some((version, length)) => {
-                        let response = response.header(VERSION_HEADER, version).header("content-length", length);
+                        let response =
+                            response.header(CONTENT_VERSION_HEADER, version).header("content-length", length);
                         let content = Payload::from_content(ObjectContent::new(key, version, length));
                         response.body(if *method == Method::HEAD { Payload::Empty } else { content })
                     }

@@ -2,13 +2,13 @@
 
 use crate::{
     client::{PayloadSigning, S3Target, Session},
-    driver::{join_tasks, spawn_for_each},
+    closed_loop::{join_tasks, spawn_for_each},
     workload::ObjectContent,
 };
 use std::{ops::Range, sync::Arc};
 
-/// Writes version 1 of an object for each number, over up to `connections` connections. `key_and_length` returns the
-/// object's key and length for a number. Failed writes are retried.
+/// Writes one object for each number, using at most `connections` connections. `key_and_length` returns the object's
+/// key and length for a number. The content is generated from the key and content version 1. Failed writes are retried.
 ///
 /// # Errors
 /// Fails if an object cannot be written.

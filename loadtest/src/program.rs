@@ -1,7 +1,8 @@
 //! The `bulkhead-loadtest` program: runs the certification commands itself, and forwards all other commands (fault
 //! tests and benchmarks) to the separate `bulkhead-drills` executable.
 //!
-//! Rollouts and host agents copy only the `bulkhead` executable, so certification must work without `bulkhead-drills`.
+//! This program is part of the `bulkhead` executable. Rollouts and host agents copy only that executable, so
+//! certification must work without `bulkhead-drills`.
 
 use crate::command::{Arguments, Command};
 use anyhow::Context as _;
@@ -46,7 +47,7 @@ pub fn drills_program_path() -> io::Result<PathBuf> {
     Ok(env::current_exe()?.with_file_name("bulkhead-drills"))
 }
 
-/// Replaces this process with `bulkhead-drills`. The program name is kept, because the help prints it.
+/// Replaces this process with `bulkhead-drills`. The program name in `argv[0]` is kept, because the help text shows it.
 fn exec_drills_program() -> anyhow::Result<Infallible> {
     let path = drills_program_path().context("cannot locate bulkhead-drills")?;
     let mut arguments = env::args_os();

@@ -1,15 +1,15 @@
 //! Formats benchmark results as a table and as JSON, and parses and formats sizes.
 
-use crate::driver::{OperationResult, WindowStats};
+use crate::closed_loop::{OperationResult, WindowStats};
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-/// One row of a benchmark.
+/// One row of a benchmark's result table.
 #[derive(Debug, Clone, Serialize)]
 pub struct BenchmarkRow {
     pub operation: &'static str,
     #[serde(rename = "through")]
-    pub via: &'static str,
+    pub request_path: &'static str,
     pub object_bytes: u64,
     pub clients: usize,
     pub operations: u64,
@@ -41,7 +41,7 @@ impl BenchmarkRow {
     /// Computes a row from the statistics of a measuring window.
     pub fn new(
         operation: &'static str,
-        via: &'static str,
+        request_path: &'static str,
         object_bytes: u64,
         clients: usize,
         stats: &WindowStats,
@@ -49,7 +49,7 @@ impl BenchmarkRow {
     ) -> Self {
         Self {
             operation,
-            via,
+            request_path,
             object_bytes,
             clients,
             operations: stats.successful_operations,
@@ -89,7 +89,7 @@ impl BenchmarkRow {
         format!(
             "{:<4} {:<7} {:>7} {:>7} {:>10.1} {:>9.1} {:>9.2} {:>9.2} {:>7} {:>9} {:>9} {:>8.0}%",
             self.operation,
-            self.via,
+            self.request_path,
             format_size(self.object_bytes),
             self.clients,
             self.operations_per_second,
@@ -104,7 +104,8 @@ impl BenchmarkRow {
     }
 }
 
-/// Exact statistics of individually recorded requests. Bytes and latencies are those of the successful requests.
+/// Statistics that are computed from every individual request rather than from a histogram. Bytes and latencies are
+/// those of the successful requests.
 #[derive(Debug, Clone, Default)]
 pub struct RequestLatencySummary {
     /// All requests, including the failed ones.

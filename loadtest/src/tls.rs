@@ -26,7 +26,7 @@ pub struct TlsFiles {
     pub ca: PathBuf,
 }
 
-/// The same files as command-line options. Either all are given or none.
+/// The files of [`TlsFiles`] as command-line options. Either all are given or none.
 #[derive(Debug, Clone, Args)]
 pub struct TlsOptions {
     /// CA certificate file, for a fleet that uses mutual TLS
@@ -73,8 +73,8 @@ impl TlsClient {
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Creates a connector that trusts a CA and presents no certificate. This is for tests: every internal listener
-    /// must reject it.
+    /// Creates a connector that trusts a CA and presents no certificate. Tests use it to check that every internal
+    /// listener rejects such a client.
     ///
     /// # Errors
     /// Fails if the file is unusable.

@@ -29,7 +29,7 @@ fn node_stats(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, RequestS
         .collect()
 }
 
-/// Returns a check that lists the prerequisites that the router is still missing before it can serve.
+/// Returns the readiness check. It lists what the router still needs before it can serve requests.
 pub fn readiness_check(table: Arc<SharedRoutingTable>) -> ReadinessCheck {
     Arc::new(move || {
         let has_no_table = table.snapshot().version == 0;

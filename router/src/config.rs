@@ -1,6 +1,6 @@
 //! The router's configuration file.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     acme::AcmeConfig,
@@ -137,11 +137,11 @@ impl Config {
     /// Fails if either file is unreadable or invalid.
     pub fn load(file: &Path) -> Result<Self, ConfigError> {
         let mut config: Self = load(file)?;
-        let file = file.with_extension("console.toml");
-        let unreadable = |reason| ConfigError::Unreadable { file: file.clone(), reason };
-        if config.console.is_none() && file.try_exists().map_err(unreadable)? {
-            config.console = Some(load::<ConsoleFile>(&file)?.console);
-            config.validate_console().map_err(|reason| ConfigError::Malformed { file, reason })?;
+        let console_file = file.with_extension("console.toml");
+        let unreadable = |reason| ConfigError::Unreadable { file: console_file.clone(), reason };
+        if config.console.is_none() && console_file.try_exists().map_err(unreadable)? {
+            config.console = Some(load::<ConsoleFile>(&console_file)?.console);
+            config.validate_console().map_err(|reason| ConfigError::Malformed { file: console_file, reason })?;
         }
         Ok(config)
     }

@@ -39,7 +39,7 @@ pub enum RouterError {
     UnknownAccessKey,
     #[error("Access Denied")]
     MissingCredentials,
-    /// An unsigned request names a role that belongs to no known account.
+    /// An unsigned STS request names a role that belongs to no known account.
     #[error("Not authorized to perform sts:AssumeRoleWithWebIdentity")]
     UnknownRole,
     /// An unimplemented STS action, with its name.
@@ -77,10 +77,10 @@ pub enum RouterError {
     /// that limit.
     #[error("Please reduce your request rate.")]
     CellConcurrencyLimit,
-    /// The cell has rejected most of the account's recent requests.
+    /// The router throttles the account, because the cell has rejected most of its recent requests.
     #[error("Please reduce your request rate.")]
     Throttled,
-    /// The account is moving between two cells, and the request could not wait for the move.
+    /// The account is moving between two cells, and the request could not wait until the move had finished.
     #[error("Please reduce your request rate.")]
     AccountMoving,
     #[error("The cell that serves your account sent an invalid response. Please try again.")]
@@ -91,7 +91,9 @@ pub enum RouterError {
 }
 
 impl RouterError {
-    /// Returns the reason, if the request is rejected because of load or because its cell is not available.
+    /// Returns the reason that is reported in the error message and in metrics, if the request is rejected because of
+    /// load or because its cell is not available. `Reason::CellSlots` stands for the limit on requests in flight to a
+    /// cell.
     pub fn rejection_reason(self) -> Option<Reason> {
         match self {
             Self::Overloaded => Some(Reason::RouterBusy),
@@ -233,22 +235,22 @@ impl RouterError {
 
     /// Builds the JSON response for a KMS client.
     pub fn kms_response(self, request_id: RequestId) -> Response<Bytes> {
-        let (name, message) = if self == Self::MissingCredentials {
+        let (error_name, message) = if self == Self::MissingCredentials {
             ("MissingAuthenticationTokenException", "Request is missing Authentication Token".to_owned())
         } else {
             (kms::error_name(self.s3_status_and_code().1), self.message())
         };
-        self.json_response(kms::CONTENT_TYPE, name, &message, request_id)
+        self.json_response(kms::CONTENT_TYPE, error_name, &message, request_id)
     }
 
     fn json_response(
         self,
         content_type: &'static str,
-        name: &str,
+        error_name: &str,
         message: &str,
         request_id: RequestId,
     ) -> Response<Bytes> {
-        let body = serde_json::Value::from_iter([("__type", name), ("message", message)]).to_string();
+        let body = serde_json::Value::from_iter([("__type", error_name), ("message", message)]).to_string();
         let mut response = self.build_response(self.s3_status_and_code().0, content_type, body, request_id);
         let id = response.headers()["x-amz-request-id"].clone();
         response.headers_mut().insert(kms::REQUEST_ID_HEADER, id);

@@ -32,7 +32,7 @@ fn routed_requests(input: &[u8]) {
     assert_eq!(
         client.map(|ClientAddress(client)| client.port()),
         Some(5000),
-        "the port must be kept, so that clients of one proxy can be distinguished"
+        "the port must be kept, so that the connections of one proxy can be distinguished"
     );
 }
 

@@ -67,8 +67,8 @@ pub struct Router {
     /// One permit for each byte of request bodies that may be buffered, for all cells together.
     pub buffer_byte_permits: Arc<Semaphore>,
     pub settings: LiveSettings,
-    /// The client connections that are known to hold an account's access key, because a cell verified the signature of
-    /// one of their requests.
+    /// The client connections whose client is known to hold an account's access key, because a cell verified the
+    /// signature of one of their requests.
     pub verified_connections: VerifiedConnections,
     pub key_voucher_cache: VoucherCache,
     /// One permit for each request that waits for an unknown access key or bucket to appear in the routing table.
@@ -80,7 +80,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// Creates a router with `saved_table` and starts to monitor the nodes of `upstreams`.
+    /// Creates a router that starts with `saved_table`, and starts the health checks of the cells' nodes in
+    /// `upstreams`.
     pub fn new(
         env: Env,
         domains: Domains,
@@ -187,7 +188,7 @@ impl RunningRouter {
     }
 }
 
-/// Starts a router with its last saved table, and keeps the table up to date.
+/// Starts a router with its last saved routing table, and keeps the table up to date.
 ///
 /// # Errors
 /// Fails if a required file cannot be read or an address cannot be bound.
@@ -258,7 +259,7 @@ async fn start_inner(
     env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
 
     let admin = admin::routes(metrics, readiness_check, upstreams)
-        .merge(routing::lookup::routes(Arc::clone(&table), token.clone()));
+        .merge(routing::route_lookup::routes(Arc::clone(&table), token.clone()));
     let admin = serve(
         &env,
         config.admin,

@@ -8,7 +8,8 @@ pub const IN_FLIGHT_MAX: usize = 8192;
 /// The maximum number of requests in flight to one cell, so that a cell that hangs leaves capacity for the others.
 pub const IN_FLIGHT_PER_CELL_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_PER_CELL_MAX * 8 <= IN_FLIGHT_MAX);
-/// The part of a cell's requests in flight that one account may use. The rest is for the other accounts in the cell.
+/// The maximum number of requests that one account may have in flight to its cell. The rest of the cell's limit is for
+/// its other accounts.
 pub const IN_FLIGHT_PER_ACCOUNT_MAX: u64 = IN_FLIGHT_PER_CELL_MAX as u64 * 3 / 4;
 
 /// The maximum number of long polls (requests that wait for queue messages) in total. The next two constants limit them
@@ -17,7 +18,7 @@ pub const LONG_POLLS_MAX: usize = CONNECTIONS_MAX / 2;
 pub const LONG_POLLS_PER_CELL_MAX: usize = 1024;
 pub const LONG_POLLS_PER_ACCOUNT_MAX: u64 = 512;
 /// How long one attempt of a long poll may take: the longest wait that SQS allows, plus the timeout of an ordinary
-/// attempt.
+/// attempt. An attempt sends a request to one node.
 pub const LONG_POLL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(ATTEMPT_TIMEOUT);
 /// A node with pending long polls is probed if it has sent no response for this long.
 pub const LONG_POLL_PROBE_AFTER: Duration = Duration::from_secs(4);
@@ -25,15 +26,16 @@ pub const LONG_POLL_PROBE_AFTER: Duration = Duration::from_secs(4);
 /// that it received stay hidden until their visibility timeout expires.
 pub const LONG_POLL_STOP_GRACE: Duration = Duration::from_secs(1);
 
-/// The maximum number of client connections. A cell that hangs ties up at most a quarter of them, because requests
-/// beyond its limits for requests in flight and long polls are rejected immediately.
+/// The maximum number of client connections. A cell that hangs ties up at most a quarter of them, because further
+/// requests and long polls for that cell exceed its limits and are rejected immediately.
 pub const CONNECTIONS_MAX: usize = 8192;
 const _: () = assert!(IN_FLIGHT_MAX <= CONNECTIONS_MAX);
 /// The default limit on connections from one source address. It is an eighth of the total, so that a single source
 /// cannot use all connections.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
 /// The kernel's receive buffer for a connection to a node. Without this bound, 500 clients that read nothing filled 320
-/// MiB of receive buffers. A node 2 ms away can still send 128 MiB/s over one connection.
+/// MiB of receive buffers in a test. With it, a node with a round-trip time of 2 ms can still send 128 MiB/s over one
+/// connection.
 pub const UPSTREAM_RECEIVE_BUFFER_BYTES: usize = 256 << 10;
 
 /// Bodies of known length up to this size are buffered, so that the request can be sent again. All bodies that SQS and
@@ -51,7 +53,7 @@ pub const PREFETCH_BYTES: usize = 4 << 10;
 pub const BUFFERED_BYTES_PER_CELL_MAX: usize = 32 << 20;
 pub const BUFFERED_BYTES_MAX: usize = 128 << 20;
 const _: () = assert!(BUFFERED_BYTES_PER_CELL_MAX * 4 <= BUFFERED_BYTES_MAX);
-/// The part of a cell's buffer that one account may use.
+/// The part of [`BUFFERED_BYTES_PER_CELL_MAX`] that one account may use.
 pub const BUFFERED_BYTES_PER_ACCOUNT_MAX: u64 = BUFFERED_BYTES_PER_CELL_MAX as u64 * 3 / 4;
 const _: () = assert!(RESENDABLE_BODY_BYTES_MAX as usize * 512 <= BUFFERED_BYTES_PER_CELL_MAX);
 /// A write up to this size is sent to the cell's leader if the leader is known. Such a body is stored in the Raft log
@@ -62,8 +64,8 @@ pub const BODY_BYTES_MAX: u64 = (5 << 30) + (64 << 20);
 
 /// Parameters of adaptive throttling in the router. If a cell rejects an account's requests, the router forwards at
 /// most `THROTTLE_FACTOR` times the number that the cell recently accepted, plus `THROTTLE_EXTRA_REQUESTS`. The counts
-/// halve every [`THROTTLE_HALF_LIFE`]. Starting from zero accepted requests, the rate recovers to a thousand per second
-/// within seconds.
+/// of recent requests halve every [`THROTTLE_HALF_LIFE`]. Starting from zero accepted requests, the rate recovers to a
+/// thousand per second within seconds.
 pub const THROTTLE_FACTOR: f64 = 1.5;
 pub const THROTTLE_EXTRA_REQUESTS: f64 = 8.0;
 pub const THROTTLE_HALF_LIFE: Duration = Duration::from_millis(500);
@@ -82,15 +84,16 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one attempt of a request with a buffered body may take until its response starts.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(ATTEMPT_TIMEOUT.as_secs() * 3 <= REQUEST_TIMEOUT.as_secs());
-/// The timeout of a copy, which transfers up to 5 GiB before its response starts.
-pub const COPY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The timeout of an attempt that can run for a long time, such as a server-side copy, which transfers up to 5 GiB
+/// before its response starts.
+pub const LONG_RUNNING_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A streamed request fails if the cell neither reads a byte of its body nor responds for this long.
 pub const STREAM_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a node neither asks for the body (`100 Continue`) nor responds within this time, another node is tried.
 pub const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The bounds of the delay before a hedged request is sent to another node. Within them, the delay is longer than
-/// nearly all responses of the first node take.
+/// The bounds of the delay before a hedged request, which is a second, concurrent attempt on another node. Within these
+/// bounds, the delay is chosen so that the first node responds to nearly all requests sooner.
 pub const HEDGE_DELAY_MIN: Duration = Duration::from_secs(1);
 pub const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(HEDGE_DELAY_MAX.as_secs() < ATTEMPT_TIMEOUT.as_secs());
@@ -100,19 +103,20 @@ pub const ATTEMPTS_MAX: u32 = 32;
 /// is not sent to a third node.
 pub const LOST_CONNECTIONS_MAX: u32 = 2;
 
-/// Each request to a cell adds at most this many retries to the cell's retry budget. A setting may lower the value.
+/// Each request to a cell adds at most this many retries to the cell's retry budget, which limits how many retries the
+/// router sends to that cell. A setting may lower the value.
 pub const RETRY_CREDIT_PER_REQUEST_MAX: f64 = 0.1;
-/// The number of retries per second that is always allowed. It is not added to the budget from
-/// [`RETRY_CREDIT_PER_REQUEST_MAX`]: the larger of the two applies.
+/// The number of retries per second that is always allowed. It is a floor for the rate that results from
+/// [`RETRY_CREDIT_PER_REQUEST_MAX`], and is not added to that rate.
 pub const RETRIES_PER_SECOND_MIN: f64 = 50.0;
 /// The maximum retry budget that can accumulate.
 pub const RETRY_BUDGET_MAX: f64 = 500.0;
 /// The part of the retry budget that hedged requests must not use. It is reserved for retrying failed attempts, whose
 /// requests would otherwise fail.
 pub const RETRIES_RESERVED_FOR_FAILURES: f64 = RETRY_BUDGET_MAX / 2.0;
-/// The pause before a retry is random, up to this bound. The bound doubles with each retry, up to `BACKOFF_MAX`.
-pub const BACKOFF_INITIAL: Duration = Duration::from_millis(25);
-pub const BACKOFF_MAX: Duration = Duration::from_millis(800);
+/// The pause before a retry is random, up to this bound. The bound doubles with each retry, up to `RETRY_BACKOFF_MAX`.
+pub const RETRY_BACKOFF_INITIAL: Duration = Duration::from_millis(25);
+pub const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(800);
 
 /// A node's circuit breaker opens after this many failures in a row, or when the node is unreachable, unresponsive or
 /// slow.
@@ -125,8 +129,9 @@ pub const NODE_BREAKER: BreakerConfig = BreakerConfig {
     trial_limit_max: 8,
     ramp_duration: Duration::ZERO,
 };
-/// A cell's breaker opens after this many failures in a row over at least a second, or when the breakers of all its
-/// nodes are open. A node that dies fails hundreds of requests at once, which does not mean that its cell has failed.
+/// A cell's circuit breaker opens after this many failures in a row over at least a second, or when the breakers of all
+/// its nodes are open. The minimum duration is needed because a node that dies fails hundreds of requests at once,
+/// which does not mean that its cell has failed.
 pub const CELL_BREAKER: BreakerConfig = BreakerConfig {
     failure_threshold: 10,
     min_failure_duration: Duration::from_secs(1),
@@ -143,15 +148,15 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node is slow if its reads take this multiple of its peers' median, and at least `SLOW_NODE_LATENCY_MARGIN` longer.
 pub const SLOW_NODE_LATENCY_FACTOR: f64 = 3.0;
 pub const SLOW_NODE_LATENCY_MARGIN: Duration = Duration::from_millis(20);
-/// The minimum number of reads between two checks that is needed to evaluate a node.
+/// The minimum number of reads between two health checks that is needed to decide whether a node is slow.
 pub const SLOW_NODE_SAMPLES_MIN: u64 = 5;
-/// The number of consecutive checks that must find a node slow.
+/// The number of consecutive health checks that must find a node slow before its circuit breaker opens.
 pub const CONSECUTIVE_SLOW_CHECKS_MIN: u32 = 3;
 /// One in this many reads goes to any usable node, so that the latency of nodes that seem slow or are idle stays
 /// current.
 pub const RANDOM_NODE_READ_ONE_IN: u64 = 64;
-/// An account's reads go to one preferred node, its affinity node, until this many are in flight there. A node of a
-/// large cell can serve far more, but the limit is per router, and there may be many routers.
+/// An account's reads go to one preferred node, its affinity node, until this many requests are in flight there. A node
+/// of a large cell can serve far more, but the limit is per router, and there may be many routers.
 pub const AFFINITY_NODE_LOAD_MAX: usize = 64;
 /// An account's reads also go to other nodes if those take less than half as long as its affinity node, and are faster
 /// by at least this much.
@@ -173,7 +178,8 @@ pub const ROUTING_ENTRY_WAIT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Requests that may wait for an unknown key or bucket concurrently. Further ones are rejected at once.
 pub const ROUTING_ENTRY_WAITERS_MAX: usize = 64;
 /// How long a request waits for a newer routing table after its cell reported that it does not serve the account. After
-/// `MOVE_DIGEST_CHECK_DELAY`, the table's digest is compared with the control plane's.
+/// `MOVE_DIGEST_CHECK_DELAY`, the router compares a hash (digest) of its table with the control plane's, in case it has
+/// missed a change.
 pub const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MOVE_DIGEST_CHECK_DELAY: Duration = Duration::from_millis(250);
 
@@ -185,23 +191,24 @@ pub const RELAY_IDLE_CONNECTIONS_MAX: usize = 2048;
 /// that the rest remain for health checks and metrics.
 pub const ADMIN_CONNECTIONS_MAX: usize = 8192;
 const _: () = assert!(RELAYED_IN_FLIGHT_MAX + RELAY_IDLE_CONNECTIONS_MAX <= ADMIN_CONNECTIONS_MAX * 3 / 4);
-/// How long a router waits for a node that makes no progress on a relayed request. Such stalls are caused by a slow
-/// client of the node, so this is longer than the node's own timeouts for that client.
+/// How long a router waits for a relaying node that makes no progress on a request. Such a stall is caused by the
+/// node's own slow client, so this is longer than the node's timeouts for that client.
 pub const RELAY_STALL_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 /// How long a router may send no response, not even to a probe, before a node tries another router.
 pub const RELAY_UNRESPONSIVE_AFTER: Duration = PROBE_TIMEOUT.saturating_mul(2);
 /// The number of attempts of a relayed request that may lose their connection. Idle connections to a restarted router
 /// fail in this way.
 pub const RELAY_LOST_CONNECTIONS_MAX: usize = 4;
-/// A router counts as nearby unless its probes take this much longer than those of the nearest one.
+/// A relaying node prefers nearby routers. A router counts as nearby unless its probes take this much longer than those
+/// of the nearest one.
 pub const RELAY_NEARBY_LATENCY_MARGIN: Duration = Duration::from_millis(20);
 /// One in this many relayed requests triggers a new measurement of a router's latency.
 pub const RELAY_PROBE_ONE_IN: u64 = 1024;
-/// How long a node remembers that a router has lost contact with the control plane.
+/// How long a relaying node avoids a router that has lost contact with the control plane.
 pub const RELAY_AVOID_STALE_ROUTER_FOR: Duration = Duration::from_secs(2);
 /// How long a node waits for the response of a router that still responds to probes. The router's own timeouts end
 /// every request sooner.
-pub const RELAY_TIMEOUT: Duration = COPY_TIMEOUT.saturating_add(REQUEST_TIMEOUT);
+pub const RELAY_TIMEOUT: Duration = LONG_RUNNING_ATTEMPT_TIMEOUT.saturating_add(REQUEST_TIMEOUT);
 /// How long a node retries a relayed request that is rejected because an account is moving. It is long enough for the
 /// move to wait for running uploads and to complete its cutover.
 pub const RELAY_MOVE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -214,7 +221,7 @@ pub const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for reading the whole routing table, which is about 200 MB with a million accounts, five million buckets
 /// and two million keys.
 pub const TABLE_FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the table's digest is compared with the control plane's.
+/// How often the routing table's digest is compared with the control plane's.
 pub const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed call to the control plane is random, up to this bound. The bound doubles up to
 /// `SYNC_BACKOFF_MAX`.
@@ -238,7 +245,7 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of the requests that succeeded or got a `503`, one in this many is logged at level info.
 pub const REQUESTS_PER_LOG_SAMPLE: u128 = 64;
 
-/// How long a CA may take to issue a certificate.
+/// How long an ACME certificate authority (CA) may take to issue a TLS certificate.
 pub const ACME_TIMEOUT: Duration = Duration::from_secs(120);
 pub const ACME_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The pauses that all routers observe after consecutive failed certificate orders. The last one repeats. Let's Encrypt
@@ -253,16 +260,18 @@ pub const ACME_BACKOFF: [Duration; 6] = [
 ];
 /// The longest `Retry-After` that is honoured. The rate limits of Let's Encrypt span at most a week.
 pub const ACME_RETRY_AFTER_MAX: Duration = Duration::from_hours(7 * 24);
-/// The pause after a successful order, in case the CA asks to renew every new certificate at once.
+/// The minimum time from a successful order to the next one, in case the CA suggests renewing every new certificate
+/// immediately.
 pub const ACME_PAUSE_AFTER_SUCCESS: Duration = Duration::from_hours(1);
 /// The initial pause of a single router after it failed before placing an order, for example because it could not reach
 /// the CA. The pause doubles with each failure.
 pub const ACME_LOCAL_RETRY_DELAY_INITIAL: Duration = Duration::from_secs(10);
 pub const ACME_LOCAL_RETRY_DELAY_MAX: Duration = Duration::from_hours(1);
-/// Bounds of the pause between two requests for renewal information.
+/// Bounds of the pause between two queries to the CA for the suggested renewal time.
 pub const ACME_RENEWAL_INFO_INTERVAL_MIN: Duration = Duration::from_mins(1);
 pub const ACME_RENEWAL_INFO_INTERVAL_MAX: Duration = Duration::from_hours(6);
-/// How often a router reads the fleet's ACME state, and the timeout of one read or write.
+/// How often a router reads the ACME state that all routers share through the control plane, and the timeout of one
+/// read or write of it.
 pub const ACME_POLL_INTERVAL: Duration = Duration::from_secs(3);
 pub const ACME_SHARED_STATE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After one router has started an order, the other routers wait this long for its result before they may order.

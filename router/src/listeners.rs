@@ -29,7 +29,7 @@ pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &
 }
 
 /// Starts the plain HTTP listener and, if configured, the HTTPS listener. If either fails to start, neither is left
-/// running. The future is boxed so that the request path is compiled once, in this crate.
+/// running. The future is boxed so that the request handling code is compiled once, in this crate.
 pub fn start<'a>(
     router: &'a Arc<Router>,
     plain_address: SocketAddr,

@@ -1,8 +1,9 @@
 //! Determines the client of a request that came through proxies in front of the router.
 //!
-//! Any client can send the forwarding headers, so they are ignored unless they come from a trusted proxy.
+//! Any client can send `X-Forwarded-For` and `X-Forwarded-Proto`, so these forwarding headers are ignored unless they
+//! come from a trusted proxy.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_model::IpNetwork;
 use bulkhead_service::http::{ClientAddress, TlsVersion};
@@ -87,8 +88,9 @@ impl TrustedProxies {
 
         match uses_tls(request.headers()) {
             Some(true) => drop(request.extensions_mut().insert(TlsVersion::UNKNOWN)),
-            // Without forwarding headers, the request is the proxy's own, so keep the connection's TLS version.
-            // Otherwise that version is the proxy's and does not apply to the client.
+            // Without forwarding headers, the request originates from the proxy itself, so the connection's TLS version
+            // is kept. For a forwarded request it is removed below, because it describes the proxy's connection and not
+            // the client's.
             None if client.is_none() => {}
             Some(false) | None => drop(request.extensions_mut().remove::<TlsVersion>()),
         }
@@ -153,7 +155,7 @@ mod tests {
         }
 
         let request = proxies().set_client_address(request);
-        let ClientAddress(client) = request.extensions().get().expect("the peer extension is kept");
+        let ClientAddress(client) = request.extensions().get().expect("the client address extension is kept");
         assert_eq!(client.port(), 4711);
         (client.ip().to_string(), request.extensions().get().map(|TlsVersion(version)| *version))
     }

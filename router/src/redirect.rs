@@ -1,7 +1,8 @@
 //! Redirects clients from the plain HTTP port to the TLS port.
 //!
-//! Two kinds of request are served without a redirect. A client that uses TLS to a trusted proxy would otherwise be
-//! redirected to that proxy forever. The control plane's probes connect to an address that no certificate covers.
+//! Two kinds of request are served without a redirect. The first comes from a client that uses TLS to a trusted proxy,
+//! which would otherwise be redirected to that proxy forever. The second is a probe from the control plane, which
+//! connects to an address that no TLS certificate covers.
 
 use bulkhead_model::probe;
 use bulkhead_s3::address::without_port;
@@ -31,7 +32,8 @@ where
     })
 }
 
-/// Whether a request is signed with the probe key, which can access only the probes' own buckets.
+/// Whether a request is signed with the access key that is reserved for probes, which can access only the probes' own
+/// buckets.
 fn is_probe(headers: &HeaderMap) -> bool {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     authorization

@@ -68,7 +68,7 @@ fn print_report(year_stats: &YearStats) {
     println!("refused for want of room            {}", year_stats.rejected_accounts);
     println!("decisions per second                {:.0}", year_stats.decisions_per_second);
     println!("cells stamped                       {}", last_day.cells);
-    println!("cells an ideal packing needs        {}", last_day.ideal_cell_count);
+    println!("cells an ideal packing needs        {}", last_day.min_required_cells);
     println!("cells closed at their soft limit    {}", last_day.closed_cells);
 
     println!(
@@ -89,10 +89,10 @@ fn print_report(year_stats: &YearStats) {
 
     println!(
         "bytes once all have grown           p5 {}  median {}  p95 {}  fullest {}",
-        percent(year_stats.final_byte_usage.p5),
-        percent(year_stats.final_byte_usage.median),
-        percent(year_stats.final_byte_usage.p95),
-        percent(year_stats.final_byte_usage.max)
+        percent(year_stats.closed_cell_final_byte_usage.p5),
+        percent(year_stats.closed_cell_final_byte_usage.median),
+        percent(year_stats.closed_cell_final_byte_usage.p95),
+        percent(year_stats.closed_cell_final_byte_usage.max)
     );
 
     println!("cells over 100% once all have grown {}", year_stats.overfull_cells);
@@ -116,7 +116,7 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
         "day",
         vec![
             daily_series("stamped", "a", |day| day.cells as f64),
-            daily_series("ideal packing", "b", |day| day.ideal_cell_count as f64),
+            daily_series("ideal packing", "b", |day| day.min_required_cells as f64),
             daily_series("closed at the soft limit", "c", |day| day.closed_cells as f64),
         ],
     );
@@ -141,7 +141,7 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
             .collect::<Vec<_>>()
     };
 
-    let balance_chart = chart(
+    let byte_distribution_chart = chart(
         "Bytes in each cell, % of capacity",
         "% of cells, emptiest first",
         vec![
@@ -150,7 +150,7 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
         ],
     );
 
-    for (name, chart) in [("cells", cells_chart), ("fill", usage_chart), ("balance", balance_chart)] {
+    for (name, chart) in [("cells", cells_chart), ("fill", usage_chart), ("balance", byte_distribution_chart)] {
         let document = chart.to_svg_document().with_context(|| format!("the plot of {name} has no points"))?;
         std::fs::write(dir.join(format!("fleet-{name}.svg")), document)?;
     }

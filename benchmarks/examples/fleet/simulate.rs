@@ -25,12 +25,12 @@ const DAYS: u64 = 365;
 const MIN_HEADROOM_PERCENT: u64 = 400;
 /// How often per day the headroom is checked. A newly stamped cell is open by the next check.
 const HEADROOM_CHECKS_PER_DAY: u64 = 24;
-/// The number of cells at the start. Placement chooses among several candidate cells for each account, so there must be
-/// at least that many.
+/// The number of cells at the start. Placement chooses among several candidate cells for each account, so the fleet
+/// must start with at least as many cells as there are candidates.
 const INITIAL_CELLS: usize = 4;
 /// No account grows beyond this share of a cell.
 const ACCOUNT_SHARE_OF_CELL_MAX: f64 = 0.1;
-/// The cell capacity that an account without a quota requires.
+/// The resources that a cell must have free to accept an account without a quota.
 const RESOURCES_PER_NEW_ACCOUNT: ResourceAmounts = ResourceAmounts { accounts: 1, bytes: 0, objects: 0, requests: 0 };
 
 /// The parameters of the simulated fleet.
@@ -58,7 +58,7 @@ pub struct DayStats {
     pub cells: usize,
     pub closed_cells: usize,
     /// The number of cells that the current load would need if each were filled exactly to its soft limit.
-    pub ideal_cell_count: u64,
+    pub min_required_cells: u64,
     /// The usage of the cells that are closed to new accounts. Each cell is measured by the resource of which it has
     /// the least free capacity.
     pub closed_cell_usage: Percentiles,
@@ -74,7 +74,7 @@ pub struct YearStats {
     pub rejected_accounts: u64,
     pub decisions_per_second: f64,
     /// The fraction of the byte capacity that the closed cells use once all accounts have reached their final size.
-    pub final_byte_usage: Percentiles,
+    pub closed_cell_final_byte_usage: Percentiles,
     pub sorted_final_byte_usage: Vec<f64>,
     pub sorted_year_end_byte_usage: Vec<f64>,
     pub overfull_cells: usize,
@@ -153,7 +153,7 @@ impl SimulatedFleet<'_> {
         headroom::choose_cell(&candidate_usages, RESOURCES_PER_NEW_ACCOUNT).map(|position| candidate_indexes[position])
     }
 
-    fn ideal_cell_count(&self) -> u64 {
+    fn min_required_cells(&self) -> u64 {
         let capacity = &self.parameters.capacity;
         let soft_limit = |capacity: u64| capacity as f64 * SOFT_LIMIT_PERCENT as f64 / 100.0;
         let bytes: f64 = self.cells.iter().map(|cell| cell.bytes).sum();
@@ -174,7 +174,7 @@ impl SimulatedFleet<'_> {
             day,
             cells: self.cells.len(),
             closed_cells: closed_cells.len(),
-            ideal_cell_count: self.ideal_cell_count(),
+            min_required_cells: self.min_required_cells(),
             closed_cell_usage: percentiles(closed_cells.iter().map(|cell| self.used_fraction(cell)).collect()),
             all_cell_usage: percentiles(self.cells.iter().map(|cell| self.used_fraction(cell)).collect()),
             closed_cell_byte_usage: percentiles(closed_cells.iter().map(|cell| cell.bytes / capacity_bytes).collect()),
@@ -271,7 +271,7 @@ fn summarize(
         placed_accounts,
         rejected_accounts,
         decisions_per_second: (placed_accounts + rejected_accounts) as f64 / placement_time.as_secs_f64(),
-        final_byte_usage: percentiles(closed_cells.map(final_used_fraction).collect()),
+        closed_cell_final_byte_usage: percentiles(closed_cells.map(final_used_fraction).collect()),
         overfull_cells: fleet.cells.iter().filter(|cell| final_used_fraction(cell) > 1.0).count(),
         sorted_final_byte_usage: sorted(&final_used_fraction),
         sorted_year_end_byte_usage: sorted(&|cell| cell.bytes / capacity),

@@ -11,8 +11,8 @@ use bulkhead_model::{
     AccountId, Blueprint, CellId,
     api::{
         cell::{
-            ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary, PlaintextSecretKey,
-            SUMMARY_PATH, StoredConfiguration,
+            CELL_SUMMARY_PATH, ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary,
+            PlaintextSecretKey, StoredConfiguration,
         },
         usage::UsageRequest,
     },
@@ -38,7 +38,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The same page size as in a real cell.
+/// The number of accounts in one page of a usage report, as in a real cell.
 const USAGE_ACCOUNTS_PER_RESPONSE: usize = 100;
 
 pub struct MockFleet {
@@ -46,7 +46,7 @@ pub struct MockFleet {
     pub blueprint: String,
     pub blueprint_hash: String,
     pub cells: Vec<Cell>,
-    /// The number of calls of each kind.
+    /// The number of calls of each kind that the mock processes have received or made.
     pub call_counts: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -67,18 +67,18 @@ pub struct Cell {
 #[derive(Default)]
 pub struct GapTracker {
     pub last_event_at: Option<Instant>,
-    longest: Duration,
+    longest_gap: Duration,
 }
 
 impl GapTracker {
     fn record(&mut self, now: Instant) {
-        self.longest = self.take_longest(now);
+        self.longest_gap = self.take_longest(now);
         self.last_event_at = Some(now);
     }
 
     /// Returns and resets the longest gap, including the time since the last event.
     pub fn take_longest(&mut self, now: Instant) -> Duration {
-        std::mem::take(&mut self.longest).max(self.last_event_at.map_or(Duration::MAX, |last| now - last))
+        std::mem::take(&mut self.longest_gap).max(self.last_event_at.map_or(Duration::MAX, |last| now - last))
     }
 }
 
@@ -112,7 +112,8 @@ impl MockFleet {
         *self.call_counts.lock().entry(call.into()).or_default() += 1;
     }
 
-    /// Starts three nodes for each cell. Returns them as `--node` arguments.
+    /// Starts three mock nodes for each cell. Returns their addresses as `--node` arguments for
+    /// `bulkhead control-plane restore`.
     pub async fn serve_cells(self: &Arc<Self>) -> Result<Vec<String>> {
         let mut node_arguments = Vec::new();
         for (cell_index, cell) in self.cells.iter().enumerate() {
@@ -127,8 +128,8 @@ impl MockFleet {
         Ok(node_arguments)
     }
 
-    /// Listens as a node of a cell, or as a router if `node` is `None`. `node` holds the index of the cell and the
-    /// index of the node within it.
+    /// Starts a listener for a mock node, or for a mock router if `node` is `None`. `node` holds the index of the cell
+    /// and the index of the node within it.
     pub async fn listen(self: &Arc<Self>, node: Option<(usize, usize)>) -> Result<SocketAddr> {
         let fleet = Arc::clone(self);
         let handler = tower::service_fn(move |request| Arc::clone(&fleet).respond(node, request));
@@ -192,7 +193,7 @@ impl MockFleet {
             request_parts.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());
         let remaining_accounts =
             cell.accounts[cell.accounts.partition_point(|account| Some(*account) <= after)..].iter().copied();
-        if path == SUMMARY_PATH {
+        if path == CELL_SUMMARY_PATH {
             cell.summary_poll_gaps.lock().record(self.env.clock.now());
         }
 

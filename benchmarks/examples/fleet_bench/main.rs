@@ -12,7 +12,7 @@ use bulkhead_api::{
     health::{HealthReport, ProblemKind},
 };
 use bulkhead_model::api::{
-    cell::SUMMARY_PATH,
+    cell::CELL_SUMMARY_PATH,
     control_plane::{ClaimBucket, ClaimResponse},
 };
 use bulkhead_service::{Env, client::full_body};
@@ -28,7 +28,8 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 
 const MACHINE_TOKEN: &str = "the-token-of-cells-and-routers-in-a-benchmark";
-/// A separate loopback address keeps thousands of listeners from using up the ports of other programs.
+/// The address on which the benchmark's servers listen. It differs from 127.0.0.1, so that thousands of mock nodes do
+/// not use up the ports of other programs.
 const LOOPBACK_IP: [u8; 4] = [127, 77, 0, 1];
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Each reported latency is the worst of this many samples.
@@ -96,7 +97,7 @@ impl Bench {
         print_duration("restore --from-cells", recovery_time.await?);
         let status: ControlPlaneStatus = self.processes.get("/v1/status").await?;
         ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
-        println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.memory_mib("VmHWM:")?);
+        println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.control_plane_memory_mib("VmHWM:")?);
         self.processes.start("router")?;
         self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_table_version(&self.fleet).await.map(drop))
             .await?;
@@ -171,15 +172,15 @@ impl Bench {
 
         take_longest_gaps();
         self.fleet.call_counts.lock().clear();
-        let cpu_before = self.processes.cpu_time()?;
+        let cpu_before = self.processes.control_plane_cpu_time()?;
         sleep(duration).await;
         println!(
             "  {:<44}{:.3} cores",
             "idle leader",
-            (self.processes.cpu_time()? - cpu_before).div_duration_f64(duration)
+            (self.processes.control_plane_cpu_time()? - cpu_before).div_duration_f64(duration)
         );
 
-        println!("  {:<44}{} MiB", "resident memory", self.processes.memory_mib("VmRSS:")?);
+        println!("  {:<44}{} MiB", "resident memory", self.processes.control_plane_memory_mib("VmRSS:")?);
         let (summary_gap, probe_gap) = take_longest_gaps();
         let calls = self.fleet.call_counts.lock().clone();
         print_duration("longest gap between summaries of a cell", summary_gap);
@@ -188,7 +189,10 @@ impl Bench {
             println!("    {call:<42}{:.1}/s", *count as f64 / duration.as_secs_f64());
         }
 
-        ensure!(calls.contains_key(SUMMARY_PATH) && summary_gap.as_secs() < 4, "not all cells were observed in time");
+        ensure!(
+            calls.contains_key(CELL_SUMMARY_PATH) && summary_gap.as_secs() < 4,
+            "not all cells were observed in time"
+        );
         ensure!(probe_gap.as_secs() < 10, "not all cells were probed in time");
         ensure!(!calls.keys().any(|call| call.starts_with("failed")), "some calls to the control plane failed");
         Ok(())

@@ -4,7 +4,7 @@ use crate::{MACHINE_TOKEN, TIMEOUT, cells::MockFleet, processes::Processes};
 use anyhow::Result;
 use bulkhead_model::api::{
     control_plane::{FleetProcess, RoutingChanges},
-    endpoint::{LOOKUP_PATH, RouteLookup},
+    endpoint::{ROUTE_LOOKUP_PATH, RouteLookup},
 };
 use bulkhead_service::{
     auth::Token,
@@ -20,10 +20,10 @@ use tokio::{
     time::{sleep, timeout_at},
 };
 
-/// These intervals match the constants of the same names in the router and the node. A router periodically checks the
-/// digest of its routing table, and a node periodically fetches the list of routers.
+/// A router periodically checks the digest of its routing table, and a node periodically fetches the list of routers.
+/// These two intervals match those of the real router and node.
 const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(20);
+const ROUTER_LIST_POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Starts the tasks that imitate routers and nodes. Returns, for each simulated router, a receiver of its routing table
 /// version.
@@ -35,7 +35,7 @@ pub async fn start(
     let env = &fleet.env;
     let token = Token::new(MACHINE_TOKEN)?;
     let version = processes.router_table_version(fleet).await?;
-    let new_client = || FailoverClient::new(Client::new(Some(&token), None), &[processes.api_address]);
+    let new_control_plane_client = || FailoverClient::new(Client::new(Some(&token), None), &[processes.api_address]);
     let (senders, versions): (Vec<_>, _) = (0..router_count).map(|_| watch::channel(version)).unzip();
 
     for version_sender in senders {
@@ -46,18 +46,18 @@ pub async fn start(
                 FleetProcess::Router { admin_address: address },
                 Some(address),
                 Vec::new,
-                new_client(),
+                new_control_plane_client(),
                 env.clone(),
             ),
         );
-        spawn_until_stopped(fleet, poll_routing_changes(Arc::clone(fleet), new_client(), version_sender));
+        spawn_until_stopped(fleet, poll_routing_changes(Arc::clone(fleet), new_control_plane_client(), version_sender));
     }
 
     let node_cell_ids = fleet.cells.iter().flat_map(|cell| [Some(&cell.id); 3]);
-    let shared_client = new_client();
+    let shared_client = new_control_plane_client();
     for (number, cell) in node_cell_ids.chain(vec![None; router_count]).enumerate() {
         let settings = LiveSettings::open(&processes.dir.path().join(format!("settings/{number}")), cell.cloned());
-        spawn_until_stopped(fleet, settings.poll_until_stopped(new_client(), env.clone()));
+        spawn_until_stopped(fleet, settings.poll_until_stopped(new_control_plane_client(), env.clone()));
         if let Some(cell) = cell.cloned() {
             spawn_until_stopped(
                 fleet,
@@ -111,11 +111,11 @@ async fn poll_routing_changes(
 }
 
 async fn poll_router_list(fleet: Arc<MockFleet>, control_plane: FailoverClient, lookup: RouteLookup) {
-    sleep(fleet.env.rng.jitter(DISCOVERY_INTERVAL)).await;
+    sleep(fleet.env.rng.jitter(ROUTER_LIST_POLL_INTERVAL)).await;
     loop {
         let routes: Result<IgnoredAny, _> =
-            control_plane.call_json(Method::POST, LOOKUP_PATH, Some(&lookup), TIMEOUT).await;
+            control_plane.call_json(Method::POST, ROUTE_LOOKUP_PATH, Some(&lookup), TIMEOUT).await;
         fleet.count_call(if routes.is_ok() { "router lists sent to nodes" } else { "failed router lists" });
-        sleep(DISCOVERY_INTERVAL).await;
+        sleep(ROUTER_LIST_POLL_INTERVAL).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{LOOPBACK_IP, MACHINE_TOKEN, TIMEOUT, cells::MockFleet, records};
 use anyhow::{Context as _, Result, ensure};
-use bulkhead_model::api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup};
+use bulkhead_model::api::endpoint::{CellRoutes, ROUTE_LOOKUP_PATH, RouteLookup};
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -149,26 +149,26 @@ impl Processes {
         let lookup = RouteLookup { cell: cell.id.clone(), accounts: cell.accounts[..1].to_vec() };
         let routes: CellRoutes = self
             .machine_token_client
-            .call_json(Method::POST, self.router_admin_address, LOOKUP_PATH, Some(&lookup), TIMEOUT)
+            .call_json(Method::POST, self.router_admin_address, ROUTE_LOOKUP_PATH, Some(&lookup), TIMEOUT)
             .await?;
         ensure!(routes.is_current && routes.accounts_not_routed_here.is_empty(), "the router's table is not current");
         Ok(routes.version)
     }
 
-    fn read_proc_file(&self, name: &str) -> Result<String> {
+    fn read_control_plane_proc_file(&self, name: &str) -> Result<String> {
         let pid = self.children.first().and_then(Child::id).context("the control plane is not running")?;
         Ok(fs::read_to_string(format!("/proc/{pid}/{name}"))?)
     }
 
     /// User and system time of the control plane. Linux reports both in hundredths of a second.
-    pub fn cpu_time(&self) -> Result<Duration> {
-        let stat = self.read_proc_file("stat")?;
+    pub fn control_plane_cpu_time(&self) -> Result<Duration> {
+        let stat = self.read_control_plane_proc_file("stat")?;
         let ticks: Result<u64, _> = stat.split(' ').skip(13).take(2).map(str::parse::<u64>).sum();
         Ok(Duration::from_millis(10 * ticks?))
     }
 
-    pub fn memory_mib(&self, field: &str) -> Result<u64> {
-        let status = self.read_proc_file("status")?;
+    pub fn control_plane_memory_mib(&self, field: &str) -> Result<u64> {
+        let status = self.read_control_plane_proc_file("status")?;
         let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1);
         Ok(kib.context("the control plane has exited")?.parse::<u64>()? >> 10)
     }

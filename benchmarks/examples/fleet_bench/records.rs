@@ -22,7 +22,7 @@ use bulkhead_model::{
 use bulkhead_transfer::replication;
 use std::{net::SocketAddr, time::Duration};
 
-/// The seed of the key that signs certificates.
+/// The seed of the key that signs the certificates (load test results) of the mock cells.
 pub const SIGNING_KEY_SEED: [u8; 32] = [7; 32];
 const BUILD_ID: &str = "stand-in";
 
@@ -203,7 +203,7 @@ fn node_storage(member: &Member) -> NodeStorage {
     }
 }
 
-/// Returns a signed certificate with made-up measurements, so that the control plane has one to verify.
+/// Returns a signed certificate with made-up measurements, so that the control plane treats the mock cell as certified.
 pub fn certificate(fleet: &MockFleet, cell: &Cell) -> String {
     let phase_measurements = |phase| {
         TOLERANCE_METRICS.iter().filter(|metric| metric.0 == phase).map(|metric| (metric.1.to_owned(), 1_000)).collect()

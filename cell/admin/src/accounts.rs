@@ -85,7 +85,7 @@ pub(super) async fn get_usage(
         bytes: totals.usage.bytes,
         limits: limits.with_defaults(&admin.default_account_limits),
         limits_version: version,
-        messages: queue::usage::queued_messages(view.reader(), account)?,
+        messages: queue::usage::queued_message_count(view.reader(), account)?,
     }))
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn delete(
 }
 
 /// `PUT /admin/v1/accounts/{account}/keys/{key}`: encrypts the secret before it is stored.
-pub(super) async fn put_key(
+pub(super) async fn put_access_key(
     State(admin): State<AdminState>,
     Path((account, key)): Path<(String, String)>,
     body: Bytes,
@@ -135,7 +135,7 @@ pub(super) async fn put_key(
 }
 
 /// `DELETE /admin/v1/accounts/{account}/keys/{key}`
-pub(super) async fn delete_key(
+pub(super) async fn delete_access_key(
     State(admin): State<AdminState>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, AdminError> {
@@ -181,12 +181,12 @@ fn encrypt_credential(
     Ok(admin.cell_key.encrypt_secret(&admin.env.rng, account, key, &request.secret_access_key))
 }
 
-/// Parses an identifier in a path.
+/// Parses an identifier from the request's URL.
 pub(super) fn parse_id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError> {
     text.parse().map_err(|error: T::Err| AdminError::InvalidRequest(error.to_string()))
 }
 
-/// Parses a body. The error does not repeat its content, which may include a secret.
+/// Parses a JSON request body. The error does not quote the body, which may include a secret.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
     serde_json::from_slice(body).map_err(|error| {
         let line = error.line();

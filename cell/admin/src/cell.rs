@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     move_state,
 };
 use bulkhead_model::api::cell::{
-    CellUsage, ClaimOutcome, FormRaftGroup, IndexReplicaStatus, MemberRole, NodeStatus, ResolveClaim,
+    CellUsage, ClaimOutcome, FormRaftGroup, IndexFormatAndDigests, MemberRole, NodeStatus, ResolveClaim,
 };
 use bulkhead_transfer::AccountPresence;
 use http::StatusCode;
@@ -65,9 +65,9 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeS
 }
 
 /// `GET /admin/v1/replica`
-pub(super) async fn replica_status(State(admin): State<AdminState>) -> Json<IndexReplicaStatus> {
+pub(super) async fn replica_status(State(admin): State<AdminState>) -> Json<IndexFormatAndDigests> {
     let replica = admin.index.replica();
-    Json(IndexReplicaStatus { format: replica.format_version(), digests: replica.digests() })
+    Json(IndexFormatAndDigests { format: replica.format_version(), digests: replica.mutation_digests() })
 }
 
 /// Returns the number of chunk copies that this node should have but is missing. Returns `None` until a census (a
@@ -76,7 +76,10 @@ pub(super) async fn replica_status(State(admin): State<AdminState>) -> Json<Inde
 pub(super) fn missing_copy_count(admin: &AdminState) -> Option<u64> {
     let topology = admin.chunk_store.topology()?;
     let has_slot = topology.members().any(|member| member.node == admin.chunk_store.node());
-    admin.job_stats.missing_copies(&admin.chunk_store).filter(|_| has_slot && !admin.disk_changes.is_adopting())
+    admin
+        .job_stats
+        .total_missing_count(&admin.chunk_store)
+        .filter(|_| has_slot && !admin.disk_changes.is_adoption_pending())
 }
 
 /// `POST /admin/v1/claims/settle`
@@ -85,9 +88,9 @@ pub(super) async fn resolve_claim(
     body: Bytes,
 ) -> Result<Json<ClaimOutcome>, AdminError> {
     let ResolveClaim { bucket, account, claim } = parse_json(&body)?;
-    // Reject the call if this cell has fenced the account or has only a copy of it. Only the cell that serves the
-    // account knows whether the bucket exists.
-    let routed_epoch =
+    // Reject the call if this cell has fenced the account for a move, or has only a copy of it. Only the cell that
+    // serves the account knows whether the bucket exists.
+    let routed_account_and_epoch =
         match move_state::load(admin.index.linearizable_view(admin.deadline()).await?.reader(), account)?.presence {
             AccountPresence::Serving { epoch } => Some((account, epoch)),
             AccountPresence::Absent { .. } => None,
@@ -99,11 +102,7 @@ pub(super) async fn resolve_claim(
     let command = Command::ResolveClaim { name: bucket, claim };
     match admin
         .index
-        .execute(
-            RequestMetadata { request_id: None, routed_account_and_epoch: routed_epoch },
-            command,
-            admin.deadline(),
-        )
+        .execute(RequestMetadata { request_id: None, routed_account_and_epoch }, command, admin.deadline())
         .await??
     {
         CommandResponse::ClaimResolved { bucket_exists: true } => Ok(Json(ClaimOutcome::BucketExists)),
@@ -119,10 +118,10 @@ pub(super) async fn resolve_claim(
         | CommandResponse::UploadCompleted { .. }
         | CommandResponse::Versioned { .. }
         | CommandResponse::VersionsDeleted(_)
-        | CommandResponse::Expired(_)
-        | CommandResponse::ConsumerAdded { .. }
+        | CommandResponse::LifecycleActionsApplied(_)
+        | CommandResponse::FeedConsumerAdded { .. }
         | CommandResponse::ScanProgress { .. }
         | CommandResponse::Queue(_)
-        | CommandResponse::ExpiryProgress { .. } => Err(AdminError::UnexpectedOutcome),
+        | CommandResponse::MeteringCleanupProgress { .. } => Err(AdminError::UnexpectedOutcome),
     }
 }

@@ -5,7 +5,7 @@ use super::{
     AdminState,
     error::AdminError,
     moves::damage::{
-        names::{self, ChunkOwner},
+        chunk_names::{self, ChunkOwner},
         referencing_objects::{ReferencingObject, ReferencingObjectSearch},
     },
 };
@@ -17,7 +17,7 @@ use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;
 
-pub(super) async fn list_lost(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+pub(super) async fn list_lost_chunks(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
     list_chunks_with_objects(
         &admin,
         admin.chunk_store.repair_queue().lost_chunks(),
@@ -28,7 +28,9 @@ pub(super) async fn list_lost(State(admin): State<AdminState>) -> Result<Json<Ve
 
 /// `GET /admin/v1/unavailable-chunks`: lists, in the same form, the chunks that cannot be read until a disk or node
 /// returns.
-pub(super) async fn list_unavailable(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+pub(super) async fn list_unavailable_chunks(
+    State(admin): State<AdminState>,
+) -> Result<Json<Vec<LostChunk>>, AdminError> {
     let repair_queue = admin.chunk_store.repair_queue();
     // The node's incremental search for the objects that reference damaged chunks can track only one set of chunks at a
     // time. If it is in use for lost chunks, start a separate, temporary search.
@@ -43,17 +45,17 @@ pub(super) async fn list_unavailable(State(admin): State<AdminState>) -> Result<
 
 async fn list_chunks_with_objects(
     admin: &AdminState,
-    lost_chunks: Vec<(ChunkId, bool)>,
+    unreadable_chunks: Vec<(ChunkId, bool)>,
     search: Arc<ReferencingObjectSearch>,
 ) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    if lost_chunks.is_empty() {
+    if unreadable_chunks.is_empty() {
         return Ok(Json(Vec::new()));
     }
 
     let cell = admin.properties.cell.clone();
     let describe_chunks = move |view: &IndexView| {
         let mut sorted_chunks = Vec::new();
-        for (chunk, is_unrecoverable) in lost_chunks {
+        for (chunk, is_unrecoverable) in unreadable_chunks {
             let ref_counts = keys::undo::ref_counts(chunk.blob.into()).get(view.reader())?;
             sorted_chunks.push((
                 is_unrecoverable,
@@ -70,7 +72,8 @@ async fn list_chunks_with_objects(
         let mut chunks_with_owner = Vec::new();
         for (is_unrecoverable, is_deleted, chunk) in sorted_chunks {
             chunks_with_owner.extend(
-                names::find_owner(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, is_deleted, owner)),
+                chunk_names::find_owner(view.reader(), chunk)?
+                    .map(|owner| (chunk, is_unrecoverable, is_deleted, owner)),
             );
             if chunks_with_owner.len() == LISTED_LOST_CHUNKS_MAX {
                 break;
@@ -102,5 +105,5 @@ async fn list_chunks_with_objects(
         Ok(entries)
     };
 
-    Ok(Json(admin.query(describe_chunks).await?))
+    Ok(Json(admin.run_linearizable_read(describe_chunks).await?))
 }

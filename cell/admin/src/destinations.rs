@@ -1,4 +1,4 @@
-//! Admin calls for replication destinations.
+//! Admin calls that concern the destination buckets of S3 replication.
 
 use super::{AdminState, accounts::parse_json, error::AdminError};
 use axum::{
@@ -7,7 +7,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{command::Command, format::V15, resend};
-use bulkhead_cell_ops::replication_object_lock::is_missing_object_lock;
+use bulkhead_cell_ops::replication_object_lock::destination_lacks_object_lock;
 use bulkhead_model::{
     AccountId,
     api::{cell::ResendReplicas, control_plane::DestinationCheckResult},
@@ -20,19 +20,19 @@ pub(super) async fn check_object_lock(
 ) -> Result<Json<DestinationCheckResult>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     Ok(Json(DestinationCheckResult {
-        lacks_object_lock: is_missing_object_lock(&admin.node_context, &view, &parse_json(&body)?)?,
+        lacks_object_lock: destination_lacks_object_lock(&admin.node_context, &view, &parse_json(&body)?)?,
     }))
 }
 
-/// Queues one page of versions for replication again, because their replicas may be lost. Returns the position of the
-/// next page.
+/// Queues one page of an account's object versions for replication again, because their replicas in the destination
+/// bucket may be lost. Returns the position of the next page.
 pub(super) async fn resend(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
     Json(request): Json<ResendReplicas>,
 ) -> Result<Json<Option<String>>, AdminError> {
     let command_and_next_position =
-        admin.query(move |view| resend::next_resend_command(view, account, request)).await?;
+        admin.run_linearizable_read(move |view| resend::next_resend_command(view, account, request)).await?;
     admin.require_format(V15)?;
     let Some((command, next)) = command_and_next_position else { return Ok(Json(None)) };
     if next.is_none() || !command.versions.is_empty() {

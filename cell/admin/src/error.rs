@@ -36,7 +36,7 @@ pub(super) enum AdminError {
     Membership(#[from] MembershipError),
     #[error(transparent)]
     Fault(#[from] FaultError),
-    /// A disk cannot be added or replaced.
+    /// A disk cannot be added, replaced or removed.
     #[error("{0}")]
     DiskChangeFailed(String),
     #[error("cannot update the node's list of disks: {0}")]
@@ -167,11 +167,11 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::ObjectLockNotEnabled
         | Rejection::BucketModeConflict(_)
         | Rejection::IsDeleteMarker { .. }
-        | Rejection::TooManyDeletes { .. }
-        | Rejection::IdentitiesChanged
+        | Rejection::TooManyKeysInBatch { .. }
+        | Rejection::AccountConfigChanged
         | Rejection::EncryptionKeysChanged
         | Rejection::TooManyFeeds { .. }
-        | Rejection::TooManyFeedConsumers { .. }
+        | Rejection::TooManyConsumersOrListeners { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
         | Rejection::UnexpectedAccountState(_)

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// `PUT /admin/v1/drill`
 pub(super) async fn enable_faults(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let permit: FaultPermit = parse_json(&body)?;
-    admin.fault_injector.enable(permit, count_tenant_buckets(&admin).await?)?;
+    admin.fault_injector.grant_permit(permit, count_tenant_buckets(&admin).await?)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -42,15 +42,15 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Json<FaultStatus>
 /// node's permit has expired, because the simulated usage may still be set.
 pub(super) async fn disable_faults(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
     let was_certifying = admin.fault_injector.is_certifying();
-    admin.fault_injector.disable();
+    admin.fault_injector.revoke_permit();
     admin.chunk_store.local_store().reset_latencies();
     if admin.index.linearizable_view(admin.deadline()).await?.simulated_usage()? != Usage::default() {
         admin.execute(Command::SetSimulatedUsage { simulated_usage: Usage::default() }).await?;
     }
 
     if was_certifying {
-        // Rotate the upload epoch twice to free the space of the deleted test objects. Blobs are freed only after their
-        // epoch is closed, and the second rotation closes it.
+        // Rotate the upload epoch twice to free the space of the certification's deleted test objects. Blobs are freed
+        // only after their epoch is closed, and the second rotation closes it.
         for _ in 0..2 {
             admin.index.rotate_upload_epoch(admin.deadline()).await?;
         }

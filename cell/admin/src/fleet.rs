@@ -50,7 +50,7 @@ pub(super) async fn put_fleet_recovery_notes(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Query parameters of a paged list. The page starts after this account or name.
+/// Query parameters of a paged list. The page starts after the account id or name in `after`.
 #[derive(Deserialize)]
 pub(super) struct PageQuery {
     pub after: Option<String>,
@@ -58,13 +58,13 @@ pub(super) struct PageQuery {
 
 /// `GET /admin/v1/holdings`
 pub(super) async fn inventory_digest(State(admin): State<AdminState>) -> Result<Json<InventoryDigest>, AdminError> {
-    let read_future = admin.query(|view| {
+    let read_future = admin.run_linearizable_read(|view| {
         Ok((inventory::inventory_digest(view.reader())?, cell_recovery::latest_recovery(view.reader())?))
     });
     let (digest, recovery) = read_future.await?;
 
-    // Fail until the cell's recovery has finished. The recovered index may have lost deletions, and the directory would
-    // otherwise adopt the deleted keys and buckets.
+    // Fail until the cell's recovery has finished. The recovered index may be missing recent deletions, and the
+    // directory would otherwise add the deleted access keys and buckets again.
     if recovery.is_some_and(|recovery| !recovery.is_finished) {
         return Err(ReadError("the cell's recovery has not finished".into()).into());
     }
@@ -78,8 +78,9 @@ pub(super) async fn list_accounts(
 ) -> Result<Json<Vec<StoredAccount>>, AdminError> {
     let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
     let default_quota = admin.reserved_capacity.default_quota;
-    let read_future =
-        admin.query(move |view| inventory::accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX));
+    let read_future = admin.run_linearizable_read(move |view| {
+        inventory::accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
+    });
     Ok(Json(read_future.await?))
 }
 
@@ -89,7 +90,8 @@ pub(super) async fn list_buckets(
     Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<StoredBucket>>, AdminError> {
     let after = after.unwrap_or_default();
-    let read_future = admin.query(move |view| inventory::buckets(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX));
+    let read_future =
+        admin.run_linearizable_read(move |view| inventory::buckets(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX));
     Ok(Json(read_future.await?))
 }
 
@@ -100,7 +102,7 @@ pub(super) async fn list_copies(
 ) -> Result<Json<Vec<StoredCopy>>, AdminError> {
     let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
     let default_quota = admin.reserved_capacity.default_quota;
-    let read_future = admin.query(move |view| {
+    let read_future = admin.run_linearizable_read(move |view| {
         directory_recovery::unserved_accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
     });
     Ok(Json(read_future.await?))
@@ -114,16 +116,18 @@ pub(super) async fn list_tombstones(
     let after = after.unwrap_or_default();
     Ok(Json(
         admin
-            .query(move |view| directory_recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX))
+            .run_linearizable_read(move |view| {
+                directory_recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX)
+            })
             .await?,
     ))
 }
 
-/// `GET /admin/v1/holdings/configuration`
-pub(super) async fn get_configuration(
+/// `GET /admin/v1/holdings/configuration`: returns the copy of the fleet's configuration that is stored in this cell.
+pub(super) async fn get_fleet_configuration(
     State(admin): State<AdminState>,
 ) -> Result<Json<StoredConfiguration>, AdminError> {
-    Ok(Json(admin.query(|view| directory_recovery::stored_configuration(view.reader())).await?))
+    Ok(Json(admin.run_linearizable_read(|view| directory_recovery::stored_configuration(view.reader())).await?))
 }
 
 /// `GET /admin/v1/holdings/largest`
@@ -132,7 +136,9 @@ pub(super) async fn list_largest_accounts(
 ) -> Result<Json<Vec<LargeAccount>>, AdminError> {
     Ok(Json(
         admin
-            .query(|view| inventory::largest_accounts(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX))
+            .run_linearizable_read(|view| {
+                inventory::largest_accounts(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX)
+            })
             .await?,
     ))
 }

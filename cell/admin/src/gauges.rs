@@ -4,7 +4,7 @@ use super::{AdminState, erasure_coding, storage};
 use bulkhead_cell_index::keys;
 use bulkhead_model::{
     Timestamp,
-    api::cell::{CellUsage, CodingStats, DiskLatency, NodeDisk},
+    api::cell::{CellUsage, DiskLatency, ErasureCodingStats, NodeDisk},
     blueprint::Capacity,
 };
 use bulkhead_service::telemetry::Metrics;
@@ -51,9 +51,9 @@ pub fn with_gauges(metrics: Metrics, admin: AdminState) -> Metrics {
             None => {}
         }
 
-        record_load(&admin);
+        record_admission_load(&admin);
         let mut gauges = optional_gauges.lock();
-        record_machine_gauges(&admin, &mut gauges);
+        record_storage_and_clock_gauges(&admin, &mut gauges);
         if let Some(stats) = erasure_coding::stats(&admin) {
             record_coding_progress(&stats, &mut gauges);
         }
@@ -75,7 +75,7 @@ fn record_usage(usage: &CellUsage, capacity: &Capacity) {
     }
 }
 
-fn record_coding_progress(stats: &CodingStats, gauges: &mut OptionalGauges) {
+fn record_coding_progress(stats: &ErasureCodingStats, gauges: &mut OptionalGauges) {
     for (phase, bytes) in [
         ("small", stats.too_small_to_code_bytes),
         ("waiting", stats.awaiting_coding_bytes),
@@ -89,13 +89,13 @@ fn record_coding_progress(stats: &CodingStats, gauges: &mut OptionalGauges) {
     gauges.set("bulkhead_coding_overdue_seconds", None, Some(stats.overdue_seconds as f64));
 }
 
-fn record_load(admin: &AdminState) {
+fn record_admission_load(admin: &AdminState) {
     let load = admin.admission.load();
     gauge!("bulkhead_admission_limit_units").set(load.concurrency_limit as f64);
     gauge!("bulkhead_admission_held_units").set(load.units_in_use as f64);
     gauge!("bulkhead_admission_queued").set(load.queued_count as f64);
 
-    // The number of series is bounded, because admission control tracks only the busiest accounts.
+    // The number of time series is bounded, because admission control tracks only the busiest accounts.
     for (account, account_stats) in
         load.top_accounts.into_iter().filter(|(account, _)| !account.is_reserved_for_testing())
     {
@@ -120,7 +120,7 @@ fn record_disk(disk: &NodeDisk, gauges: &mut OptionalGauges) {
     }
 }
 
-fn record_machine_gauges(admin: &AdminState, gauges: &mut OptionalGauges) {
+fn record_storage_and_clock_gauges(admin: &AdminState, gauges: &mut OptionalGauges) {
     let disk_stats = admin.chunk_store.local_store().stats();
     let job_stats = admin.job_stats.snapshot();
     let now = admin.env.clock.wall_time();

@@ -55,7 +55,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::JobStats};
-use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_NOTES_BYTES_MAX};
+use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_RECOVERY_DATA_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, blueprint::Capacity};
 use bulkhead_raft_store::{MembershipError, StoreError};
@@ -120,7 +120,7 @@ pub struct AdminState {
     /// Controls whether faults may be injected, and injects them.
     pub fault_injector: FaultInjector,
     pub env: Env,
-    /// Returns the conditions that the node still waits for before it is ready.
+    /// Returns the conditions that are not yet met for the node to be ready.
     pub readiness_check: ReadinessCheck,
 }
 
@@ -160,14 +160,14 @@ impl AdminState {
 
     /// Runs `read` on a linearizable view of the index, using a blocking thread so that a long read does not delay
     /// other requests.
-    async fn query<T: Send + 'static>(
+    async fn run_linearizable_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        self.query_view(self.index.linearizable_view(self.deadline()).await?, read).await
+        self.run_read_on_view(self.index.linearizable_view(self.deadline()).await?, read).await
     }
 
-    async fn query_view<T: Send + 'static>(
+    async fn run_read_on_view<T: Send + 'static>(
         &self,
         view: IndexView,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
@@ -201,18 +201,18 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/holdings/buckets", get(fleet::list_buckets))
         .route("/admin/v1/holdings/copies", get(fleet::list_copies))
         .route("/admin/v1/holdings/tombstones", get(fleet::list_tombstones))
-        .route("/admin/v1/holdings/configuration", get(fleet::get_configuration))
+        .route("/admin/v1/holdings/configuration", get(fleet::get_fleet_configuration))
         .route(
             "/admin/v1/fleet/notes",
-            put(fleet::put_fleet_recovery_notes).layer(DefaultBodyLimit::max(FLEET_NOTES_BYTES_MAX)),
+            put(fleet::put_fleet_recovery_notes).layer(DefaultBodyLimit::max(FLEET_RECOVERY_DATA_BYTES_MAX)),
         )
         .route("/admin/v1/holdings/largest", get(fleet::list_largest_accounts))
         .route("/admin/v1/storage", get(storage::get_report))
         .route("/admin/v1/disks", post(disks::add))
         .route("/admin/v1/disks/remove", post(disks::remove))
         .route("/admin/v1/disks/replace", post(disks::replace))
-        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list_lost))
-        .route(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))
+        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list_lost_chunks))
+        .route(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable_chunks))
         .route("/admin/v1/load", get(load::get_load))
         .route("/admin/v1/jobs", get(jobs::list))
         .route("/admin/v1/changes", post(audit_log::search))
@@ -229,25 +229,28 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/resend", post(destinations::resend))
         .route("/admin/v1/accounts/{account}/principals", post(users::principal_ids))
         .route("/admin/v1/members", post(members::add))
-        .route("/admin/v1/scrub", post(members::scrub))
+        .route("/admin/v1/scrub", post(members::request_scrub))
         .route("/admin/v1/voters", put(members::set_voters))
         .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::get_usage).delete(accounts::delete))
         .route("/admin/v1/accounts/{account}/document", put(accounts::put_desired_state))
-        .route("/admin/v1/accounts/{account}/locks", post(locks::find))
+        .route("/admin/v1/accounts/{account}/locks", post(locks::find_locks))
         .route("/admin/v1/accounts/{account}/usage", post(usage::for_account))
         .route("/admin/v1/usage", post(usage::for_all_accounts))
-        .route("/admin/v1/accounts/{account}/purge", post(purge::run))
+        .route("/admin/v1/accounts/{account}/purge", post(purge::continue_purge))
         .route("/admin/v1/accounts/{account}/undo-log", get(rewind::get_undo_log).put(rewind::set_retention_days))
         .route("/admin/v1/accounts/{account}/restores", post(rewind::start))
-        .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::plan))
+        .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::preview_rewind))
         .route("/admin/v1/accounts/{account}/restores/cancel", post(rewind::cancel))
         .route("/admin/v1/accounts/{account}/timers", get(paused_actions::get_paused_actions))
-        .route("/admin/v1/accounts/{account}/timers/confirm", post(paused_actions::confirm))
+        .route("/admin/v1/accounts/{account}/timers/confirm", post(paused_actions::resume_paused_actions))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
         .route("/admin/v1/accounts/{account}/access", post(access::explain))
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))
         .route("/admin/v1/accounts/{account}/settings", put(accounts::put_settings))
-        .route("/admin/v1/accounts/{account}/keys/{key}", put(accounts::put_key).delete(accounts::delete_key))
+        .route(
+            "/admin/v1/accounts/{account}/keys/{key}",
+            put(accounts::put_access_key).delete(accounts::delete_access_key),
+        )
         .route(bulkhead_transfer::ticket::PUBLIC_KEY_PATH, post(moves::key_pair::public_key))
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets))
         .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require_token))

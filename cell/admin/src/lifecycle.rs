@@ -15,10 +15,11 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub(super) async fn get_reports(State(admin): State<AdminState>) -> Result<Json<CellLifecycle>, AdminError> {
-    Ok(Json(admin.query(|view| build_lifecycle_report(view, RULES_PER_RESPONSE_MAX)).await?))
+    Ok(Json(admin.run_linearizable_read(|view| build_lifecycle_report(view, RULES_PER_RESPONSE_MAX)).await?))
 }
 
-/// Returns the last pass and the buckets that have rules, with at most `max_rules` rules in total.
+/// Returns the last lifecycle pass and the results for each bucket that has rules, with at most `max_rules` rules in
+/// total.
 fn build_lifecycle_report<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
     let mut lifecycle = CellLifecycle { pass: to_api_pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
     let bucket_ids = view.buckets_with_lifecycle(BucketId(0))?;
@@ -127,7 +128,7 @@ mod tests {
             reported_at: Timestamp(0),
             next_bucket: Some(next_bucket),
         };
-        test_index.run_ok(Command::ReportLifecycle { pass, bucket_report: Some((processed_bucket, report)) });
+        test_index.run_ok(Command::RecordLifecycleProgress { pass, bucket_report: Some((processed_bucket, report)) });
 
         let lifecycle = build_lifecycle_report(&test_index.view(), 10).expect("the in-memory index is readable");
         let pass = lifecycle.pass.expect("a pass has started");

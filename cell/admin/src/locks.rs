@@ -15,7 +15,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
-    list::version_scan::{self, ScanPosition},
+    list::version_scan::{self, VersionScanPosition},
     move_state,
     restrictions::{self, ConfigItemKind},
     version::{Retention, RetentionMode, VersionAttributes},
@@ -29,7 +29,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
 
-pub(super) async fn find(
+pub(super) async fn find_locks(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
@@ -38,15 +38,22 @@ pub(super) async fn find(
     let FindLocks { after } = parse_json(&body)?;
     let invalid_token =
         |after: &String| AdminError::InvalidRequest(format!("{after:?} is not a valid continuation token"));
-    let after = after.map(|after| ScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
-    Ok(Json(admin.query(move |view| search(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)).await?))
+    let after =
+        after.map(|after| VersionScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
+    Ok(Json(
+        admin
+            .run_linearizable_read(move |view| {
+                search_page_for_locks(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)
+            })
+            .await?,
+    ))
 }
 
 /// Examines up to `max_versions` versions that follow `after`.
-fn search<R: StateReader>(
+fn search_page_for_locks<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    after: Option<&ScanPosition>,
+    after: Option<&VersionScanPosition>,
     max_versions: usize,
 ) -> Result<AccountLocks, StoreError> {
     let now = view.last_command_time()?;
@@ -57,11 +64,11 @@ fn search<R: StateReader>(
     if after.is_none() {
         account_locks.legal_holds = account_locks.legal_holds.max(versions_with_unknown_locks(view, account)?);
     }
-    Ok(AccountLocks { next: next.as_ref().map(ScanPosition::encode), ..account_locks })
+    Ok(AccountLocks { next: next.as_ref().map(VersionScanPosition::encode), ..account_locks })
 }
 
 /// Counts the versions whose locks may have been lost when the account was recovered from older data. Returns 0 unless
-/// this cell serves the account, because an operator can confirm the locks only in the serving cell.
+/// this cell serves the account, because only there can an operator confirm that the locks are correct.
 fn versions_with_unknown_locks<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
     if !matches!(move_state::load(view.reader(), account)?.presence, AccountPresence::Serving { .. }) {
         return Ok(0);
@@ -113,7 +120,12 @@ mod tests {
         bucket
     }
 
-    fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) -> VersionId {
+    fn put_version(
+        test_index: &mut TestIndex,
+        bucket: BucketId,
+        key: &str,
+        attributes: VersionAttributes,
+    ) -> VersionId {
         let put = test_index.build_inline_put(bucket, key, 1, 5);
         test_index
             .run_ok(Command::PutObject(PutObject { attributes, ..put }))
@@ -134,10 +146,10 @@ mod tests {
             let after = account_locks
                 .next
                 .take()
-                .map(|next| ScanPosition::parse(&next).expect("the continuation token parses"));
+                .map(|next| VersionScanPosition::parse(&next).expect("the continuation token parses"));
 
             account_locks = account_locks.merge(
-                search(&test_index.view(), account(1), after.as_ref(), max_versions)
+                search_page_for_locks(&test_index.view(), account(1), after.as_ref(), max_versions)
                     .expect("the in-memory index is readable"),
             );
 
@@ -148,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_lock_is_found_with_any_page_size() {
+    fn latest_retention_date_is_found_with_any_page_size() {
         let mut test_index = TestIndex::new();
         test_index.create_bucket("plain", 1);
         let first_bucket = create_object_lock_bucket(&mut test_index, "first");
@@ -160,17 +172,17 @@ mod tests {
         for (bucket, attributes) in
             [(first_bucket, long_retention), (first_bucket, short_retention), (second_bucket, governance_retention)]
         {
-            put(&mut test_index, bucket, "a/b", attributes);
+            put_version(&mut test_index, bucket, "a/b", attributes);
         }
 
-        put(
+        put_version(
             &mut test_index,
             second_bucket,
             "held",
             VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() },
         );
 
-        put(&mut test_index, second_bucket, "free", VersionAttributes::default());
+        put_version(&mut test_index, second_bucket, "free", VersionAttributes::default());
         let expected = AccountLocks {
             compliance_until: Some(compliance_until),
             governance_until: Some(governance_until),
@@ -192,7 +204,7 @@ mod tests {
         let mut test_index = TestIndex::new();
         let bucket = create_object_lock_bucket(&mut test_index, "locked");
         let (attributes, until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
-        let version = put(&mut test_index, bucket, "k", attributes);
+        let version = put_version(&mut test_index, bucket, "k", attributes);
         let object =
             DeleteObject { key: "k".into(), version: Some(ClientVersionId::Id(version)), ..Default::default() };
         let delete_version = Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: true };

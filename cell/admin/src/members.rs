@@ -16,7 +16,10 @@ pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<
 
 /// `POST /admin/v1/scrub`: requests a full-speed scrub of this node before another node is replaced, and reports
 /// whether it has finished. Unlike the other calls in this file, it may be sent to any node.
-pub(super) async fn scrub(State(admin): State<AdminState>, body: Bytes) -> Result<Json<ScrubProgress>, AdminError> {
+pub(super) async fn request_scrub(
+    State(admin): State<AdminState>,
+    body: Bytes,
+) -> Result<Json<ScrubProgress>, AdminError> {
     let ScrubRequest { new_node } = parse_json(&body)?;
     Ok(Json(ScrubProgress { finished: admin.job_stats.request_scrub(new_node) }))
 }

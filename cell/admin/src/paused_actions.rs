@@ -2,14 +2,14 @@
 //! failover or recovery, and resumes them when an operator confirms them. Also lists the KMS keys that are pending
 //! deletion.
 
-use super::{AdminState, error::AdminError, rewind::served_account_view};
+use super::{AdminState, error::AdminError, rewind::parse_account_and_get_view};
 use axum::{
     Json,
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
+    account_scan,
     command::Command,
-    copy,
     encryption::NamedKeyId,
     format::{V14, V15},
     keys,
@@ -21,7 +21,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::undo::PAUSED_RULES_LISTED_MAX;
 use bulkhead_model::{
     AccountId,
-    api::cell::{KeyDeletion, PausedActions, PausedRules, ResumePausedActions},
+    api::cell::{KeyDeletion, PausedActions, PausedLifecycleRules, ResumePausedActions},
 };
 use bulkhead_raft_store::StoreError;
 
@@ -29,17 +29,17 @@ pub(super) async fn get_paused_actions(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
 ) -> Result<Json<PausedActions>, AdminError> {
-    let (account, _) = served_account_view(&admin, &account).await?;
+    let (account, _) = parse_account_and_get_view(&admin, &account).await?;
     admin.require_format(V14)?;
-    Ok(Json(admin.query(move |view| load_paused_actions(view, account)).await?))
+    Ok(Json(admin.run_linearizable_read(move |view| load_paused_actions(view, account)).await?))
 }
 
-pub(super) async fn confirm(
+pub(super) async fn resume_paused_actions(
     State(admin): State<AdminState>,
     Path(account_param): Path<String>,
     Json(ResumePausedActions { bucket, restore_access, object_access_only }): Json<ResumePausedActions>,
 ) -> Result<Json<PausedActions>, AdminError> {
-    let (account, view) = served_account_view(&admin, &account_param).await?;
+    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
     admin.require_format(V14)?;
     if let Some(name) = &bucket
         && keys::buckets::by_name(name).get(view.reader())?.is_none_or(|bucket| bucket.owner != account)
@@ -66,12 +66,12 @@ pub(super) async fn confirm(
 
 fn load_paused_actions(view: &IndexView, account: AccountId) -> Result<PausedActions, StoreError> {
     let mut paused_actions = PausedActions::default();
-    for (name, bucket) in copy::buckets(view.reader(), account)? {
+    for (name, bucket) in account_scan::buckets(view.reader(), account)? {
         let paused_rules = view.lifecycle(bucket.id)?.map(|lifecycle| lifecycle.paused_rule_ids).unwrap_or_default();
         if !paused_rules.is_empty() {
             let count = paused_rules.len() as u64;
             let rules = paused_rules.into_iter().take(PAUSED_RULES_LISTED_MAX).collect();
-            paused_actions.paused_rules.push(PausedRules { bucket: name, count, rules });
+            paused_actions.paused_rules.push(PausedLifecycleRules { bucket: name, count, rules });
         }
     }
 

@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     record::{Account, AccountSettingsRecord, RateLimitsRecord},
 };
 use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
-use bulkhead_cell_ops::create_bucket::UNCLAIMED;
+use bulkhead_cell_ops::create_bucket::NO_CLAIM;
 use bulkhead_model::{
     AccountId,
     api::{cell::PlaintextSecretKey, control_plane::ResourceAmounts},
@@ -47,7 +47,7 @@ pub(super) async fn create_probe_account(
 
         admin.execute(Command::SetAccount(Box::new(desired_state))).await?;
         let create =
-            Command::CreateBucket { name, owner: account, claim: UNCLAIMED, location: None, changes: Vec::new() };
+            Command::CreateBucket { name, owner: account, claim: NO_CLAIM, location: None, changes: Vec::new() };
         match admin.execute(create).await {
             Ok(_) | Err(AdminError::Rejected(Rejection::BucketAlreadyOwnedByYou)) => {}
             Err(error) => return Err(error),

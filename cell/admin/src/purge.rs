@@ -5,7 +5,9 @@ use axum::{
     Json,
     extract::{Path, Query, State},
 };
-use bulkhead_cell_index::{command::Command, format::VERSIONING_MIN_FORMAT, identity::IdentityChange, queue::read};
+use bulkhead_cell_index::{
+    command::Command, format::VERSIONING_MIN_FORMAT, identity::AccountConfigChange, queue::read,
+};
 use bulkhead_cell_jobs::purge::PurgeProgress;
 use bulkhead_model::{Epoch, api::cell::AccountPurgeStatus};
 use serde::Deserialize;
@@ -19,7 +21,7 @@ pub(super) struct PurgeQuery {
 }
 
 /// Continues the purge and reports its progress. The caller repeats the call until the purge has finished.
-pub(super) async fn run(
+pub(super) async fn continue_purge(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
     Query(PurgeQuery { epoch }): Query<PurgeQuery>,
@@ -45,18 +47,20 @@ pub(super) async fn run(
     }
 
     let bucket_count = view.account_totals(account)?.bucket_count;
-    // Queues are deleted last, so that they stay intact if object lock stops the purge. Their messages are deleted with
-    // the account.
+    // Message queues are deleted last, so that they stay intact if Object Lock stops the purge. Their messages are
+    // deleted with the account.
     let queues = if bucket_count == 0 { read::queues(view.reader(), account)? } else { Vec::new() };
-    let revision = view.identities_revision(account)?;
+    let revision = view.account_config_revision(account)?;
     drop(view);
     if !queues.is_empty() {
-        let changes = queues.into_iter().map(|queue| IdentityChange::Queue { name: queue.name, queue: None }).collect();
-        admin.execute(Command::ChangeIdentities { account, revision, changes }).await?;
+        let changes =
+            queues.into_iter().map(|queue| AccountConfigChange::Queue { name: queue.name, queue: None }).collect();
+        admin.execute(Command::ChangeAccountConfig { account, revision, changes }).await?;
     }
 
     let progress = admin.purge_requests.request(account, admin.env.clock.now());
-    let PurgeProgress { deleted_versions, last_bucket, locked_versions, is_finished, .. } = progress;
+    let PurgeProgress { deleted_versions, last_deleted_bucket: last_bucket, locked_versions, is_finished, .. } =
+        progress;
     Ok(Json(AccountPurgeStatus {
         deleted_versions,
         last_bucket,

@@ -33,14 +33,14 @@ use http::StatusCode;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route("/admin/v1/recovery", post(start).get(get_latest_recovery))
+        .route("/admin/v1/recovery", post(start_recovery).get(get_latest_recovery))
         .route("/admin/v1/recovery/index", get(get_index_status))
         .route("/admin/v1/recovery/expel", post(expel).delete(clear_expulsion))
         .route(EXPELLED_INDEX_PATH, get(get_expelled_index))
         .route(EXPELLED_KEY_PATH, get(get_expelled_node_public_key))
         .route("/admin/v1/recovery/accounts/{account}", put(resume_account).delete(mark_account_checked))
         .route("/admin/v1/recovery/checkpoint", put(write_freshness_marker))
-        .route("/admin/v1/recovery/finish", post(finish))
+        .route("/admin/v1/recovery/finish", post(finish_recovery))
         .route("/admin/v1/holdings/unchecked", get(list_unchecked_accounts))
 }
 
@@ -69,7 +69,7 @@ async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<Expe
     let local_view = admin.index.with_expelled_state().await?.local_view();
     let last_changed_at = local_view.last_command_time()?;
     let (accounts, copies) = admin
-        .query_view(local_view, |view| {
+        .run_read_on_view(local_view, |view| {
             Ok((inventory::account_ids(view.reader())?, inventory::account_ids_with_copies(view.reader())?))
         })
         .await?;
@@ -80,7 +80,7 @@ async fn get_expelled_node_public_key(State(admin): State<AdminState>) -> Json<P
     Json(admin.transfer_service.expelled_node_public_key())
 }
 
-async fn start(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn start_recovery(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let RecoverIndex { term, members, expelled, at: recovered_at } = parse_json(&body)?;
     let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled_nodes: expelled });
     // The command's timestamp is zero, so it is applied at the time of the last change in the surviving index.
@@ -104,11 +104,11 @@ async fn start(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCod
 
 async fn write_freshness_marker(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.require_format(format::V15)?;
-    execute(&admin, RecoveryCommand::StoreFreshnessMarker(parse_json(&body)?)).await
+    execute_recovery_command(&admin, RecoveryCommand::StoreFreshnessMarker(parse_json(&body)?)).await
 }
 
 async fn get_latest_recovery(State(admin): State<AdminState>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
-    Ok(Json(admin.query(|view| cell_recovery::latest_recovery(view.reader())).await?))
+    Ok(Json(admin.run_linearizable_read(|view| cell_recovery::latest_recovery(view.reader())).await?))
 }
 
 async fn list_unchecked_accounts(
@@ -118,7 +118,9 @@ async fn list_unchecked_accounts(
     let after = after.map(|after| parse_id(&after)).transpose()?;
     Ok(Json(
         admin
-            .query(move |view| cell_recovery::unchecked_accounts(view.reader(), after, INVENTORY_PAGE_ACCOUNTS_MAX))
+            .run_linearizable_read(move |view| {
+                cell_recovery::unchecked_accounts(view.reader(), after, INVENTORY_PAGE_ACCOUNTS_MAX)
+            })
             .await?,
     ))
 }
@@ -129,7 +131,7 @@ async fn resume_account(
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
     let account = Box::new(to_set_account_command(&admin, parse_id(&account)?, parse_json(&body)?)?);
-    execute(
+    execute_recovery_command(
         &admin,
         RecoveryCommand::ResumeAccount { account, day_length_ms: admin.node_context.day_length.day_length().millis() },
     )
@@ -140,14 +142,14 @@ async fn mark_account_checked(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
 ) -> Result<StatusCode, AdminError> {
-    execute(&admin, RecoveryCommand::MarkChecked { account: parse_id(&account)? }).await
+    execute_recovery_command(&admin, RecoveryCommand::MarkChecked { account: parse_id(&account)? }).await
 }
 
-async fn finish(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
-    execute(&admin, RecoveryCommand::Finish).await
+async fn finish_recovery(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+    execute_recovery_command(&admin, RecoveryCommand::Finish).await
 }
 
-async fn execute(admin: &AdminState, command: RecoveryCommand) -> Result<StatusCode, AdminError> {
+async fn execute_recovery_command(admin: &AdminState, command: RecoveryCommand) -> Result<StatusCode, AdminError> {
     admin.execute(Command::Recovery(command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<AdminState> {
         .route("/admin/v1/holdings/restrictions", get(list))
         .route("/admin/v1/recovery/restrictions", get(list_local))
         .route("/admin/v1/accounts/{account}/restrictions", get(get_for_account).post(merge))
-        .route("/admin/v1/accounts/{account}/activation", post(activate))
+        .route("/admin/v1/accounts/{account}/activation", post(activate_copy))
         .layer(DefaultBodyLimit::max(RESTRICTIONS_BODY_BYTES_MAX))
 }
 
@@ -39,7 +39,7 @@ async fn get_for_account(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
 ) -> Result<Json<Restrictions>, AdminError> {
-    Ok(Json(admin.query(move |view| restrictions::load(view.reader(), account)).await?))
+    Ok(Json(admin.run_linearizable_read(move |view| restrictions::load(view.reader(), account)).await?))
 }
 
 async fn merge(
@@ -47,15 +47,15 @@ async fn merge(
     Path(account): Path<AccountId>,
     Json(incoming): Json<Restrictions>,
 ) -> Result<StatusCode, AdminError> {
-    execute(&admin, account, RestrictionCommand::Merge(incoming)).await
+    execute_restriction_command(&admin, account, RestrictionCommand::Merge(incoming)).await
 }
 
-async fn activate(
+async fn activate_copy(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
     Json(activation): Json<ActivateCopy>,
 ) -> Result<StatusCode, AdminError> {
-    execute(
+    execute_restriction_command(
         &admin,
         account,
         RestrictionCommand::Activate { activation, day_length_ms: admin.node_context.day_length.day_length().millis() },
@@ -63,7 +63,7 @@ async fn activate(
     .await
 }
 
-async fn execute(
+async fn execute_restriction_command(
     admin: &AdminState,
     account: AccountId,
     command: RestrictionCommand,
@@ -80,11 +80,11 @@ async fn list(
     Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<AccountRestrictions>>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
-    Ok(Json(admin.query(move |view| read_page(view, after)).await?))
+    Ok(Json(admin.run_linearizable_read(move |view| read_page(view, after)).await?))
 }
 
-/// Lists restrictions from the local index. This needs no leader, so it also works on a node that a recovery has
-/// expelled.
+/// Lists restrictions from this node's local index. This needs no Raft leader, so it also works on a node that a
+/// recovery has expelled.
 async fn list_local(
     State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
@@ -93,7 +93,7 @@ async fn list_local(
     let is_expelled = admin.index.replica().is_expelled();
     let view =
         if is_expelled { admin.index.with_expelled_state().await?.local_view() } else { admin.index.local_view() };
-    Ok(Json(admin.query_view(view, move |view| read_page(view, after)).await?))
+    Ok(Json(admin.run_read_on_view(view, move |view| read_page(view, after)).await?))
 }
 
 fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<AccountRestrictions>, StoreError> {

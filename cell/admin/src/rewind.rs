@@ -26,8 +26,8 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::AccountPresence;
 
-/// Parses the account id, and returns it with a view of the index. Fails unless the cell has the account.
-pub(super) async fn served_account_view(
+/// Parses the account id, and returns it with a view of the index. Fails unless the cell serves the account.
+pub(super) async fn parse_account_and_get_view(
     admin: &AdminState,
     account: &str,
 ) -> Result<(AccountId, IndexView), AdminError> {
@@ -112,12 +112,12 @@ pub(super) async fn set_retention_days(
             "undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}"
         )));
     }
-    let (account, _) = served_account_view(&admin, &account_param).await?;
+    let (account, _) = parse_account_and_get_view(&admin, &account_param).await?;
     admin.execute(Command::Undo(UndoCommand::SetDays { account, days })).await?;
     get_undo_log(State(admin), Path(account_param)).await
 }
 
-/// Validates a rewind target. An error describes the allowed values.
+/// Validates the time, bucket and prefix of a rewind. An error describes the allowed values.
 fn validate_target(
     view: &IndexView,
     account: AccountId,
@@ -150,7 +150,7 @@ pub(super) async fn start(
     Path(account_param): Path<String>,
     Json(BeginRewind { target, id }): Json<BeginRewind>,
 ) -> Result<Json<UndoLogStatus>, AdminError> {
-    let (account, view) = served_account_view(&admin, &account_param).await?;
+    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     drop(view);
 
@@ -172,20 +172,21 @@ pub(super) async fn cancel(
     Path(account_param): Path<String>,
     Json(CancelRewind { id }): Json<CancelRewind>,
 ) -> Result<Json<RewindStatus>, AdminError> {
-    let (account, _) = served_account_view(&admin, &account_param).await?;
+    let (account, _) = parse_account_and_get_view(&admin, &account_param).await?;
     admin.require_format(V14)?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
-    let last_rewind = admin.query(move |view| keys::undo::latest_rewind(account).get(view.reader())).await?;
+    let last_rewind =
+        admin.run_linearizable_read(move |view| keys::undo::latest_rewind(account).get(view.reader())).await?;
     let not_found = || AdminError::NoSuchResource(format!("{id} is not the most recent rewind of account {account}"));
     Ok(Json(to_rewind_status(last_rewind.filter(|last_rewind| last_rewind.id == id).ok_or_else(not_found)?)))
 }
 
-pub(super) async fn plan(
+pub(super) async fn preview_rewind(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
     Json(RewindPlanRequest { target, from }): Json<RewindPlanRequest>,
 ) -> Result<Json<RewindPlan>, AdminError> {
-    let (account, view) = served_account_view(&admin, &account).await?;
+    let (account, view) = parse_account_and_get_view(&admin, &account).await?;
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     let from = from.map_or_else(|| Ok(scope.start_position()), |from| serde_json::from_str(&from));
     let from =
@@ -201,7 +202,7 @@ pub(super) async fn plan(
         Ok((planned_page, reactivated_rules))
     };
 
-    let (PlannedRewindPage { page, effects }, reactivated_rules) = admin.query(read_plan).await?;
+    let (PlannedRewindPage { page, effects }, reactivated_rules) = admin.run_linearizable_read(read_plan).await?;
     let items: Vec<_> = match page.action {
         RewindPageAction::Identities(items) => {
             items.into_iter().map(|(kind, name)| (rewind::identity_kind_name(kind), name)).collect()

@@ -19,7 +19,7 @@ pub(super) fn report(
     list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStatus>,
 ) -> NodeStorage {
     let disk_stats = admin.chunk_store.local_store().stats();
-    let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: removal_stats, last_queue_scan: _ } =
+    let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: trash_removal_stats, last_queue_scan: _ } =
         admin.job_stats.snapshot();
     let repair_queue = admin.chunk_store.repair_queue();
     NodeStorage {
@@ -29,15 +29,15 @@ pub(super) fn report(
         machine_time: Some(admin.env.clock.machine_time()),
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
-        trash: trash_report(&disk_stats, &removal_stats),
+        trash: trash_report(&disk_stats, &trash_removal_stats),
         missing_copies: admin.job_stats.known_missing_count(&admin.chunk_store),
-        corrupt_chunks: disk_stats.corrupt_chunks as u64,
+        corrupt_chunks: disk_stats.damaged_chunk_count as u64,
         repair_backlog: repair_queue.len() as u64,
         repaired_copies: repair.copies_repaired,
         repaired_bytes: repair.bytes_repaired,
         freed_chunks: freed.chunk_count,
         freed_bytes: freed.bytes,
-        open_upload_epochs: admin.index.open_epoch_count() as u64,
+        open_upload_epochs: admin.index.open_upload_epoch_count() as u64,
         census: census_report(&census),
         scrub: scrub_report(&scrub),
         disks: node_disks(admin),
@@ -48,7 +48,7 @@ pub(super) fn report(
         // Read the lost chunks after `missing_copies`. A lost chunk stops counting as missing before the repair job
         // updates `chunks_without_source` (the chunks of which no node has an intact copy), so it could otherwise
         // appear in neither count.
-        chunks_without_intact_copy: repair.chunks_without_source.max(repair_queue.lost_chunks().len() as u64),
+        chunks_without_intact_copy: repair.chunks_without_intact_copy.max(repair_queue.lost_chunks().len() as u64),
     }
 }
 
@@ -115,7 +115,8 @@ pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
     }
 }
 
-/// Lists the extents with the most dead bytes, and adds one entry with the totals of the others.
+/// Lists the extents with the most dead bytes, and adds one entry with the totals of the others. If `lists_all` is set,
+/// lists every extent instead.
 fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<ExtentStatus> {
     if lists_all || all_extents.len() <= EXTENTS_LISTED_MAX {
         return all_extents.iter().map(extent_report).collect();
@@ -131,15 +132,15 @@ fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<Extent
         state: "mixed".into(),
         live_bytes: other_extents.iter().map(|extent| extent.live_bytes).sum(),
         dead_bytes: other_extents.iter().map(|extent| extent.dead_bytes).sum(),
-        corrupt_records: other_extents.iter().map(|extent| u64::from(extent.corrupt_records)).sum(),
+        corrupt_records: other_extents.iter().map(|extent| u64::from(extent.damaged_records)).sum(),
     };
 
     listed_extents.into_iter().map(extent_report).chain([others_total]).collect()
 }
 
-fn trash_report(disk: &DiskStats, removal_stats: &TrashRemovalStats) -> TrashStatus {
+fn trash_report(disk: &DiskStats, trash_removal_stats: &TrashRemovalStats) -> TrashStatus {
     let TrashRemovalStats { extents, bytes, dead_records: dead, dead_bytes, moved_records: moved, reinstated_records } =
-        *removal_stats;
+        *trash_removal_stats;
     TrashStatus {
         extents: disk.trash_extents as u64,
         bytes: disk.trash_bytes,
@@ -180,7 +181,7 @@ fn extent_report(stats: &ExtentStats) -> ExtentStatus {
         state: format!("{:?}", stats.state).to_lowercase(),
         live_bytes: stats.live_bytes,
         dead_bytes: stats.dead_bytes,
-        corrupt_records: stats.corrupt_records.into(),
+        corrupt_records: stats.damaged_records.into(),
     }
 }
 
@@ -215,7 +216,7 @@ mod tests {
             state: ExtentState::Sealed,
             live_bytes: 7,
             dead_bytes: n.into(),
-            corrupt_records: 1,
+            damaged_records: 1,
         };
 
         let all_extents: Vec<_> = (1..).map(stats).take(EXTENTS_LISTED_MAX + 3).collect();

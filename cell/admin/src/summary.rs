@@ -5,7 +5,7 @@ use super::{AdminState, cell, error::AdminError, fleet, jobs, load, storage};
 use axum::{Json, Router, extract::State, middleware::from_fn_with_state, routing::get};
 use bulkhead_cell_limits::PEER_SUMMARY_TIMEOUT;
 use bulkhead_model::api::{
-    cell::{AccountsNeedingAction, CellSummary, NodeSummary, SUMMARY_PATH},
+    cell::{AccountsNeedingAction, CELL_SUMMARY_PATH, CellSummary, NodeSummary},
     endpoint::EndpointStatus,
 };
 use bulkhead_service::{
@@ -27,10 +27,10 @@ pub struct SummaryCollector {
 }
 
 impl SummaryCollector {
-    /// The routes for the admin listener and for the peer listener.
+    /// Returns the routes for the admin API's port and for the port that the cell's other nodes call, in that order.
     pub fn routes(self, admin_token: Token, peer_token: Token) -> [Router; 2] {
         let admin = Router::new()
-            .route(SUMMARY_PATH, get(cell_summary))
+            .route(CELL_SUMMARY_PATH, get(cell_summary))
             .route_layer(from_fn_with_state(self.admin.clone(), fleet::reject_other_fleets));
         let peer = Router::new().route(PEER_PATH, get(node_summary));
         let state = Arc::new(self);
@@ -79,12 +79,12 @@ async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<
         .run_blocking_work(move || crate::moves::replication_sources::sources_digest(&view))
         .await;
 
-    // An error can be ignored here. If the summary has no digest of the replication sources, the control plane requests
-    // their full list, and that call reports the error.
+    // An error can be ignored here. If the summary has no digest of the accounts that use bucket replication, the
+    // control plane requests their full list, and that call reports the error.
     let replication_revision = sources_digest_result.ok().and_then(Result::ok);
     let index_damage = admin.index.replica().damage_reason();
     let recovery = bulkhead_cell_index::cell_recovery::latest_recovery(admin.index.local_view().reader())?;
-    let request_outcomes = admin.node_context.request_outcomes.recent(admin.env.clock.wall_time());
+    let request_outcomes = admin.node_context.recent_request_counts.recent(admin.env.clock.wall_time());
     let view = admin.index.local_view();
     let rotation_offset = admin.env.clock.wall_time().0 as usize;
     let accounts_result = admin

@@ -1,6 +1,8 @@
 //! Builds a cell without a network for this crate's tests: an index of one node, and chunk stores on simulated disks.
 
-use bulkhead_cell_chunks::{ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, remote::LoopbackTransport};
+use bulkhead_cell_chunks::{
+    ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, peer_transport::LoopbackTransport,
+};
 use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST_FORMAT, index::IndexHandle, testing::account};
 use bulkhead_cell_ops::{
     Caller, NodeContext, Requester, control_plane_client::ControlPlaneClient, encryption::Keyring, get_object,
@@ -72,7 +74,7 @@ pub async fn open_node(
         transport_security: Default::default(),
     };
 
-    let state_machine = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+    let state_machine = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure_config());
     let replica = Replica::open(config, Arc::new(state_machine), env.clone())
         .await
         .expect("the replica opens in a new directory");

@@ -1,6 +1,6 @@
-//! Tests of the admin API on a real single-node replica.
+//! Tests of the admin API on a real single-node Raft group.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use crate::testing::{blueprint, open_node};
@@ -10,7 +10,7 @@ use bulkhead_cell_chunks::{
     ChunkId, LocalStoreConfig,
     disk::FaultyDisk,
     payload::{Chunk, Payload},
-    remote::LoopbackTransport,
+    peer_transport::LoopbackTransport,
 };
 use bulkhead_cell_index::testing::create_bucket;
 use bulkhead_cell_jobs::Job;
@@ -34,9 +34,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tower::ServiceExt as _;
 
-const TOKEN: &str = "a-token-of-more-than-32-characters";
+const ADMIN_TOKEN: &str = "a-token-of-more-than-32-characters";
 pub(super) const ACCOUNT_PATH: &str = "/admin/v1/accounts/100000000001";
-const KEY_PATH: &str = "/admin/v1/accounts/100000000001/keys/AKIAIOSFODNN7EXAMPLE";
+const ACCESS_KEY_PATH: &str = "/admin/v1/accounts/100000000001/keys/AKIAIOSFODNN7EXAMPLE";
 
 pub(super) struct TestNode {
     pub admin: AdminState,
@@ -63,7 +63,10 @@ impl TestNode {
 
         let admin = AdminState {
             disk_changes: crate::disks::DiskChangeState::new(dir.path()),
-            transfer_service: TransferService::new(node_context.clone(), &Token::new(TOKEN).expect("long enough")),
+            transfer_service: TransferService::new(
+                node_context.clone(),
+                &Token::new(ADMIN_TOKEN).expect("long enough"),
+            ),
             node_context,
             properties: NodeProperties {
                 voter_count: 3,
@@ -97,7 +100,8 @@ impl TestNode {
             }),
         };
 
-        let app = routes(admin.clone(), Token::new(TOKEN).expect("long enough"), Metrics::without_global_recorder());
+        let app =
+            routes(admin.clone(), Token::new(ADMIN_TOKEN).expect("long enough"), Metrics::without_global_recorder());
         Self { admin, app, _dir: dir }
     }
 
@@ -120,7 +124,7 @@ impl TestNode {
     pub async fn call(&self, method: Method, path: &str, body: Option<serde_json::Value>) -> (StatusCode, Vec<u8>) {
         let body = body.map_or_else(Body::empty, |body| Body::from(body.to_string()));
         let request = Request::builder().method(method).uri(path);
-        let request = request.header("authorization", format!("Bearer {TOKEN}")).body(body).expect("a request");
+        let request = request.header("authorization", format!("Bearer {ADMIN_TOKEN}")).body(body).expect("a request");
         self.send(request).await
     }
 
@@ -141,7 +145,7 @@ fn error_code(body: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_reports_not_ready_until_group_is_formed() {
+async fn node_reports_not_ready_until_raft_group_is_formed() {
     let node = TestNode::start_without_raft_group().await;
     let (status, body) = node.call(Method::GET, "/admin/v1/status", None).await;
     assert_eq!(status, StatusCode::OK);
@@ -163,7 +167,7 @@ async fn account_and_key_are_created_and_deleted() {
     for _ in 0..2 {
         assert_eq!(node.put_account(ACCOUNT_PATH, 2).await.0, StatusCode::NO_CONTENT);
         let body = json!({ "secret_access_key": "the secret" });
-        assert_eq!(node.call(Method::PUT, KEY_PATH, Some(body)).await.0, StatusCode::NO_CONTENT);
+        assert_eq!(node.call(Method::PUT, ACCESS_KEY_PATH, Some(body)).await.0, StatusCode::NO_CONTENT);
     }
 
     let (_, body) = node.call(Method::GET, ACCOUNT_PATH, None).await;
@@ -176,7 +180,7 @@ async fn account_and_key_are_created_and_deleted() {
     let credential = view.credential(&key).expect("readable").expect("it was put");
     assert_eq!(node.admin.cell_key.decrypt_secret(&key, &credential).as_deref(), Ok("the secret"));
 
-    assert_eq!(node.call(Method::DELETE, KEY_PATH, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(node.call(Method::DELETE, ACCESS_KEY_PATH, None).await.0, StatusCode::NO_CONTENT);
     for _ in 0..2 {
         assert_eq!(node.call(Method::DELETE, ACCOUNT_PATH, None).await.0, StatusCode::NO_CONTENT);
     }
@@ -195,7 +199,8 @@ async fn rejected_calls_return_matching_status_and_code() {
     let (status, body) = node.put_account("/admin/v1/accounts/12", 1).await;
     assert_eq!((status, error_code(&body).as_str()), (StatusCode::BAD_REQUEST, "invalid"), "not an account id");
 
-    let (status, body) = node.call(Method::PUT, KEY_PATH, Some(json!({ "secret_access_key": "s", "more": 1 }))).await;
+    let (status, body) =
+        node.call(Method::PUT, ACCESS_KEY_PATH, Some(json!({ "secret_access_key": "s", "more": 1 }))).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
     assert!(!String::from_utf8_lossy(&body).contains("more"), "the error does not echo the request body");
 
@@ -232,7 +237,7 @@ async fn blob_ids_are_unique_and_closed_upload_epoch_is_replaced() {
     let first_blob = index.lease_blob_id(deadline).await.expect("an epoch is open").blob();
     let second_blob = index.lease_blob_id(deadline).await.expect("an epoch is open").blob();
     assert_eq!((first_blob.epoch, first_blob.number + 1), (second_blob.epoch, second_blob.number));
-    index.on_epoch_closed(second_blob.epoch);
+    index.on_upload_epoch_closed(second_blob.epoch);
 
     let third_blob = index.lease_blob_id(deadline).await.expect("a new upload epoch is opened").blob();
     assert!(third_blob.epoch > second_blob.epoch);
@@ -262,8 +267,8 @@ async fn lost_chunk_is_reported_before_repair_round_finishes() {
     let chunk = ChunkId { blob: 7, index: 0 };
     node.admin.chunk_store.report_missing_locally(chunk);
     node.admin.chunk_store.repair_queue().record_lost(chunk, false);
-    for (last_repair_round_count, expected_count) in [(0, 1), (3, 3)] {
-        node.admin.job_stats.set_chunks_without_source(last_repair_round_count);
+    for (lost_chunks_in_last_repair_round, expected_count) in [(0, 1), (3, 3)] {
+        node.admin.job_stats.set_chunks_without_intact_copy(lost_chunks_in_last_repair_round);
         let (_, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
         let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
         assert_eq!(storage.chunks_without_intact_copy, expected_count);
@@ -372,7 +377,7 @@ async fn cell_joins_one_fleet_and_rejects_calls_from_others() {
     let (status, body) = join(&other_fleet).await;
     assert_eq!((status, error_code(&body).as_str()), (StatusCode::CONFLICT, "other_fleet"));
     let delete = async |fleet: Option<&str>| {
-        let mut request = Request::delete(ACCOUNT_PATH).header("authorization", format!("Bearer {TOKEN}"));
+        let mut request = Request::delete(ACCOUNT_PATH).header("authorization", format!("Bearer {ADMIN_TOKEN}"));
         if let Some(fleet) = fleet {
             request = request.header(bulkhead_model::headers::FLEET, fleet);
         }
@@ -396,7 +401,7 @@ async fn inventory_lists_only_items_tracked_by_directory() {
     let node = TestNode::start_with_raft_group().await;
     // Test the reserved account (used for certification) first and then delete it, because the cell has capacity for
     // only one account.
-    let reserved_account_path = format!("/admin/v1/accounts/{}", AccountId::FIRST_RESERVED);
+    let reserved_account_path = format!("/admin/v1/accounts/{}", AccountId::FIRST_RESERVED_FOR_TESTING);
     assert_eq!(node.put_account(&reserved_account_path, 1).await.0, StatusCode::NO_CONTENT);
 
     assert_eq!(
@@ -409,7 +414,7 @@ async fn inventory_lists_only_items_tracked_by_directory() {
     assert_eq!(node.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
     let secret = json!({ "secret_access_key": "s" });
     let user_key = bulkhead_model::AccessKeyId::for_user("100000000001".parse().expect("an account id"), 7);
-    for key_path in [KEY_PATH.to_owned(), format!("{ACCOUNT_PATH}/keys/{user_key}")] {
+    for key_path in [ACCESS_KEY_PATH.to_owned(), format!("{ACCOUNT_PATH}/keys/{user_key}")] {
         assert_eq!(node.call(Method::PUT, &key_path, Some(secret.clone())).await.0, StatusCode::NO_CONTENT);
     }
 
@@ -461,7 +466,7 @@ async fn inventory_lists_only_items_tracked_by_directory() {
 async fn ending_fault_injection_resets_disk_latency_samples() {
     let node = TestNode::start_with_raft_group().await;
     let local_store = node.admin.chunk_store.local_store();
-    let account = AccountId::new(AccountId::FIRST_RESERVED).expect("in range");
+    let account = AccountId::new(AccountId::FIRST_RESERVED_FOR_TESTING).expect("in range");
     let chunk = Chunk { id: ChunkId { blob: 1, index: 0 }, account, payload: Payload::with_crcs(vec![7; 100].into()) };
     local_store.put(chunk, node.admin.deadline()).await.expect("the disk has free space");
     assert_ne!(local_store.stats().sync_latency.sample_count, 0);
@@ -475,7 +480,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
     let transfer_path = format!("{ACCOUNT_PATH}/move");
     let account = "100000000001".parse().expect("an id");
     let expires_at = bulkhead_model::Timestamp(u64::MAX);
-    let key = TicketKey::new(&node.admin.properties.cell, &Token::new(TOKEN).expect("long enough"));
+    let key = TicketKey::new(&node.admin.properties.cell, &Token::new(ADMIN_TOKEN).expect("long enough"));
     let ticket = key.issue(&TicketClaims {
         account,
         grant: TicketGrant::SendReplicas { job_number: 0 },
@@ -486,7 +491,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
     for (request, expected) in [
         (Request::post(&transfer_path), StatusCode::OK),
         (Request::delete(ACCOUNT_PATH), StatusCode::UNAUTHORIZED),
-        (Request::put(KEY_PATH), StatusCode::UNAUTHORIZED),
+        (Request::put(ACCESS_KEY_PATH), StatusCode::UNAUTHORIZED),
         (Request::post(format!("{ACCOUNT_PATH}/purge?epoch=1")), StatusCode::UNAUTHORIZED),
         (Request::post(PUBLIC_KEY_PATH), StatusCode::UNAUTHORIZED),
     ] {

@@ -1,4 +1,4 @@
-//! Reports the hourly usage of accounts.
+//! Reports the usage of accounts in the periods that the caller specifies. Each period consists of whole hours.
 
 use super::{
     AdminState,
@@ -31,7 +31,7 @@ pub(super) async fn for_account(
     let account = parse_id::<AccountId>(&account)?;
     let period_bounds = parse_period_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let report_future = admin.query(move |view| {
+    let report_future = admin.run_linearizable_read(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
         let buckets = metering::usage(view.reader(), account, &period_bounds)?;
         let queues = queue::usage::for_account(view.reader(), &capacity, account)?;
@@ -61,7 +61,7 @@ pub(super) async fn for_all_accounts(
 ) -> Result<Json<Vec<AccountUsageReport>>, AdminError> {
     let period_bounds = parse_period_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let reports_future = admin.query(move |view| {
+    let reports_future = admin.run_linearizable_read(move |view| {
         let accounts = inventory::account_names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
         let build_report = |(account_id, display_name)| {
             let buckets = metering::usage(view.reader(), account_id, &period_bounds)?;
@@ -91,7 +91,7 @@ fn parse_period_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::{
         super::tests::{ACCOUNT_PATH, TestNode},

@@ -96,8 +96,8 @@ fn to_api_user(account: AccountId, user: Identity) -> User {
     User { arn, name: user.name, created_at: user.created_at, groups: user.groups, keys: Vec::new() }
 }
 
-/// Returns the unique id of each given ARN whose principal exists. Another cell needs these ids to store a policy that
-/// refers to this account's principals.
+/// Returns the unique id of the principal that each given ARN names, if that principal exists. Another cell needs these
+/// ids to store a policy that refers to this account's principals.
 pub(super) async fn principal_ids(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,

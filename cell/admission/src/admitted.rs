@@ -88,7 +88,8 @@ impl AdmittedRequest {
         Ok(value)
     }
 
-    /// Whether the request still holds units. Also restarts the latency sample, so that it excludes the preceding wait.
+    /// Restarts the latency sample, so that it excludes the preceding wait for the client. Returns whether the request
+    /// still holds units.
     fn restart_timing_and_check_permit(&self) -> bool {
         let mut state = self.state.lock();
         state.timing = state.timing.map(|(_, cost)| (self.gate.now(), cost));
@@ -108,9 +109,9 @@ impl AdmittedRequest {
         state.permit.take()
     }
 
-    /// Waits until one stage of the request's work is admitted. The stage holds `cost` until it ends, and the request
-    /// itself holds no units meanwhile. If the request's body arrives promptly, the first stage reuses the units that
-    /// the request already holds.
+    /// Waits until one stage of the request's work is admitted. The stage holds units for `cost` until it ends, and the
+    /// request itself holds no units meanwhile. If the request's body arrives promptly, the first stage reuses the
+    /// units that the request already holds.
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
@@ -136,7 +137,7 @@ impl AdmittedRequest {
     }
 
     /// Releases the units when the response is ready. The latency is sampled only on success, because a failed request
-    /// may return immediately and would distort the lowest latency.
+    /// may return immediately, and would distort the lowest latency from which the concurrency limit is derived.
     pub fn finish(&self, succeeded: bool) {
         let mut state = self.state.lock();
         let permit = state.permit.take();

@@ -1,6 +1,6 @@
-//! Detects a standing queue, one that does not drain, in the style of CoDel. If several accounts have been waiting for
-//! 400 ms although work kept completing, requests that have waited over 50 ms are rejected. This module reads no clock;
-//! the caller passes the time.
+//! Detects a standing queue, one that does not drain, in the style of the CoDel (controlled delay) algorithm. If
+//! several accounts have been waiting for 400 ms although work kept completing, requests that have waited over 50 ms
+//! are rejected. This module reads no clock; the caller passes the time.
 //!
 //! A backlog of a single account is never treated as a standing queue, because it delays no other account. Neither is a
 //! backlog from a burst or a leader election, which drains by itself. Rejections empty the queue briefly, so it still
@@ -13,7 +13,7 @@ use bulkhead_cell_limits::{
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The recent history of the queue.
+/// The recent history of the admission queue, from which a standing queue is detected.
 #[derive(Debug, Default)]
 pub struct CoDel {
     /// The time since which several accounts have been waiting while work kept completing. After a stall (a period

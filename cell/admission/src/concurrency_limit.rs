@@ -31,7 +31,7 @@ pub enum StageKind {
     IndexRead,
     /// Committing a change to the index.
     Commit,
-    /// Reading a full-size slice, the amount of an object that is read in one step.
+    /// Reading a full-size slice. A slice is the amount of an object that is read in one step.
     ChunkRead,
     /// Durably writing a full or nearly full chunk.
     ChunkWrite,
@@ -117,7 +117,7 @@ impl TailLatencyDetector {
 struct SampleWindow {
     started_at: Instant,
     counts: [SampleCounts; STAGE_KIND_COUNT],
-    /// Whether work had to wait because of the limit.
+    /// Whether work had to wait because of the concurrency limit.
     had_queued_work: bool,
 }
 
@@ -144,8 +144,9 @@ impl SampleWindow {
         self.counts.iter().map(|counts| counts.samples).sum()
     }
 
-    /// Whether, for at least one kind that has enough samples to be significant, most samples were slow.
-    fn is_slow(&self) -> bool {
+    /// Whether most samples were slow for at least one stage kind. Kinds with too few samples to be significant are
+    /// ignored.
+    fn has_mostly_slow_stage_kind(&self) -> bool {
         self.counts.iter().any(|counts| {
             counts.samples >= CONCURRENCY_ADJUST_SAMPLES_MIN / 4 && counts.slow_samples * 2 > counts.samples
         })
@@ -225,15 +226,15 @@ impl ConcurrencyLimit {
         if self.calibrating_until.is_some() {
             return;
         }
-        if self.window.is_slow() {
+        if self.window.has_mostly_slow_stage_kind() {
             self.limit = (self.limit - self.limit / 8).max(CONCURRENCY_LIMIT_MIN);
         } else if self.window.had_queued_work {
             self.limit = (self.limit + (self.limit / 16).max(COST_COMMIT)).min(CONCURRENCY_LIMIT_MAX);
         }
     }
 
-    /// Starts a calibration if one is due, or ends the current one. Starting a calibration discards the lowest latency
-    /// of the older of the two intervals.
+    /// Starts a calibration if one is due, or ends the current one. The lowest latency is kept for two calibration
+    /// intervals, and starting a calibration discards the older of the two values.
     fn update_calibration(&mut self, now: Instant) {
         match self.calibrating_until {
             Some(until) if now >= until => {
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_does_not_creep_up_under_sustained_load() {
+    fn latency_does_not_grow_under_sustained_load() {
         let mut server = SimulatedServer::new(32, Duration::from_millis(20));
         server.run(Duration::from_secs(30));
         let (_, early_median) = server.run(Duration::from_secs(30));

@@ -14,7 +14,7 @@ use bulkhead_s3::WorkKind;
 
 /// The size that a request declares before its body is read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct DeclaredSize {
+pub struct DeclaredRequestSize {
     /// The decoded length of the body. For an object, at most the length of the first chunk. `None` if not declared.
     pub body_bytes: Option<u64>,
     /// The `max-keys` parameter or its equivalent. `None` means the largest allowed value.
@@ -35,7 +35,7 @@ impl Cost {
     /// response are charged as they are transferred ([`Cost::for_write`], [`Cost::for_read`]), because the client
     /// controls how long that takes. A body that is small enough to be stored inline in the index is covered by the
     /// cost of the commit.
-    pub fn for_request(work_kind: WorkKind, declared: &DeclaredSize) -> Self {
+    pub fn for_request(work_kind: WorkKind, declared: &DeclaredRequestSize) -> Self {
         let body_bytes = declared.body_bytes.unwrap_or(0);
         Self::from_units(match work_kind {
             WorkKind::Lookup => COST_INDEX_READ,
@@ -91,7 +91,8 @@ mod tests {
     use bulkhead_s3::Call;
 
     fn cost(call: Call, body_bytes: u64) -> u64 {
-        Cost::for_request(call.work_kind(), &DeclaredSize { body_bytes: Some(body_bytes), max_keys: None }).units()
+        Cost::for_request(call.work_kind(), &DeclaredRequestSize { body_bytes: Some(body_bytes), max_keys: None })
+            .units()
     }
 
     #[test]
@@ -106,12 +107,12 @@ mod tests {
         assert_eq!(cost(Call::PutObject, 64 << 10), 4, "the cost of a commit is the minimum");
         assert_eq!(cost(Call::PutObject, (64 << 10) + 1), 4);
         assert_eq!(cost(Call::PutObject, 512 << 10), 16);
-        assert_eq!(cost(Call::CopyObject, 512 << 10), 4, "a copy is charged as it reads and writes");
+        assert_eq!(cost(Call::CopyObject, 512 << 10), 4, "CopyObject is charged later, as it reads and writes");
         assert_eq!(Cost::for_write(4 << 20).units(), 128);
         assert_eq!(Cost::for_read(1 << 20).units(), 8);
         assert_eq!(cost(Call::ListObjectsV2, 0), 51);
 
-        let ten_keys = DeclaredSize { body_bytes: None, max_keys: Some(10) };
+        let ten_keys = DeclaredRequestSize { body_bytes: None, max_keys: Some(10) };
         assert_eq!(Cost::for_request(Call::ListObjectsV2.work_kind(), &ten_keys).units(), 1);
         assert_eq!(cost(Call::DeleteObjects, 64 * 1_000), 4 * 4 + 500);
         assert_eq!(cost(Call::DeleteObjects, 60), 4);
@@ -126,9 +127,9 @@ mod tests {
 
     #[test]
     fn writes_cost_at_least_a_commit_and_held_units_are_capped() {
-        let maximum_size = DeclaredSize { body_bytes: Some(u64::MAX), max_keys: Some(u64::MAX) };
+        let maximum_size = DeclaredRequestSize { body_bytes: Some(u64::MAX), max_keys: Some(u64::MAX) };
         for call in Call::ALL {
-            let cost = Cost::for_request(call.work_kind(), &DeclaredSize::default()).units();
+            let cost = Cost::for_request(call.work_kind(), &DeclaredRequestSize::default()).units();
             assert!(cost >= if call.class().is_mutation() { COST_COMMIT } else { 1 }, "{}", call.name());
             assert!(Cost::for_request(call.work_kind(), &maximum_size).held_units() <= STAGE_UNITS_MAX);
         }

@@ -1,8 +1,8 @@
-//! Tracks the accounts that waited longest and were rejected most often in the last one to two minutes, in a bounded
-//! sketch (the space-saving algorithm). This module reads no clock; the caller passes the time.
+//! Tracks the accounts that waited longest for admission and were rejected most often in the last one to two minutes,
+//! in a bounded sketch (the space-saving algorithm). This module reads no clock; the caller passes the time.
 //!
-//! An account's activity count is never too low. It is too high by at most the lowest count in the sketch at the time
-//! when the account was added.
+//! When the sketch is full, the least active account is evicted. An account's recorded activity is never too low. It is
+//! too high by at most the lowest activity in the sketch at the time when the account was added.
 
 use bulkhead_cell_limits::{TOP_ACCOUNTS_MAX, TOP_ACCOUNTS_WINDOW};
 use bulkhead_model::AccountId;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// The admission statistics of one account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AccountAdmissionStats {
-    /// The cost units charged to the account.
+    /// The total cost of the account's admitted requests, in the units of the admission queue.
     pub charged_units: u64,
     pub wait_time: Duration,
     pub rejected_count: u64,
@@ -22,8 +22,8 @@ pub struct AccountAdmissionStats {
 #[derive(Debug)]
 pub struct TopAccounts {
     period_started_at: Instant,
-    current: HashMap<AccountId, Entry>,
-    previous: HashMap<AccountId, Entry>,
+    current_period: HashMap<AccountId, Entry>,
+    previous_period: HashMap<AccountId, Entry>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,7 +36,7 @@ struct Entry {
 
 impl TopAccounts {
     pub fn new(now: Instant) -> Self {
-        Self { period_started_at: now, current: HashMap::new(), previous: HashMap::new() }
+        Self { period_started_at: now, current_period: HashMap::new(), previous_period: HashMap::new() }
     }
 
     pub fn record_charge(&mut self, now: Instant, account: AccountId, units: u64, wait_time: Duration) {
@@ -55,35 +55,36 @@ impl TopAccounts {
 
     fn entry(&mut self, now: Instant, account: AccountId) -> &mut Entry {
         if now >= self.period_started_at + TOP_ACCOUNTS_WINDOW {
-            let ended_period = std::mem::take(&mut self.current);
-            self.previous =
+            let ended_period = std::mem::take(&mut self.current_period);
+            self.previous_period =
                 if now < self.period_started_at + TOP_ACCOUNTS_WINDOW * 2 { ended_period } else { HashMap::new() };
             self.period_started_at = now;
         }
 
         let mut evicted_activity_count = 0;
-        if !self.current.contains_key(&account) && self.current.len() >= TOP_ACCOUNTS_MAX {
+        if !self.current_period.contains_key(&account) && self.current_period.len() >= TOP_ACCOUNTS_MAX {
             let lowest_entry = self
-                .current
+                .current_period
                 .iter()
                 .min_by_key(|(_, entry)| entry.activity_count)
                 .map(|(account, entry)| (*account, entry.activity_count));
 
             if let Some((evicted_account, activity_count)) = lowest_entry {
-                self.current.remove(&evicted_account);
+                self.current_period.remove(&evicted_account);
                 evicted_activity_count = activity_count;
             }
         }
 
-        self.current
+        self.current_period
             .entry(account)
             .or_insert(Entry { stats: AccountAdmissionStats::default(), activity_count: evicted_activity_count })
     }
 
     /// Returns the tracked accounts, ordered by time waited and then by rejections, highest first.
     pub fn list(&self, now: Instant) -> Vec<(AccountId, AccountAdmissionStats)> {
-        // Periods are rotated only when a request is recorded, so the age of both periods is checked here.
-        let periods = [(&self.current, TOP_ACCOUNTS_WINDOW * 2), (&self.previous, TOP_ACCOUNTS_WINDOW)];
+        // A new period starts only when a request is recorded, so both stored periods may be out of date. Check their
+        // age here.
+        let periods = [(&self.current_period, TOP_ACCOUNTS_WINDOW * 2), (&self.previous_period, TOP_ACCOUNTS_WINDOW)];
         let recent_entries = periods
             .into_iter()
             .filter(|(_, max_age)| now < self.period_started_at + *max_age)
@@ -125,7 +126,7 @@ mod tests {
             top_accounts.record_rejections(now, account(100 + n), 1, Duration::ZERO);
         }
 
-        assert!(top_accounts.current.len() <= TOP_ACCOUNTS_MAX);
+        assert!(top_accounts.current_period.len() <= TOP_ACCOUNTS_MAX);
         let list = top_accounts.list(now);
         let busy_accounts: Vec<_> = list.iter().take(3).map(|(account, _)| *account).collect();
         assert!((0..3).all(|n| busy_accounts.contains(&account(n))), "{busy_accounts:?}");

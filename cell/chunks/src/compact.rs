@@ -1,11 +1,11 @@
-//! Compaction copies the live chunks out of a mostly dead extent (an append-only file of chunks) and then moves the
-//! extent to the trash, where it is kept until none of its data can be needed.
+//! Compaction copies the live chunks out of a mostly dead extent (an append-only file with one record per chunk) and
+//! then moves the extent to the trash, where it is kept until none of its data can be needed.
 //!
 //! - A record is copied through the disk's writer thread, which syncs it like any other record. It is then read back,
-//!   bypassing the page cache, and verified. Only then does the chunk index point to the copy. Until then, reads use
-//!   the original. If a chunk is freed or replaced in the meantime, the copy is not used.
+//!   bypassing the page cache, and verified. Only then does the disk's in-memory chunk index point to the copy. Until
+//!   then, reads use the original. If a chunk is freed or replaced in the meantime, the copy is not used.
 //! - An extent goes to the trash only when the chunk index points to nothing in it and all its damaged records have
-//!   been replaced.
+//!   been replaced. An extent whose records cannot be listed is marked as [`ExtentState::Frozen`] and is not compacted.
 //! - A crash at any step leaves each chunk at its old location, its new location or both, with the same bytes.
 //! - Copies may use the disk's reserved space, unlike ordinary writes, so a full disk can reclaim space without
 //!   intervention.
@@ -15,7 +15,7 @@ use crate::{
     extent::ExtentId,
     format::FooterEntry,
     index::{ExtentState, ExtentUsage, RecordLocation},
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::Chunk,
     reader,
     trash::extent_records,
@@ -53,7 +53,7 @@ pub struct CompactionReport {
 pub enum CompactionOutcome {
     /// No extent is worth compacting.
     NothingToCompact,
-    /// An open extent was mostly dead and is sealed now.
+    /// An extent that was open for writing was mostly dead. It has been sealed, so that a later call can compact it.
     Sealed(ExtentId),
     /// The budget was used up. The next call continues with this extent.
     BudgetExhausted(ExtentId),
@@ -61,7 +61,7 @@ pub enum CompactionOutcome {
     Trashed(ExtentId),
     /// Compaction cannot continue until the trash is emptied.
     TrashFull,
-    /// The disk has no space for copies, even in its reserve.
+    /// The disk has no space for the moved chunks, even in its reserved space.
     DiskFull,
     /// An error occurred. Chunks that were not copied remain at their old location, and a damaged chunk waits for
     /// repair.
@@ -69,14 +69,14 @@ pub enum CompactionOutcome {
 }
 
 /// The reason that a chunk was not moved.
-enum MoveError {
+enum ChunkMoveError {
     /// The local copy of the chunk is damaged.
     Damaged(String),
     /// Compaction stops with this outcome.
     Stopped(CompactionOutcome),
 }
 
-impl From<CompactionOutcome> for MoveError {
+impl From<CompactionOutcome> for ChunkMoveError {
     fn from(outcome: CompactionOutcome) -> Self {
         Self::Stopped(outcome)
     }
@@ -84,7 +84,7 @@ impl From<CompactionOutcome> for MoveError {
 
 /// The next compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum CompactionStep {
     Idle,
     Seal(ExtentId),
     Evacuate(ExtentId),
@@ -92,18 +92,22 @@ enum Step {
 
 /// Selects the extent with the smallest live fraction, if that is below `live_percent_threshold`. Otherwise selects an
 /// open extent that is mostly dead for sealing.
-fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_percent_threshold: u128) -> Step {
+fn plan_next_step(
+    usages: &[(ExtentId, ExtentUsage)],
+    extent_bytes: u64,
+    live_percent_threshold: u128,
+) -> CompactionStep {
     let is_worth_compacting = |usage: &ExtentUsage| {
-        usage.corrupt_records == 0
+        usage.damaged_records == 0
             && u128::from(usage.live_bytes) * 100 < u128::from(usage.used_bytes) * live_percent_threshold
     };
 
-    // A disk that stores shards has two open extents: one for shards and one for full copies. If all the copies are
-    // freed and no new ones are written, their extent never reaches the dead-bytes threshold. An open extent without
-    // live bytes is therefore sealed too.
+    // A disk that stores erasure-coded shards has two open extents: one for shards and one for full copies. If all the
+    // full copies are freed and no new ones are written, their extent never reaches `min_dead_bytes_to_seal`. An open
+    // extent without live bytes is therefore sealed too.
     let has_multiple_open_extents = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
     let disk_live_bytes: u64 = usages.iter().map(|(_, usage)| usage.live_bytes).sum();
-    let dead_bytes_to_seal =
+    let min_dead_bytes_to_seal =
         disk_live_bytes.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_DIVISOR);
 
     let mut best_candidate: Option<(u128, ExtentId)> = None;
@@ -114,16 +118,16 @@ fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_pe
                 let live_ppm = u128::from(usage.live_bytes) * 1_000_000 / u128::from(usage.used_bytes.max(1));
                 best_candidate = Some(best_candidate.map_or((live_ppm, *id), |best| best.min((live_ppm, *id))));
             }
-            ExtentState::Open if usage.dead_bytes() >= dead_bytes_to_seal => extent_to_seal = Some(*id),
+            ExtentState::Open if usage.dead_bytes() >= min_dead_bytes_to_seal => extent_to_seal = Some(*id),
             ExtentState::Open if has_multiple_open_extents && usage.live_bytes == 0 => extent_to_seal = Some(*id),
             ExtentState::Open | ExtentState::Frozen => {}
         }
     }
 
     match (best_candidate, extent_to_seal) {
-        (Some((_, id)), _) => Step::Evacuate(id),
-        (None, Some(id)) => Step::Seal(id),
-        (None, None) => Step::Idle,
+        (Some((_, id)), _) => CompactionStep::Evacuate(id),
+        (None, Some(id)) => CompactionStep::Seal(id),
+        (None, None) => CompactionStep::Idle,
     }
 }
 
@@ -150,16 +154,22 @@ impl DiskStore {
         };
 
         report.outcome = match plan_next_step(
-            &self.components.index.extent_usages(),
+            &self.components.chunk_index.extent_usages(),
             self.config.extent_bytes,
             live_percent_threshold,
         ) {
-            Step::Idle => CompactionOutcome::NothingToCompact,
-            Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => {
+            CompactionStep::Idle => CompactionOutcome::NothingToCompact,
+            CompactionStep::Seal(_) | CompactionStep::Evacuate(_)
+                if self.components.trash.len() >= TRASH_EXTENTS_MAX =>
+            {
                 CompactionOutcome::TrashFull
             }
-            Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| CompactionOutcome::Sealed(id)),
-            Step::Evacuate(id) => self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome),
+            CompactionStep::Seal(id) => {
+                self.seal(id).await.map_or_else(failed_outcome, |()| CompactionOutcome::Sealed(id))
+            }
+            CompactionStep::Evacuate(id) => {
+                self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome)
+            }
         };
 
         metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(report.moved_bytes);
@@ -212,7 +222,8 @@ impl DiskStore {
 
         // If a chunk was found to be damaged meanwhile, the extent is kept, and is skipped until that chunk is replaced
         // or freed.
-        let has_damaged_chunk = self.components.index.extent(id).is_some_and(|extent| extent.usage.corrupt_records > 0);
+        let has_damaged_chunk =
+            self.components.chunk_index.extent(id).is_some_and(|extent| extent.usage.damaged_records > 0);
         Err(failed_outcome(if has_damaged_chunk {
             "it holds a damaged chunk"
         } else {
@@ -223,19 +234,19 @@ impl DiskStore {
     /// Returns the records of an extent that the chunk index points to.
     async fn live_records(&self, id: ExtentId) -> Result<Vec<(FooterEntry, RecordLocation)>, CompactionOutcome> {
         let read_task = self.run_blocking(move |components| {
-            let Some(extent) = components.index.extent(id) else { return Ok(Vec::new()) };
+            let Some(extent) = components.chunk_index.extent(id) else { return Ok(Vec::new()) };
             if extent.usage.live_bytes == 0 {
                 return Ok(Vec::new());
             }
 
             let entries = extent_records(&extent).inspect_err(|error| {
                 components.health.mark_suspect(&format!("reading extent {id}: {error}"));
-                components.index.update_extent(id, ExtentState::Frozen, extent.usage.used_bytes);
+                components.chunk_index.update_extent(id, ExtentState::Frozen, extent.usage.used_bytes);
             })?;
 
             let located_entries = entries.into_iter().map(|entry| (entry, RecordLocation::new(id, &entry)));
             Ok(located_entries
-                .filter(|(entry, location)| components.index.get(entry.header.id) == Some(*location))
+                .filter(|(entry, location)| components.chunk_index.get(entry.header.id) == Some(*location))
                 .collect())
         });
 
@@ -258,11 +269,11 @@ impl DiskStore {
                     report.moved_chunks += usize::from(bytes > 0);
                     report.moved_bytes += u64::from(bytes);
                 }
-                Err(MoveError::Damaged(reason)) => {
+                Err(ChunkMoveError::Damaged(reason)) => {
                     report.damaged_chunks.push(entry.header.id);
                     result = result.and(Err(failed_outcome(reason)));
                 }
-                Err(MoveError::Stopped(outcome)) => result = result.and(Err(outcome)),
+                Err(ChunkMoveError::Stopped(outcome)) => result = result.and(Err(outcome)),
             }
         }
 
@@ -271,13 +282,18 @@ impl DiskStore {
 
     /// Copies one record, verifies the copy and points the chunk index to it. Returns the number of payload bytes
     /// moved, or 0 if the chunk was freed or replaced meanwhile.
-    async fn move_record(&self, entry: FooterEntry, from: RecordLocation, deadline: Instant) -> Result<u32, MoveError> {
+    async fn move_record(
+        &self,
+        entry: FooterEntry,
+        from: RecordLocation,
+        deadline: Instant,
+    ) -> Result<u32, ChunkMoveError> {
         let id = entry.header.id;
         let read_result = self.run_read(deadline, move |components| reader::read_at(components, id, from)).await;
         let payload = match read_result {
             Ok(payload) => payload,
             Err(ReplicaReadError::Missing) => return Ok(0),
-            Err(ReplicaReadError::Damaged(reason)) => return Err(MoveError::Damaged(reason)),
+            Err(ReplicaReadError::Damaged(reason)) => return Err(ChunkMoveError::Damaged(reason)),
             Err(error) => return Err(failed_outcome(error).into()),
         };
 
@@ -290,9 +306,9 @@ impl DiskStore {
         };
 
         let verify_result =
-            self.run_read(deadline, move |components| reader::verify_at(&components.index, id, to)).await;
+            self.run_read(deadline, move |components| reader::verify_at(&components.chunk_index, id, to)).await;
         verify_result.map_err(|error| failed_outcome(format!("the copy of chunk {id}: {error}")))?;
-        Ok(if self.components.index.relocate(id, from, to) { entry.header.len } else { 0 })
+        Ok(if self.components.chunk_index.relocate(id, from, to) { entry.header.len } else { 0 })
     }
 }
 
@@ -321,7 +337,7 @@ mod tests {
         ExtentUsage { live_bytes, ..ExtentUsage::new(state, used_bytes) }
     }
 
-    fn plan_for(usages: &[ExtentUsage]) -> Step {
+    fn plan_for(usages: &[ExtentUsage]) -> CompactionStep {
         let usages_by_id: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
         plan_next_step(&usages_by_id, 1_000, COMPACTION_LIVE_PERCENT_THRESHOLD)
     }
@@ -329,26 +345,30 @@ mod tests {
     #[test]
     fn extent_with_smallest_live_fraction_is_compacted_first() {
         use ExtentState::{Failed, Sealed};
-        assert_eq!(plan_for(&[usage(Sealed, 700, 1_000)]), Step::Idle, "an extent that is 70% live is not compacted");
-        assert_eq!(plan_for(&[usage(Sealed, 699, 1_000)]), Step::Evacuate(ExtentId(0)));
+        assert_eq!(
+            plan_for(&[usage(Sealed, 700, 1_000)]),
+            CompactionStep::Idle,
+            "an extent that is 70% live is not compacted"
+        );
+        assert_eq!(plan_for(&[usage(Sealed, 699, 1_000)]), CompactionStep::Evacuate(ExtentId(0)));
         let usages = [usage(Sealed, 300, 1_000), usage(Failed, 20, 100), usage(Sealed, 699, 1_000)];
-        assert_eq!(plan_for(&usages), Step::Evacuate(ExtentId(1)));
-        assert_eq!(plan_for(&[usage(Sealed, 0, 10), usage(Sealed, 0, 900)]), Step::Evacuate(ExtentId(0)));
+        assert_eq!(plan_for(&usages), CompactionStep::Evacuate(ExtentId(1)));
+        assert_eq!(plan_for(&[usage(Sealed, 0, 10), usage(Sealed, 0, 900)]), CompactionStep::Evacuate(ExtentId(0)));
     }
 
     #[test]
-    fn extent_that_may_hold_unknown_chunks_is_skipped() {
-        assert_eq!(plan_for(&[usage(ExtentState::Frozen, 0, 1_000)]), Step::Idle);
-        let damaged = ExtentUsage { corrupt_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
-        assert_eq!(plan_for(&[damaged]), Step::Idle);
+    fn frozen_extent_or_extent_with_damaged_record_is_skipped() {
+        assert_eq!(plan_for(&[usage(ExtentState::Frozen, 0, 1_000)]), CompactionStep::Idle);
+        let damaged = ExtentUsage { damaged_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
+        assert_eq!(plan_for(&[damaged]), CompactionStep::Idle);
     }
 
     #[test]
     fn mostly_dead_open_extent_is_sealed_if_nothing_else_to_compact() {
         use ExtentState::{Open, Sealed};
-        assert_eq!(plan_for(&[usage(Open, 0, 124)]), Step::Idle, "too few dead bytes to seal the extent");
-        assert_eq!(plan_for(&[usage(Open, 0, 125)]), Step::Seal(ExtentId(0)));
-        assert_eq!(plan_for(&[usage(Open, 700, 1_000)]), Step::Idle);
-        assert_eq!(plan_for(&[usage(Open, 0, 900), usage(Sealed, 1, 1_000)]), Step::Evacuate(ExtentId(1)));
+        assert_eq!(plan_for(&[usage(Open, 0, 124)]), CompactionStep::Idle, "too few dead bytes to seal the extent");
+        assert_eq!(plan_for(&[usage(Open, 0, 125)]), CompactionStep::Seal(ExtentId(0)));
+        assert_eq!(plan_for(&[usage(Open, 700, 1_000)]), CompactionStep::Idle);
+        assert_eq!(plan_for(&[usage(Open, 0, 900), usage(Sealed, 1, 1_000)]), CompactionStep::Evacuate(ExtentId(1)));
     }
 }

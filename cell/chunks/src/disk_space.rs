@@ -1,6 +1,7 @@
 //! Tracks whether enough nodes have free disk space. Every write adds to the Raft log and the metadata index of all
-//! nodes, including those whose disks are full. The cell survives if only a minority of its nodes fail for lack of
-//! space, so writes are accepted only while a majority of all nodes and a majority of the Raft voters have space.
+//! nodes, including those whose disks are full. The cell keeps working as long as no more than a minority of its nodes
+//! fail for lack of space, so writes are accepted only while a majority of all nodes and a majority of the Raft voters
+//! have space.
 
 use super::ChunkStore;
 use bulkhead_cell_limits::FAILED_SPACE_POLLS_MAX;
@@ -60,9 +61,9 @@ impl SpaceReport {
 }
 
 impl DiskSpaceTracker {
-    /// Processes a round of responses. `None` means that the node did not respond. The state of nodes that are not
-    /// listed is dropped.
-    fn record_round(&self, responses: &[(NodeId, Option<SpaceReport>)], is_voter: impl Fn(NodeId) -> bool) {
+    /// Records the responses of one round of polling. `None` means that the node did not respond. The state of nodes
+    /// that are not listed is dropped.
+    fn record_poll_results(&self, responses: &[(NodeId, Option<SpaceReport>)], is_voter: impl Fn(NodeId) -> bool) {
         let mut node_states = self.node_states.lock();
         let previous_states = std::mem::take(&mut *node_states);
         for (node, report) in responses {
@@ -176,9 +177,9 @@ impl PeerStatusExchange for ChunkStore {
         let reports: BTreeMap<_, _> =
             responses.map(|(node, response)| (node, response.as_deref().map(SpaceReport::decode))).collect();
         let report_of = |member: &Member| (member.node, reports.get(&member.node).copied().flatten());
-        self.inner
-            .disk_space
-            .record_round(&topology.members().map(report_of).collect::<Vec<_>>(), |node| topology.is_voter(node));
+        self.inner.disk_space.record_poll_results(&topology.members().map(report_of).collect::<Vec<_>>(), |node| {
+            topology.is_voter(node)
+        });
     }
 
     fn parse_legacy_response(&self, status: StatusCode, _body: &[u8]) -> Option<Vec<u8>> {
@@ -215,7 +216,7 @@ mod tests {
         for (full_nodes, expected) in [(1..=2, true), (3..=6, false), (4..=8, true)] {
             let report = |is_full: bool| Some(SpaceReport { is_full, shortfall_bytes: Some(is_full.into()) });
             let responses: Vec<_> = (1..=9).map(|node| (NodeId(node), report(full_nodes.contains(&node)))).collect();
-            tracker.record_round(&responses, |node| node.0 <= 3);
+            tracker.record_poll_results(&responses, |node| node.0 <= 3);
             assert_eq!(
                 (tracker.is_scarce.load(Ordering::Relaxed), tracker.shortfall().is_some()),
                 (expected, expected)
@@ -228,7 +229,7 @@ mod tests {
         let tracker = DiskSpaceTracker::default();
         let is_scarce_after_round = |first, second| {
             let report = |has_space: Option<bool>| has_space.map(|has_space| SpaceReport::decode(&[has_space.into()]));
-            tracker.record_round(
+            tracker.record_poll_results(
                 &[(NodeId(1), report(first)), (NodeId(2), report(second)), (NodeId(3), report(Some(true)))],
                 |_| true,
             );
@@ -260,7 +261,7 @@ mod tests {
             ([report_with_shortfall(9), report_with_free_space, report_with_free_space], None),
             ([report_with_shortfall(9), full_on_older_build, full_on_older_build], None),
         ] {
-            tracker.record_round(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
+            tracker.record_poll_results(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
             assert_eq!(tracker.shortfall(), expected, "{responses:?}");
         }
     }

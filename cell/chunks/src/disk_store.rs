@@ -7,12 +7,12 @@ use crate::{
     extent::{ExtentId, ExtentIdAllocator},
     health::{DiskHealth, DiskOutage, DiskState},
     index::{ChunkIndex, RecordLocation},
+    io_pacer::{IoClass, Pacer},
     local::DiskSet,
-    pace::{IoClass, Pacer},
     payload::{Chunk, VerifiedBlocks},
-    pending::{PendingWrite, PendingWrites},
+    pending_writes::{PendingWrite, PendingWrites},
     reader,
-    recover::{RecoveryReport, recover},
+    recover::{DiskOpenReport, recover},
     spares::SpareExtents,
     trash::Trash,
     writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
@@ -41,7 +41,7 @@ use tokio::{
 #[derive(Clone)]
 pub(super) struct DiskComponents {
     pub disk: Arc<WatchedDisk>,
-    pub index: Arc<ChunkIndex>,
+    pub chunk_index: Arc<ChunkIndex>,
     pub health: Arc<DiskHealth>,
     pub trash: Arc<Trash>,
     pub spare_extents: Arc<SpareExtents>,
@@ -59,7 +59,7 @@ pub struct DiskStore {
     pub(super) clock: Clock,
     pub(super) tasks: Tasks,
     pub(super) components: DiskComponents,
-    /// Held during compaction and while the trash is emptied.
+    /// Held during compaction and while the trash (the extents that compaction has emptied) is being removed.
     pub(super) compaction_lock: tokio::sync::Mutex<()>,
     pub(super) close_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) pending_writes: Arc<PendingWrites>,
@@ -72,7 +72,7 @@ pub struct DiskStore {
     write_memory_permits: Arc<Semaphore>,
     read_permits: Arc<Semaphore>,
     writer_thread: Mutex<Option<JoinHandle<()>>>,
-    pub(super) recovery_report: OnceLock<RecoveryReport>,
+    pub(super) open_report: OnceLock<DiskOpenReport>,
 }
 
 impl DiskStore {
@@ -83,7 +83,7 @@ impl DiskStore {
         let (queue, receiver) = mpsc::channel(CHUNK_WRITES_QUEUED_MAX);
         let components = DiskComponents {
             disk: Arc::new(WatchedDisk::new(disk)),
-            index: Arc::default(),
+            chunk_index: Arc::default(),
             health: Arc::new(DiskHealth::new(path, env.clock.now())),
             trash: Arc::default(),
             spare_extents: Arc::new(SpareExtents::new(config.extent_bytes, config.reserve_bytes())),
@@ -111,12 +111,12 @@ impl DiskStore {
             write_memory_permits: Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX)),
             read_permits: Arc::new(Semaphore::new(CONCURRENT_CHUNK_READS_MAX)),
             writer_thread: Mutex::default(),
-            recovery_report: OnceLock::new(),
+            open_report: OnceLock::new(),
         })
     }
 
-    /// Attaches the disk, reads its extents and starts the writer. If `create_if_missing` is set, a disk whose files
-    /// are missing is treated as a new, empty disk.
+    /// Attaches the disk, rebuilds the chunk index from its extents and starts the writer thread. If
+    /// `create_if_missing` is set, a disk whose files are missing is treated as a new, empty disk.
     pub(super) async fn open(&self, create_if_missing: bool) -> Result<(), OpenError> {
         let components = self.components.clone();
         let config = self.config;
@@ -126,7 +126,7 @@ impl DiskStore {
                 .disk
                 .attach(create_if_missing)
                 .map_err(|source| OpenError::Io { operation: "opening", source })?;
-            let result = recover(&*components.disk, config.node, &components.index, &components.spare_extents);
+            let result = recover(&*components.disk, config.node, &components.chunk_index, &components.spare_extents);
             if is_monitored && let Err(error) = components.disk.free_bytes() {
                 tracing::warn!(%error, "the free space of a disk is unknown");
             }
@@ -135,17 +135,17 @@ impl DiskStore {
 
         let interrupted_error =
             |reason: String| OpenError::Io { operation: "reading the extents", source: io::Error::other(reason) };
-        let recovery_report = recovery_task.await.map_err(|error| interrupted_error(error.to_string()))??;
-        let recovery_report = self.recovery_report.get_or_init(|| recovery_report);
-        let DiskComponents { disk, index, health, spare_extents, .. } = self.components.clone();
-        tracing::info!(recovered = ?recovery_report, extents = index.extent_count(), "the chunk store is open");
-        if recovery_report.is_disk_suspect {
+        let open_report = recovery_task.await.map_err(|error| interrupted_error(error.to_string()))??;
+        let open_report = self.open_report.get_or_init(|| open_report);
+        let DiskComponents { disk, chunk_index, health, spare_extents, .. } = self.components.clone();
+        tracing::info!(recovered = ?open_report, extents = chunk_index.extent_count(), "the chunk store is open");
+        if open_report.is_disk_suspect {
             health.record_error("opening", &io::Error::other("an extent could not be synced, sealed or removed"));
         }
-        if recovery_report.damaged_extents > 0 {
-            health.mark_suspect(&format!("{} extents cannot be read", recovery_report.damaged_extents));
+        if open_report.damaged_extents > 0 {
+            health.mark_suspect(&format!("{} extents cannot be read", open_report.damaged_extents));
         }
-        if let Some(last_extent) = recovery_report.next_extent_id.checked_sub(1) {
+        if let Some(last_extent) = open_report.next_extent_id.checked_sub(1) {
             self.extent_id_allocator.advance_past(ExtentId(last_extent));
         }
 
@@ -156,7 +156,7 @@ impl DiskStore {
             .ok_or_else(|| interrupted_error("the store was closed".to_owned()))?;
         let writer = ExtentWriter {
             disk,
-            index,
+            chunk_index,
             health,
             spare_extents,
             node: config.node,
@@ -169,7 +169,7 @@ impl DiskStore {
             deferred_writes: Vec::new(),
             deferred_since: None,
             active_extent: None,
-            inactive_extent: None,
+            other_kind_extent: None,
             is_writing_shards: false,
             extent_id_allocator: Arc::clone(&self.extent_id_allocator),
             had_write_burst: false,
@@ -179,8 +179,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Writes an additional record of a chunk, for example during compaction. The caller must hold a pacer permit, and
-    /// must afterwards verify the new record and point the chunk index to it.
+    /// Appends another on-disk record of a chunk that is already stored, for example during compaction. The caller must
+    /// hold a pacer permit, and must afterwards verify the new record and point the chunk index to it.
     pub(super) async fn append_record(
         &self,
         chunk: Chunk,
@@ -227,13 +227,13 @@ impl DiskStore {
             .map_err(|_| ReplicaWriteError::DeadlineExceeded)??
     }
 
-    /// Seals the extent if it is open.
+    /// Seals the extent if it is open for writing: writes its footer, after which it never changes.
     pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), ReplicaWriteError> {
         self.call_writer(|reply| WriterMessage::Seal(extent, reply)).await
     }
 
-    /// After a burst of writes, fills the next part of a spare extent file with zeros, so that the file is ready for
-    /// the next burst. Returns whether there was anything to fill.
+    /// After a burst of writes, writes the next batch of zeros into a spare file that will become an extent, so that
+    /// syncs are faster during the next burst. Returns whether there was anything to fill.
     pub async fn prefill_spare_extent(&self) -> bool {
         self.call_writer(WriterMessage::Prefill).await == Ok(true)
     }
@@ -250,7 +250,7 @@ impl DiskStore {
         self.components.health.while_in_service(call).await?
     }
 
-    /// Returns the verified blocks that cover bytes `range` of a chunk.
+    /// Returns the 64 KiB blocks that cover bytes `range` of a chunk, after verifying their CRCs.
     ///
     /// # Errors
     /// Returns a [`ReplicaReadError`]. After [`ReplicaReadError::Damaged`], the chunk counts as missing on this disk.
@@ -292,7 +292,7 @@ impl DiskStore {
             return None;
         }
 
-        let blocks = reader::read_cached(&self.components.index, id, range)?;
+        let blocks = reader::read_cached(&self.components.chunk_index, id, range)?;
         let now = self.clock.now();
         self.components.health.read_latencies.record(now, now.duration_since(started_at));
         Some(blocks)
@@ -332,14 +332,14 @@ impl DiskStore {
             .await
             .map_err(|_| ReplicaReadError::DeadlineExceeded)??;
 
-        // If the disk went out of service, report the outage instead, because the error then does not show that the
+        // If the disk went out of service, report that instead of the read error, which then does not prove that the
         // chunk is damaged.
         outcome.map_err(|error| self.outage().map_or(error, ReplicaReadError::from))
     }
 
     /// Whether the chunk is on this disk, or was when the disk went out of service.
     pub fn has_chunk(&self, id: ChunkId) -> bool {
-        self.components.index.get(id).is_some()
+        self.components.chunk_index.get(id).is_some()
     }
 
     /// The disk's directory, which identifies it within the node.

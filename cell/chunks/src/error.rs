@@ -11,7 +11,8 @@ pub enum PutError {
     /// Too few replicas stored the chunk. A retry, with the same chunk id or another, may succeed.
     #[error("only {durable} of {needed} required copies were stored: {reason}")]
     NotEnoughReplicas { durable: usize, needed: usize, reason: String },
-    /// Every replica that rejected the write did so because only its reserved disk space is left.
+    /// Every replica that rejected the write did so because its disks have no free space except the reserve, which is
+    /// kept for the index and for compaction.
     #[error("the disks have reached their reserve")]
     DiskFull,
     #[error("the chunk was not durable on enough replicas before its deadline")]
@@ -40,7 +41,7 @@ pub enum GetError {
     InvalidRange { range: Range<u32>, len: u32 },
 }
 
-/// Why the chunk store of a node cannot be opened.
+/// The reason that a node's chunk store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("the chunk directory: {operation}: {source}")]
@@ -54,7 +55,7 @@ pub enum OpenError {
     UnsupportedVersion { name: String, found: u16, newest: u16 },
 }
 
-/// Why a disk was not added or replaced.
+/// The reason that a disk was not added, replaced or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskChangeError {
     #[error("the node has no disk with this directory")]
@@ -71,7 +72,7 @@ pub enum DiskChangeError {
     Open(#[from] OpenError),
 }
 
-/// Why one replica has not confirmed a chunk.
+/// The reason that one replica did not confirm the write of a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaWriteError {
     #[error("the disk has reached its reserve")]

@@ -1,4 +1,5 @@
-//! Names, creates and seals extents, the append-only files in which chunks are stored.
+//! Names, creates and seals extents, the append-only files in which chunks are stored. An extent has a header, one
+//! record per chunk and, once it is sealed, a footer that lists the records.
 
 use crate::{
     disk::{Disk, DiskFile},
@@ -138,7 +139,7 @@ impl Extent {
         let footer = encode_footer(entries, self.nonce, offset);
         self.file.write_at(&mut [IoSlice::new(&footer)], offset)?;
         self.file.sync()?;
-        // Truncate the file, because readers look for the footer's trailer at its end. After a crash before the
+        // Truncate the file, because the footer is located by reading the file's last page. After a crash before the
         // truncation, the extent is scanned and sealed again.
         self.file.set_len(offset + footer.len() as u64)?;
         self.file.sync()

@@ -1,5 +1,5 @@
-//! Lists the records of an extent (an append-only file of chunks). Uses the footer if it is intact, and otherwise reads
-//! the whole file.
+//! Lists the records of an extent (an append-only file with one record per chunk). Uses the list in the extent's footer
+//! if it is intact, and otherwise reads the whole file.
 
 use crate::{
     disk::DiskFile,
@@ -9,7 +9,8 @@ use crate::{
 };
 use std::io;
 
-/// Reads the footer of a file of `len` bytes, if it has one.
+/// Reads the footer of an extent file of `len` bytes, if it has one. Returns the footer's last page (the trailer) and
+/// its entry for each record.
 pub fn read_footer(file: &dyn DiskFile, len: u64) -> Option<(Trailer, Vec<FooterEntry>)> {
     let trailer_offset = len.checked_sub(PAGE_BYTES)?;
     let trailer = Trailer::decode(&read(file, trailer_offset, PAGE_BYTES).ok()?, trailer_offset).ok()?;

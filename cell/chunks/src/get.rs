@@ -1,10 +1,12 @@
-//! Reads a range of a chunk from the nearest replica that has it intact. Tries the next replica if that read fails or
-//! is slow (a hedged request).
+//! Reads a range of a chunk from a replica that has it intact, starting with this node if it is one. Tries the next
+//! replica if that read fails or is slow (a hedged request).
 //!
 //! After the replicas, the read tries the [substitutes](crate::put): nodes that may have stored the chunk in place of a
 //! replica that could not.
 
-use crate::{ChunkId, GetError, ReplicaReadError, pace::IoClass, payload::VerifiedBlocks, replicate::ChunkStoreInner};
+use crate::{
+    ChunkId, GetError, ReplicaReadError, chunk_store::ChunkStoreInner, io_pacer::IoClass, payload::VerifiedBlocks,
+};
 use bulkhead_cell_limits::READ_HEDGE_DELAY;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bytes::Bytes;
@@ -18,8 +20,8 @@ use tracing::Instrument as _;
 /// because early hedged requests would only add load when all disks are saturated.
 #[derive(Default)]
 pub(super) struct HedgeDelay {
-    /// The moving average latency of successful reads. Reads of a hung disk or node never finish, so they do not raise
-    /// it.
+    /// The moving average latency of successful reads. Reads from a hung disk or node never finish, so they do not
+    /// raise it.
     average_latency: Mutex<Duration>,
 }
 

@@ -1,5 +1,5 @@
-//! Tracks the health of a disk. An error makes the disk suspect, and too many errors stop its writes. For its latency,
-//! see [`crate::latency`].
+//! Tracks the health of a disk. An error makes the disk suspect, and after too many errors it rejects writes. For its
+//! latency, see [`crate::latency`].
 
 use crate::{ReplicaReadError, ReplicaWriteError, disk::is_resource_exhausted, latency::LatencyWindow};
 use bulkhead_cell_limits::IO_ERRORS_PER_DISK_MAX;
@@ -21,7 +21,7 @@ pub enum DiskState {
     #[default]
     Healthy,
     /// The disk has had errors, but is still read and written.
-    Suspect { failures: u32, last_error: String },
+    Suspect { error_count: u32, last_error: String },
     /// The disk has had too many errors. It rejects writes, but is still read.
     Failed { last_error: String },
 }
@@ -70,7 +70,7 @@ pub struct DiskHealth {
     dir: PathBuf,
     state: Mutex<DiskState>,
     outage: watch::Sender<Option<DiskOutage>>,
-    /// Whether the disk's free space is down to its reserve, which ordinary writes may not use.
+    /// Whether the disk has no free space except its reserve, which is kept for the metadata index and for compaction.
     is_full: AtomicBool,
     pub sync_latencies: LatencyWindow,
     pub read_latencies: LatencyWindow,
@@ -100,7 +100,8 @@ impl DiskHealth {
         self.outage.borrow().is_none()
     }
 
-    /// Sets the outage if `should_replace` returns true for the current one. Returns whether it changed.
+    /// Sets the outage to `new_outage` (`None` means in service) if `should_replace` returns true for the current one.
+    /// Returns whether it changed.
     pub(crate) fn set_outage_if(
         &self,
         should_replace: impl FnOnce(Option<&DiskOutage>) -> bool,
@@ -168,16 +169,16 @@ impl DiskHealth {
         }
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
-        *state = state.after_failure(format!("{operation}: {error}"));
+        *state = state.after_error(format!("{operation}: {error}"));
     }
 
-    /// Marks the disk as suspect because a copy could not be read or failed verification. This does not count towards
-    /// the limit at which the disk rejects writes.
+    /// Marks the disk as suspect, for example because a chunk could not be read or failed verification. This does not
+    /// count towards the limit at which the disk rejects writes.
     pub fn mark_suspect(&self, reason: &str) {
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
         if *state == DiskState::Healthy {
-            *state = DiskState::Suspect { failures: 0, last_error: reason.to_owned() };
+            *state = DiskState::Suspect { error_count: 0, last_error: reason.to_owned() };
         }
     }
 
@@ -196,15 +197,15 @@ impl DiskHealth {
 }
 
 impl DiskState {
-    fn after_failure(&self, error: String) -> Self {
-        let failures = match self {
+    fn after_error(&self, error: String) -> Self {
+        let error_count = match self {
             Self::Healthy => 1,
-            Self::Suspect { failures, .. } => failures + 1,
+            Self::Suspect { error_count, .. } => error_count + 1,
             Self::Failed { .. } => return Self::Failed { last_error: error },
         };
 
-        if failures < IO_ERRORS_PER_DISK_MAX {
-            Self::Suspect { failures, last_error: error }
+        if error_count < IO_ERRORS_PER_DISK_MAX {
+            Self::Suspect { error_count, last_error: error }
         } else {
             Self::Failed { last_error: error }
         }

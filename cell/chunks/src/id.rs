@@ -1,16 +1,17 @@
 //! The ids of chunks and of their erasure-coded shards.
 //!
 //! A shard is stored like a chunk. The `index` field of its id is `1 << 31 | scheme << 28 | chunk << 5 |
-//! shard`, where `chunk` is the chunk's position in its blob. This is part of the on-disk format.
+//! shard`, where `scheme` is the number of the erasure coding scheme, `chunk` is the chunk's position in its blob, and
+//! `shard` is the shard's number. This is part of the on-disk format.
 
 use bulkhead_model::erasure::ErasureScheme;
 use std::fmt;
 
 const SHARD_FLAG: u32 = 1 << 31;
 const SCHEME_SHIFT: u32 = 28;
-const CHUNK_SHIFT: u32 = 5;
-const CHUNK_MASK: u32 = (1 << (SCHEME_SHIFT - CHUNK_SHIFT)) - 1;
-const SHARD_NUMBER_MASK: u32 = (1 << CHUNK_SHIFT) - 1;
+const CHUNK_INDEX_SHIFT: u32 = 5;
+const CHUNK_INDEX_MASK: u32 = (1 << (SCHEME_SHIFT - CHUNK_INDEX_SHIFT)) - 1;
+const SHARD_NUMBER_MASK: u32 = (1 << CHUNK_INDEX_SHIFT) - 1;
 
 /// Identifies chunk `index` of a blob. To the chunk store, a blob is only a 16-byte id that is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,15 +38,18 @@ impl ChunkId {
     /// Panics if the scheme has no such shard, or if the chunk's index is 2^23 or more. No blob has that many chunks.
     pub fn shard_id(self, scheme: ErasureScheme, number: usize) -> Self {
         let chunk_index = self.whole_chunk_id().index;
-        assert!(chunk_index <= CHUNK_MASK && number < scheme.total_shards(), "chunk {self} has no shard {number}");
+        assert!(
+            chunk_index <= CHUNK_INDEX_MASK && number < scheme.total_shards(),
+            "chunk {self} has no shard {number}"
+        );
         let scheme_bits = u32::from(scheme.number()) << SCHEME_SHIFT;
-        Self { blob: self.blob, index: SHARD_FLAG | scheme_bits | (chunk_index << CHUNK_SHIFT) | number as u32 }
+        Self { blob: self.blob, index: SHARD_FLAG | scheme_bits | (chunk_index << CHUNK_INDEX_SHIFT) | number as u32 }
     }
 
     /// Returns whether this id can have shards, which requires that it is not a shard itself and that its index fits
     /// into a shard id.
     pub(crate) fn can_be_erasure_coded(self) -> bool {
-        self.index <= CHUNK_MASK
+        self.index <= CHUNK_INDEX_MASK
     }
 
     /// The ids of all shards, in the order of their numbers.
@@ -56,7 +60,7 @@ impl ChunkId {
     /// Decodes the id as a shard id. Returns `None` unless it identifies a shard of a known erasure coding scheme.
     pub fn as_shard(self) -> Option<ShardIdParts> {
         let scheme = ErasureScheme::from_number((self.index.checked_sub(SHARD_FLAG)? >> SCHEME_SHIFT) as u8)?;
-        let chunk = Self { blob: self.blob, index: (self.index >> CHUNK_SHIFT) & CHUNK_MASK };
+        let chunk = Self { blob: self.blob, index: (self.index >> CHUNK_INDEX_SHIFT) & CHUNK_INDEX_MASK };
         let number = (self.index & SHARD_NUMBER_MASK) as usize;
         (number < scheme.total_shards()).then_some(ShardIdParts { chunk_id: chunk, scheme, number })
     }
@@ -80,14 +84,14 @@ mod tests {
     #[test]
     fn shard_ids_are_stable_and_decode_to_their_parts() {
         let id = |index| ChunkId { blob: 7, index };
-        for (scheme, chunk, number, index) in [
+        for (scheme, chunk_index, number, shard_id_index) in [
             (ErasureScheme::FivePlusFour, 0, 0, 0x9000_0000),
             (ErasureScheme::NinePlusSix, 3, 14, 0xa000_006e),
-            (ErasureScheme::FourPlusTwo, CHUNK_MASK, 5, 0xbfff_ffe5),
+            (ErasureScheme::FourPlusTwo, CHUNK_INDEX_MASK, 5, 0xbfff_ffe5),
         ] {
-            assert_eq!(id(chunk).shard_id(scheme, number), id(index));
-            assert_eq!(id(index).as_shard(), Some(ShardIdParts { chunk_id: id(chunk), scheme, number }));
-            assert!(id(index).shard_ids(scheme).eq(id(chunk).shard_ids(scheme)));
+            assert_eq!(id(chunk_index).shard_id(scheme, number), id(shard_id_index));
+            assert_eq!(id(shard_id_index).as_shard(), Some(ShardIdParts { chunk_id: id(chunk_index), scheme, number }));
+            assert!(id(shard_id_index).shard_ids(scheme).eq(id(chunk_index).shard_ids(scheme)));
         }
 
         for index in [0, 0x1000_0000, 0x8000_0000, 0x9000_0009, u32::MAX] {

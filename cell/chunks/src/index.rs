@@ -1,5 +1,6 @@
-//! The chunk index of one disk. It records the location of each chunk, and how much of each extent (an append-only file
-//! of chunk records) is live. It is kept only in memory and is rebuilt from the extents when the disk is opened.
+//! The chunk index of one disk, which is unrelated to the cell's metadata index. It records the location of each chunk,
+//! and how much of each extent (an append-only file with one record per chunk) is live. It is kept only in memory and
+//! is rebuilt from the extents when the disk is opened.
 //!
 //! - It contains only durable records. If a chunk has several records, the index points to only one.
 //! - One lock guards it, and is held only for a lookup or a bounded batch. A lookup returns the extent together with
@@ -21,7 +22,7 @@ use std::{
     sync::Arc,
 };
 
-/// The location of a chunk's record. It takes only 16 bytes, since there may be many millions of them.
+/// The location of a chunk's record. This type takes only 16 bytes, since there may be many millions of chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordLocation {
     pub extent_id: ExtentId,
@@ -79,7 +80,7 @@ impl From<PackedChunkId> for ChunkId {
 pub enum ExtentState {
     /// The writer appends to the extent.
     Open,
-    /// The extent has a footer and never changes again.
+    /// The extent has a footer, which lists its records, and never changes again.
     Sealed,
     /// A write, a sync or the sealing failed. The extent has no footer, and nothing more is written to it.
     Failed,
@@ -97,13 +98,13 @@ pub struct ExtentUsage {
     /// Bytes used after the header: live and dead records, and space lost to a failure.
     pub used_bytes: u64,
     /// Damaged records that were neither replaced nor freed.
-    pub corrupt_records: u32,
+    pub damaged_records: u32,
 }
 
 impl ExtentUsage {
     /// Creates the usage of an extent that the chunk index does not point to yet.
     pub fn new(state: ExtentState, used_bytes: u64) -> Self {
-        Self { state, live_bytes: 0, used_bytes, corrupt_records: 0 }
+        Self { state, live_bytes: 0, used_bytes, damaged_records: 0 }
     }
 
     /// Returns the bytes of records that are no longer needed or are damaged.
@@ -138,7 +139,7 @@ impl ExtentEntry {
             ExtentState::Sealed | ExtentState::Failed => true,
             ExtentState::Open | ExtentState::Frozen => false,
         };
-        is_sealed_or_failed && self.usage.live_bytes == 0 && self.usage.corrupt_records == 0
+        is_sealed_or_failed && self.usage.live_bytes == 0 && self.usage.damaged_records == 0
     }
 }
 
@@ -152,12 +153,12 @@ pub struct ChunkIndex {
 struct Tables {
     chunks: BTreeMap<PackedChunkId, RecordLocation>,
     /// The damaged record of each chunk that has no intact one.
-    corrupt_locations: BTreeMap<PackedChunkId, RecordLocation>,
+    damaged_locations: BTreeMap<PackedChunkId, RecordLocation>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
     /// The live bytes of the extents that [`ChunkIndex::close_extents`] has removed from `extents`.
     closed_extents_live_bytes: u64,
-    /// The last chunk that [`ChunkIndex::next_corrupt_chunks`] returned. The next call continues after it.
-    corrupt_cursor: Option<PackedChunkId>,
+    /// The last chunk that [`ChunkIndex::next_damaged_chunks`] returned. The next call continues after it.
+    damaged_cursor: Option<PackedChunkId>,
 }
 
 impl Tables {
@@ -174,16 +175,16 @@ impl Tables {
     }
 
     /// Removes the damaged record of the chunk from the index, if there is one.
-    fn clear_corrupt(&mut self, key: PackedChunkId) {
-        if let Some(damaged_location) = self.corrupt_locations.remove(&key) {
+    fn clear_damaged(&mut self, key: PackedChunkId) {
+        if let Some(damaged_location) = self.damaged_locations.remove(&key) {
             self.update_usage(damaged_location.extent_id, |usage| {
-                usage.corrupt_records = usage.corrupt_records.saturating_sub(1)
+                usage.damaged_records = usage.damaged_records.saturating_sub(1)
             });
         }
     }
 
     fn insert(&mut self, key: PackedChunkId, location: RecordLocation) {
-        self.clear_corrupt(key);
+        self.clear_damaged(key);
         if let Some(old_location) = self.chunks.insert(key, location) {
             self.subtract_live_bytes(old_location);
         }
@@ -202,7 +203,7 @@ impl ChunkIndex {
     }
 
     /// Returns the extent if it has no live or damaged records and will not be written again.
-    pub fn extent_if_unneeded(&self, id: ExtentId) -> Option<ExtentEntry> {
+    pub fn extent_if_trashable(&self, id: ExtentId) -> Option<ExtentEntry> {
         self.extent(id).filter(ExtentEntry::can_be_trashed)
     }
 
@@ -270,14 +271,14 @@ impl ChunkIndex {
 
     /// Marks a chunk's record as damaged, so that the chunk counts as missing. Does nothing if another record has
     /// already replaced the damaged one.
-    pub fn mark_corrupt(&self, id: ChunkId, damaged_location: RecordLocation) {
+    pub fn mark_damaged(&self, id: ChunkId, damaged_location: RecordLocation) {
         let key = PackedChunkId::from(id);
         let mut tables = self.tables.write();
         if tables.chunks.get(&key) == Some(&damaged_location) {
             tables.chunks.remove(&key);
             tables.subtract_live_bytes(damaged_location);
-            tables.corrupt_locations.insert(key, damaged_location);
-            tables.update_usage(damaged_location.extent_id, |usage| usage.corrupt_records += 1);
+            tables.damaged_locations.insert(key, damaged_location);
+            tables.update_usage(damaged_location.extent_id, |usage| usage.damaged_records += 1);
         }
     }
 
@@ -287,7 +288,7 @@ impl ChunkIndex {
         for batch in ids.chunks(CHUNK_INDEX_BATCH_SIZE) {
             let mut tables = self.tables.write();
             for key in batch.iter().copied().map(PackedChunkId::from) {
-                tables.clear_corrupt(key);
+                tables.clear_damaged(key);
                 if let Some(location) = tables.chunks.remove(&key) {
                     tables.subtract_live_bytes(location);
                     freed.chunk_count += 1;
@@ -316,33 +317,33 @@ impl ChunkIndex {
     }
 
     /// Up to `max` chunks without an intact record. Successive calls cycle through all of them.
-    pub fn next_corrupt_chunks(&self, max: usize) -> Vec<ChunkId> {
+    pub fn next_damaged_chunks(&self, max: usize) -> Vec<ChunkId> {
         let mut tables = self.tables.write();
-        let from = tables.corrupt_cursor.map_or(Unbounded, Excluded);
+        let from = tables.damaged_cursor.map_or(Unbounded, Excluded);
         let ids: Vec<ChunkId> =
-            tables.corrupt_locations.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect();
-        tables.corrupt_cursor = ids.last().filter(|_| ids.len() == max).map(|id| PackedChunkId::from(*id));
+            tables.damaged_locations.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect();
+        tables.damaged_cursor = ids.last().filter(|_| ids.len() == max).map(|id| PackedChunkId::from(*id));
         ids
     }
 
     /// The first `max` chunks without an intact record.
-    pub fn list_corrupt(&self, max: usize) -> Vec<ChunkId> {
-        self.tables.read().corrupt_locations.keys().take(max).map(|key| (*key).into()).collect()
+    pub fn list_damaged(&self, max: usize) -> Vec<ChunkId> {
+        self.tables.read().damaged_locations.keys().take(max).map(|key| (*key).into()).collect()
     }
 
     /// Returns whether the full copy or any shard of `chunk` is damaged and has no intact record on this disk.
-    pub fn is_corrupt(&self, chunk: ChunkId) -> bool {
+    pub fn is_damaged(&self, chunk: ChunkId) -> bool {
         let blob_range = PackedChunkId::from(chunk)..=PackedChunkId::from(ChunkId { index: u32::MAX, ..chunk });
         self.tables
             .read()
-            .corrupt_locations
+            .damaged_locations
             .range(blob_range)
             .any(|(key, _)| ChunkId::from(*key).whole_chunk_id() == chunk)
     }
 
-    /// Removes the damaged record of a chunk that has a copy on another disk.
-    pub fn clear_corrupt(&self, id: ChunkId) {
-        self.tables.write().clear_corrupt(id.into());
+    /// Forgets the damaged record of a chunk that has an intact copy on another disk.
+    pub fn clear_damaged(&self, id: ChunkId) {
+        self.tables.write().clear_damaged(id.into());
     }
 
     /// The files of the first `max` extents after `after`.
@@ -389,8 +390,8 @@ impl ChunkIndex {
     }
 
     /// Number of chunks without an intact record.
-    pub fn corrupt_count(&self) -> usize {
-        self.tables.read().corrupt_locations.len()
+    pub fn damaged_count(&self) -> usize {
+        self.tables.read().damaged_locations.len()
     }
 
     /// Number of extents.
@@ -413,7 +414,7 @@ impl ChunkIndex {
         for location in tables.chunks.values() {
             counts.entry(location.extent_id).or_default().0 += record_bytes(location.len);
         }
-        for location in tables.corrupt_locations.values() {
+        for location in tables.damaged_locations.values() {
             counts.entry(location.extent_id).or_default().1 += 1;
         }
         counts

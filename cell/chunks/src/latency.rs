@@ -62,8 +62,8 @@ impl LatencyWindow {
         self.slots.lock().iter_mut().for_each(|slot| slot.buckets.fill(0));
     }
 
-    /// The 99th percentile of the operations within the window.
-    pub fn p99(&self, now: Instant) -> LatencyStats {
+    /// Returns the number of operations within the window and their 99th percentile latency.
+    pub fn stats(&self, now: Instant) -> LatencyStats {
         let slot_number = self.slot_number_at(now);
         let slots = *self.slots.lock();
         let recent_slots = slots.iter().filter(|slot| slot.slot_number + TIME_SLOT_COUNT as u64 > slot_number);
@@ -74,14 +74,14 @@ impl LatencyWindow {
             }
         }
 
-        let samples = bucket_totals.iter().sum::<u64>();
-        let slowest_percent_count = samples / 100;
+        let sample_count = bucket_totals.iter().sum::<u64>();
+        let slowest_percent_count = sample_count / 100;
         let mut cumulative_count = 0;
         let index = bucket_totals.iter().position(|count| {
             cumulative_count += count;
-            cumulative_count > 0 && cumulative_count >= samples - slowest_percent_count
+            cumulative_count > 0 && cumulative_count >= sample_count - slowest_percent_count
         });
-        LatencyStats { sample_count: samples, p99: index.map_or(Duration::ZERO, bucket_upper_bound) }
+        LatencyStats { sample_count, p99: index.map_or(Duration::ZERO, bucket_upper_bound) }
     }
 
     fn slot_number_at(&self, now: Instant) -> u64 {
@@ -115,18 +115,18 @@ mod tests {
     fn p99_ignores_one_slow_sample_in_a_hundred_but_not_two() {
         let now = Clock::system().now();
         let window = LatencyWindow::new(now);
-        assert_eq!(window.p99(now), LatencyStats::default());
+        assert_eq!(window.stats(now), LatencyStats::default());
         for _ in 0..99 {
             window.record(now, Duration::from_millis(1));
         }
 
         window.record(now, Duration::from_secs(2));
-        let stats_with_one_slow_sample = window.p99(now);
+        let stats_with_one_slow_sample = window.stats(now);
         assert_eq!(stats_with_one_slow_sample.sample_count, 100);
         assert!((1_000..1_250).contains(&stats_with_one_slow_sample.p99.as_micros()), "{stats_with_one_slow_sample:?}");
         window.record(now, Duration::from_secs(2));
 
-        let slow_p99_micros = window.p99(now).p99.as_micros();
+        let slow_p99_micros = window.stats(now).p99.as_micros();
         assert!((2_000_000..2_500_000).contains(&slow_p99_micros), "{slow_p99_micros}");
     }
 
@@ -136,9 +136,9 @@ mod tests {
         let window = LatencyWindow::new(now);
         window.record(now, Duration::from_secs(1));
         window.record(now + LATENCY_WINDOW / 2, Duration::from_millis(1));
-        assert_eq!(window.p99(now + LATENCY_WINDOW / 2).sample_count, 2);
-        assert_eq!(window.p99(now + LATENCY_WINDOW).sample_count, 1);
-        assert_eq!(window.p99(now + LATENCY_WINDOW * 2).sample_count, 0);
+        assert_eq!(window.stats(now + LATENCY_WINDOW / 2).sample_count, 2);
+        assert_eq!(window.stats(now + LATENCY_WINDOW).sample_count, 1);
+        assert_eq!(window.stats(now + LATENCY_WINDOW * 2).sample_count, 0);
     }
 
     #[test]

@@ -2,12 +2,13 @@
 //! across the cell's AZs. It works only with chunk ids, not with object names.
 //!
 //! - A [`ChunkStore`] replicates chunks. It uses this node's [`LocalStore`], and reaches the other nodes through a
-//!   [`remote::PeerTransport`].
+//!   [`peer_transport::PeerTransport`].
 //! - A [`LocalStore`] has one [`DiskStore`] for each disk of the node.
 //! - A [`DiskStore`] appends chunks to the extents on a [`disk::Disk`]. It finds them through an in-memory [`index`],
 //!   which [`recover`] rebuilds from the extents when the disk is opened.
 //! - [`compact`] empties mostly dead extents and moves them to the [`trash`], from which they are later removed.
 
+pub mod chunk_store;
 pub mod compact;
 pub mod disk;
 pub mod disk_space;
@@ -23,21 +24,20 @@ mod get;
 pub mod health;
 pub mod id;
 pub mod index;
+pub mod io_pacer;
 pub mod latency;
 pub mod local;
-pub mod pace;
 pub mod payload;
 pub mod peer;
-mod peer_breakers;
-mod pending;
+mod peer_circuit_breakers;
+pub mod peer_transport;
+mod pending_writes;
 pub mod placement;
 mod put;
 mod reader;
 pub mod recover;
-pub mod remote;
 pub mod repair;
 pub mod repair_queue;
-pub mod replicate;
 mod scan;
 mod spares;
 pub mod stats;
@@ -48,6 +48,7 @@ mod wrong_copies;
 #[cfg(test)]
 mod tests;
 
+pub use chunk_store::ChunkStore;
 pub use compact::{CompactionBudget, CompactionOutcome, CompactionReport};
 pub use disk_store::DiskStore;
 pub use error::{DiskChangeError, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError};
@@ -56,7 +57,6 @@ pub use id::{ChunkId, ShardIdParts};
 pub use index::FreedStats;
 pub use local::{ChunkDirectories, DiskFactory, LocalStore, LocalStoreConfig};
 pub use placement::Topology;
-pub use replicate::ChunkStore;
 pub use stats::{CopyHealth, DiskStats, ExtentStats};
 pub use trash::{ReferenceChecker, TrashReport};
 

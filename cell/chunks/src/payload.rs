@@ -42,8 +42,8 @@ impl Payload {
         let mut crcs: Vec<_> = blocks.iter().map(|block| crc_fast::crc32_iscsi(block)).collect();
         let crc = crc_of_blocks(&crcs, rest);
         data.extend(make_trailer(crc));
-        let tail = &data[crcs.len() * BLOCK_BYTES..];
-        crcs.extend(tail.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi));
+        let remaining_bytes = &data[crcs.len() * BLOCK_BYTES..];
+        crcs.extend(remaining_bytes.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi));
         Self { data: data.into(), crcs: crcs.into() }
     }
 

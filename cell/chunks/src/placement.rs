@@ -2,8 +2,8 @@
 //! result.
 //!
 //! A chunk is placed on slots (the positions of nodes in the cell), so a replacement node that inherits a slot gets
-//! exactly the chunks of its predecessor. Cells that were formed with slots use rendezvous hashing, which fills the
-//! nodes evenly. All other cells use a hash ring.
+//! exactly the chunks of its predecessor. Cells whose nodes were given slots when the cell was created
+//! (`Slot::EvenSpread`) use rendezvous hashing, which fills the nodes evenly. All other cells use a hash ring.
 //!
 //! The shards of an erasure-coded chunk are assigned round-robin to the AZs, and within an AZ round-robin to its nodes.
 //! Both orders depend on the chunk, so every node gets the same share of data shards. The order of the AZs must not
@@ -26,7 +26,7 @@ pub struct Topology {
     voters: Vec<NodeId>,
     /// The node that occupies each slot, keyed by slot number.
     node_by_slot: BTreeMap<u64, NodeId>,
-    method: RankingMethod,
+    ranking_method: RankingMethod,
 }
 
 /// How the slots are ranked for a chunk.
@@ -46,8 +46,8 @@ impl Topology {
         self.voters.contains(&node)
     }
 
-    /// Creates the topology of a cell that was formed without slots, in which each node's id serves as its slot on the
-    /// hash ring. The order of the nodes does not matter.
+    /// Creates the topology of a cell that was created without assigning slots, in which each node's id serves as its
+    /// slot on the hash ring. The order of the nodes does not matter.
     pub fn new(members: Vec<Member>) -> Self {
         let voters: Vec<_> = members.iter().map(|member| member.node).collect();
         let slots = voters.iter().map(|node| (*node, Slot::HashRing(node.0))).collect();
@@ -59,7 +59,7 @@ impl Topology {
     pub fn from_status(raft_status: &RaftStatus) -> Self {
         let mut node_by_slot = BTreeMap::new();
         node_by_slot.extend(raft_status.slots.iter().map(|(node, slot)| (slot.number(), *node)));
-        let method = match raft_status.slots.values().next() {
+        let ranking_method = match raft_status.slots.values().next() {
             Some(Slot::EvenSpread(_)) => RankingMethod::Rendezvous,
             Some(Slot::HashRing(_)) | None => {
                 let points: Vec<_> =
@@ -69,7 +69,7 @@ impl Topology {
         };
 
         let members = raft_status.members.iter().map(|member| (member.node, member.clone())).collect();
-        Self { members, voters: raft_status.voters.clone(), node_by_slot, method }
+        Self { members, voters: raft_status.voters.clone(), node_by_slot, ranking_method }
     }
 
     /// Returns the nodes that should hold this chunk. All slots are ranked by the chunk's hash, and the highest-ranked
@@ -79,7 +79,7 @@ impl Topology {
             return Vec::from_iter(self.shard_nodes(shard.chunk_id, shard.scheme).get(shard.number).copied());
         }
 
-        match &self.method {
+        match &self.ranking_method {
             RankingMethod::Ring(ring) => {
                 let key = (id.blob.to_le_bytes(), id.index);
                 self.first_of_each_az(ring.calc_candidates(&key).map(|candidate| candidate.key))
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn cell_formed_with_slots_fills_its_nodes_evenly() {
+    fn rendezvous_hashing_fills_nodes_evenly() {
         let topology = topology_with_slots(Slot::EvenSpread, 1..=9);
         let mut counts = [0; 9];
         for number in 0..60_000_u32 {

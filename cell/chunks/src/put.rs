@@ -9,9 +9,9 @@
 
 use crate::{
     PutError, ReplicaWriteError,
-    pace::IoClass,
+    chunk_store::{ChunkStoreInner, WRITE_QUORUM},
+    io_pacer::IoClass,
     payload::Chunk,
-    replicate::{ChunkStoreInner, WRITE_QUORUM},
 };
 use bulkhead_cell_limits::THIRD_COPY_BUDGET_TIMEOUT;
 use bulkhead_model::{NodeId, api::cell::Member};
@@ -63,7 +63,7 @@ impl ReplicatedWrite {
         let now = store.env.clock.now();
         let replicas = store.replica_nodes(chunk.id);
         let (suspect_replicas, healthy_replicas): (Vec<_>, Vec<_>) =
-            replicas.into_iter().partition(|member| store.peer_breakers.is_suspect(member.node, now));
+            replicas.into_iter().partition(|member| store.circuit_breakers.is_suspect(member.node, now));
         let mut write = Self {
             store: Arc::clone(store),
             chunk,
@@ -100,7 +100,7 @@ impl ReplicatedWrite {
         let required_count = if is_single_node { 1 } else { WRITE_QUORUM };
         while self.durable_count < required_count {
             while self.durable_count + self.copies_in_flight.len() < required_count
-                && let Some(member) = self.next_target()
+                && let Some(member) = self.next_fallback_node()
             {
                 self.start_copy(member);
             }
@@ -116,8 +116,9 @@ impl ReplicatedWrite {
         Ok(())
     }
 
-    /// Chooses a node in an AZ that has no durable copy and no copy in flight. Nodes that recently failed come last.
-    fn next_target(&mut self) -> Option<Member> {
+    /// Chooses a skipped replica or a substitute, in an AZ that has no durable copy and no copy in flight. Nodes that
+    /// recently failed come last.
+    fn next_fallback_node(&mut self) -> Option<Member> {
         // Use a substitute only for a node that is down. If a node rejected the chunk, for example because it is full,
         // repair could not copy the chunk to it later either.
         let is_down = |contacted_member: &Member| {
@@ -143,7 +144,7 @@ impl ReplicatedWrite {
         let candidates = self.skipped_replicas.iter().cloned().chain(self.store.substitute_nodes(self.chunk.id));
         let target = candidates
             .filter(is_eligible)
-            .min_by_key(|member| self.store.peer_breakers.is_suspect(member.node, now))?;
+            .min_by_key(|member| self.store.circuit_breakers.is_suspect(member.node, now))?;
         self.skipped_replicas.retain(|member| *member != target);
         Some(target)
     }
@@ -176,7 +177,7 @@ impl ReplicatedWrite {
         }
 
         let bytes = u32::try_from(self.chunk.payload.data().len()).expect("the store checked the chunk's size");
-        let permit = Arc::clone(&self.store.third_copy_budget).acquire_many_owned(bytes);
+        let permit = Arc::clone(&self.store.third_copy_memory_permits).acquire_many_owned(bytes);
         tokio::select! {
             biased;
             Some((node, outcome)) = self.copies_in_flight.next() => self.on_background_copy_finished(node, outcome),
@@ -215,7 +216,7 @@ impl ReplicatedWrite {
         metrics::counter!("bulkhead_chunk_third_copies_given_up_total").increment(1);
         for node in &self.nodes_in_flight {
             tracing::debug!(chunk = %self.chunk.id, %node, "a third copy was too slow");
-            self.store.peer_breakers.record_failure(*node, self.store.env.clock.now());
+            self.store.circuit_breakers.record_failure(*node, self.store.env.clock.now());
             self.store.report_missing(self.chunk.id, *node);
         }
     }

@@ -1,7 +1,9 @@
-//! Reads whole blocks of a local chunk and verifies each before it is returned.
+//! Reads a chunk from its record in a local extent (an append-only file of chunks). Reads whole 64 KiB blocks, and
+//! verifies the CRC of each before it is returned.
 //!
-//! A copy that fails verification or cannot be read is dropped from the chunk index. The chunk then counts as missing
-//! on this disk until it is written again. A read that fails for lack of memory leaves the copy in the index.
+//! A copy that fails verification or cannot be read is dropped from the disk's chunk index. The chunk then counts as
+//! missing on this disk until it is written again. A read that fails for lack of memory leaves the copy in the chunk
+//! index.
 
 use crate::{
     ChunkId, ReplicaReadError,
@@ -26,7 +28,7 @@ pub(crate) fn read(
     id: ChunkId,
     range: &Range<u32>,
 ) -> Result<VerifiedBlocks, ReplicaReadError> {
-    let (location, extent) = disk_components.index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
+    let (location, extent) = disk_components.chunk_index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
     if range.start >= range.end || range.end > location.len {
         return Err(ReplicaReadError::InvalidRange { range: range.clone(), len: location.len });
     }
@@ -38,9 +40,9 @@ pub(crate) fn read(
 
 /// Like [`read`], but only from the page cache. Returns `None` after any failure. The caller should then call [`read`],
 /// which reports the cause.
-pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<VerifiedBlocks> {
+pub fn read_cached(chunk_index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<VerifiedBlocks> {
     let (location, extent) =
-        index.get_with_extent(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
+        chunk_index.get_with_extent(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
     let read = |len, offset| extent.file.read_cached(len, offset).map(Bytes::from);
     let blocks = read_blocks_with(&extent, id, &location, range, read).ok()?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
@@ -57,7 +59,7 @@ pub(crate) fn read_at(
     record_location: RecordLocation,
 ) -> Result<Payload, ReplicaReadError> {
     let (_, extent) = disk_components
-        .index
+        .chunk_index
         .get_with_extent(id)
         .filter(|(location, _)| *location == record_location)
         .ok_or(ReplicaReadError::Missing)?;
@@ -71,8 +73,8 @@ pub(crate) fn read_at(
 ///
 /// # Errors
 /// Returns [`ReplicaReadError::Damaged`] if the record is not intact.
-pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> Result<(), ReplicaReadError> {
-    let entry = index.extent(location.extent_id).ok_or(ReplicaReadError::Missing)?;
+pub fn verify_at(chunk_index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> Result<(), ReplicaReadError> {
+    let entry = chunk_index.extent(location.extent_id).ok_or(ReplicaReadError::Missing)?;
     read_bypassing_cache(&entry.extent, id, &location).map(drop)
 }
 
@@ -81,7 +83,7 @@ pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> R
 /// # Errors
 /// Returns [`ReplicaReadError::Damaged`] if the record cannot be read or fails verification.
 pub(crate) fn verify(disk_components: &DiskComponents, id: ChunkId) -> Result<u32, ReplicaReadError> {
-    let (location, extent) = disk_components.index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
+    let (location, extent) = disk_components.chunk_index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
     read_bypassing_cache(&extent, id, &location)
         .map_err(|error| handle_unreadable_record(disk_components, id, location, error))?;
     Ok(location.len)
@@ -99,14 +101,15 @@ fn read_bypassing_cache(
 }
 
 /// Returns whether a record is unreadable because its whole disk is failing, in which case the record may be intact.
-/// The disk's health monitor makes the same test write and takes the disk out of service.
+/// This is checked with a test write. The disk's monitor task makes such writes too, and takes a failing disk out of
+/// service.
 fn is_unreadable_due_to_disk_failure(disk_components: &DiskComponents, location: RecordLocation) -> bool {
     let is_disk_failure =
         |error: io::Error| !is_resource_exhausted(&error) && error.kind() != io::ErrorKind::ReadOnlyFilesystem;
     let is_unreadable =
         |extent: &Extent| extent_contents::read(&*extent.file, location.offset(), record_bytes(location.len)).is_err();
     disk_components.disk.probe_write().is_err_and(is_disk_failure)
-        && disk_components.index.extent(location.extent_id).is_some_and(|entry| is_unreadable(&entry.extent))
+        && disk_components.chunk_index.extent(location.extent_id).is_some_and(|entry| is_unreadable(&entry.extent))
 }
 
 fn handle_unreadable_record(
@@ -121,7 +124,7 @@ fn handle_unreadable_record(
     }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
     tracing::error!(chunk = %id, extent = %location.extent_id, offset = location.offset(), why = %reason, "a chunk's local copy is damaged");
-    disk_components.index.mark_corrupt(id, location);
+    disk_components.chunk_index.mark_damaged(id, location);
     ReplicaReadError::Damaged(reason)
 }
 

@@ -1,9 +1,9 @@
-//! Opens a directory of extents (append-only files of chunks). Rebuilds the in-memory chunk index, and seals every
-//! extent by writing a footer that lists its records.
+//! Opens a directory of extents (append-only files with one record per chunk). Rebuilds the in-memory chunk index, and
+//! seals every extent by writing a footer that lists its records.
 //!
 //! Records are never added to the extents of an earlier process. An extent without a footer is first synced and dropped
-//! from the page cache, so that the scan finds only records that are really on disk. After a failed sync, the cache may
-//! hold records that never reached the disk.
+//! from the page cache, and then scanned, so that only records that are really on disk are found. After a failed sync,
+//! the cache may hold records that never reached the disk.
 
 use crate::{
     OpenError,
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// The results of opening a disk's extents at startup, for the log and the metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RecoveryReport {
+pub struct DiskOpenReport {
     /// The id that the next new extent gets.
     pub next_extent_id: u32,
     pub chunk_count: usize,
@@ -35,8 +35,8 @@ pub struct RecoveryReport {
     pub is_disk_suspect: bool,
 }
 
-/// Adds every chunk of the directory to `index`. Unfinished extent files, which hold no chunks, are added to `spares`
-/// for reuse.
+/// Adds every chunk of the directory to `chunk_index`. Temporary extent files, which hold no needed chunks, are added
+/// to `spares` for reuse.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed, belongs to another node, or was written by a newer build. A damaged extent
@@ -44,22 +44,22 @@ pub struct RecoveryReport {
 pub(super) fn recover(
     disk: &dyn Disk,
     node: NodeId,
-    index: &ChunkIndex,
+    chunk_index: &ChunkIndex,
     spares: &SpareExtents,
-) -> Result<RecoveryReport, OpenError> {
-    let mut names = disk.list().map_err(|source| OpenError::Io { operation: "listing the extents", source })?;
-    names.sort();
-    let mut report = RecoveryReport::default();
-    for name in &names {
+) -> Result<DiskOpenReport, OpenError> {
+    let mut file_names = disk.list().map_err(|source| OpenError::Io { operation: "listing the extents", source })?;
+    file_names.sort();
+    let mut report = DiskOpenReport::default();
+    for name in &file_names {
         match FileKind::parse(name) {
             FileKind::Extent(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
-                recover_extent(disk, node, id, index, &mut report)?;
+                recover_extent(disk, node, id, chunk_index, &mut report)?;
             }
             FileKind::Trash(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
-                if restore_from_trash(disk, id, &names, &mut report) {
-                    recover_extent(disk, node, id, index, &mut report)?;
+                if restore_from_trash(disk, id, &file_names, &mut report) {
+                    recover_extent(disk, node, id, chunk_index, &mut report)?;
                 }
             }
             FileKind::Temporary(id) => {
@@ -73,15 +73,15 @@ pub(super) fn recover(
         }
     }
 
-    report.chunk_count = index.chunk_count();
+    report.chunk_count = chunk_index.chunk_count();
     Ok(report)
 }
 
 /// Puts an extent from the trash (extents that compaction has emptied) back in use, because a restarted node no longer
 /// knows that its records were garbage. Chunks that were moved out of it then have two records; see
 /// [`add_extent_to_index`].
-fn restore_from_trash(disk: &dyn Disk, id: ExtentId, names: &[String], report: &mut RecoveryReport) -> bool {
-    if names.binary_search(&id.to_string()).is_ok() {
+fn restore_from_trash(disk: &dyn Disk, id: ExtentId, file_names: &[String], report: &mut DiskOpenReport) -> bool {
+    if file_names.binary_search(&id.to_string()).is_ok() {
         tracing::error!(extent = %id, "an extent exists both in use and in trash: the one in trash is left alone");
         return false;
     }
@@ -101,8 +101,8 @@ fn recover_extent(
     disk: &dyn Disk,
     node: NodeId,
     id: ExtentId,
-    index: &ChunkIndex,
-    report: &mut RecoveryReport,
+    chunk_index: &ChunkIndex,
+    report: &mut DiskOpenReport,
 ) -> Result<(), OpenError> {
     let open_result = disk.open(&id.to_string()).and_then(|file| file.len().map(|len| (file, len)));
     let (file, len) = match open_result {
@@ -132,13 +132,13 @@ fn recover_extent(
         let used_bytes = trailer.entries_offset.saturating_sub(PAGE_BYTES);
         let extent = Arc::new(Extent { id, nonce: trailer.nonce, file });
         add_extent_to_index(
-            index,
+            chunk_index,
             ExtentEntry::new(extent, ExtentUsage::new(ExtentState::Sealed, used_bytes)),
             &entries,
             report,
         );
     } else if let Some(header) = header {
-        recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, index, report);
+        recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, chunk_index, report);
     } else {
         record_damaged_extent(id, &"neither header nor footer is readable", report);
     }
@@ -146,7 +146,7 @@ fn recover_extent(
     Ok(())
 }
 
-fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, report: &mut RecoveryReport) {
+fn recover_unsealed(disk: &dyn Disk, extent: Extent, chunk_index: &ChunkIndex, report: &mut DiskOpenReport) {
     report.scanned_extents += 1;
     // Recovery can continue after an error here, because the scan bypasses the page cache and so finds only records
     // that reached the disk.
@@ -173,7 +173,7 @@ fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, report:
     let footerless_records = (state != ExtentState::Sealed).then(|| scan_result.entries[..].into());
 
     add_extent_to_index(
-        index,
+        chunk_index,
         ExtentEntry { extent: Arc::new(extent), usage: ExtentUsage::new(state, used_bytes), footerless_records },
         &scan_result.entries,
         report,
@@ -204,18 +204,18 @@ fn seal(extent: &Extent, scan_result: &ScanResult) -> ExtentState {
 /// Likewise, if the later write had replaced bytes that passed their checksums but failed decryption, the next read of
 /// the chunk detects and replaces them again.
 fn add_extent_to_index(
-    index: &ChunkIndex,
+    chunk_index: &ChunkIndex,
     extent_entry: ExtentEntry,
     entries: &[FooterEntry],
-    report: &mut RecoveryReport,
+    report: &mut DiskOpenReport,
 ) {
     let id = extent_entry.extent.id;
-    index.add_extent(extent_entry);
+    chunk_index.add_extent(extent_entry);
     for entry in entries {
         let chunk = entry.header.id;
         let location = RecordLocation::new(id, entry);
-        match index.get(chunk).map(|_| reader::verify_at(index, chunk, location)) {
-            None | Some(Ok(())) => index.insert(chunk, location),
+        match chunk_index.get(chunk).map(|_| reader::verify_at(chunk_index, chunk, location)) {
+            None | Some(Ok(())) => chunk_index.insert(chunk, location),
             Some(Err(reason)) => {
                 tracing::error!(%chunk, extent = %id, why = %reason, "the newer record of a chunk is damaged; using \
                     the older one");
@@ -225,14 +225,14 @@ fn add_extent_to_index(
     }
 }
 
-fn remove_empty_extent(disk: &dyn Disk, name: &str, report: &mut RecoveryReport) {
+fn remove_empty_extent(disk: &dyn Disk, name: &str, report: &mut DiskOpenReport) {
     if let Err(error) = disk.remove(name) {
         tracing::error!(name, %error, "an empty extent could not be removed");
         report.is_disk_suspect = true;
     }
 }
 
-fn record_damaged_extent(id: ExtentId, reason: &dyn std::fmt::Display, report: &mut RecoveryReport) {
+fn record_damaged_extent(id: ExtentId, reason: &dyn std::fmt::Display, report: &mut DiskOpenReport) {
     tracing::error!(extent = %id, why = %reason, "an extent is unreadable; its chunks will be read from other nodes");
     report.damaged_extents += 1;
 }

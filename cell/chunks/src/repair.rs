@@ -5,7 +5,7 @@
 use crate::{
     ChunkId, ChunkStore, ReplicaReadError, ReplicaWriteError, Topology,
     erasure::reconstruct,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{Chunk, Payload, VerifiedBlocks},
     repair_queue::MissingCopy,
 };
@@ -68,7 +68,7 @@ impl ChunkStore {
     }
 
     /// Whether this node should hold the chunk.
-    pub fn is_placed_here(&self, id: ChunkId) -> bool {
+    pub fn belongs_on_this_node(&self, id: ChunkId) -> bool {
         let topology = self.topology();
         topology.is_some_and(|topology| topology.replica_nodes(id).iter().any(|member| member.node == self.inner.node))
     }
@@ -99,7 +99,7 @@ impl ChunkStore {
     pub fn dequeue_repair(&self, copy: &MissingCopy) {
         if copy.node != self.node()
             || self.local_store().has_chunk(copy.chunk_id)
-            || !self.is_placed_here(copy.chunk_id)
+            || !self.belongs_on_this_node(copy.chunk_id)
         {
             self.repair_queue().remove(copy);
         }
@@ -167,11 +167,12 @@ impl ChunkStore {
             },
         };
 
-        let chunk = self.record_found_or_lost(request, search_result)?;
+        let chunk = self.record_available_or_lost(request, search_result)?;
         Ok(self.inner.write_copy_to(target, &chunk, class, deadline).await?)
     }
 
-    /// Reads a full copy of the chunk from any node that has one. Returns that node and the chunk.
+    /// Reads a full copy of the chunk from any node that has one. Returns that node and the chunk. `target` is the node
+    /// that is being repaired, if any.
     pub(crate) async fn find_copy(
         &self,
         request: RepairRequest,
@@ -188,7 +189,7 @@ impl ChunkStore {
             // network transfer.
             let needs_network_transfer = target.is_some() || member.node != self.inner.node;
             (
-                self.inner.peer_breakers.is_suspect(member.node, now),
+                self.inner.circuit_breakers.is_suspect(member.node, now),
                 needs_network_transfer,
                 self.inner.repair_read_counts.read_count(member.node),
             )
@@ -236,8 +237,8 @@ impl ChunkStore {
         })
     }
 
-    /// Records a chunk as found or lost, according to a search of all its copies and shards.
-    pub(crate) fn record_found_or_lost<T>(
+    /// Records a chunk as available or lost, according to a search of all its copies and shards.
+    pub(crate) fn record_available_or_lost<T>(
         &self,
         request: RepairRequest,
         search_result: Result<T, ChunkRepairError>,

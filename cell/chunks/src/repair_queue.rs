@@ -26,9 +26,9 @@ pub struct RepairQueue {
     state: Mutex<QueueState>,
 }
 
-/// The contents of the queue. The value for each copy is whether the cell's index references its chunk, which is
-/// assumed until the index has been checked. A chunk that is still being written is not referenced yet, and does not
-/// count as missing.
+/// The contents of the queue. The value for each copy is true if the cell's index references its chunk, and also while
+/// that has not been checked yet. A chunk that is still being written is not referenced yet, and does not count as
+/// missing.
 #[derive(Debug, Default)]
 struct QueueState {
     local_copies: BTreeMap<MissingCopy, bool>,
@@ -71,7 +71,8 @@ impl RepairQueue {
         Self { node, state: Mutex::default() }
     }
 
-    /// Adds a missing copy. When its set is full, the copy is dropped and counted.
+    /// Adds a missing copy. If its set (this node's copies or those of other nodes) is full, the copy is counted as
+    /// dropped instead.
     pub fn add(&self, copy: MissingCopy) {
         let mut state = self.state.lock();
         let copies = state.copies_mut(copy.node == self.node);
@@ -143,7 +144,7 @@ impl RepairQueue {
     }
 
     /// Records that a chunk cannot be read or rebuilt. The call is ignored unless a copy or shard of the chunk is
-    /// queued, because [`Self::remove`] would otherwise never clear the record.
+    /// queued, because [`Self::remove`] would otherwise never clear the mark.
     pub fn record_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
         let mut state = self.state.lock();
         let chunk = chunk.whole_chunk_id();
@@ -175,7 +176,8 @@ impl RepairQueue {
         self.state.lock().unavailable_chunks.clone()
     }
 
-    /// Replaces the [unavailable](Self::unavailable_chunks) chunks after a round of repair.
+    /// Replaces the set of [unavailable](Self::unavailable_chunks) chunks. The repair job calls this after each pass
+    /// over the queue.
     pub fn set_unavailable(&self, chunks: impl IntoIterator<Item = ChunkId>) {
         self.state.lock().unavailable_chunks = chunks.into_iter().map(ChunkId::whole_chunk_id).collect();
     }

@@ -1,5 +1,6 @@
-//! Finds the intact records of an extent (an append-only file of chunks) by reading it page by page. This is needed if
-//! the footer that lists the records is damaged, or is missing because the process died while writing the extent.
+//! Finds the intact records of an extent (an append-only file with one record per chunk) by reading it page by page.
+//! This is needed if the footer that lists the records is damaged, or is missing because the process died while writing
+//! the extent.
 //!
 //! Every payload is verified. A page that does not start a record is skipped rather than treated as the end, so that a
 //! damaged record does not hide those after it. Any data after the last intact record was never acknowledged or is
@@ -16,7 +17,7 @@ use crate::{
 use std::io;
 
 /// Bytes read at a time.
-const READ_WINDOW_BYTES: u64 = 1 << 20;
+const READ_BUFFER_BYTES: u64 = 1 << 20;
 
 /// The contents of an extent without a footer.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub struct ScanResult {
     pub file_len: u64,
 }
 
-/// Reads the records of an extent with this `nonce`.
+/// Reads the records of an extent. `nonce` is the extent's random number, which each of its valid records contains.
 ///
 /// # Errors
 /// Fails if the file's length cannot be read.
@@ -43,19 +44,19 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
     // Most of an open extent has usually not been written. If the disk does not report how much was written, the whole
     // file is read.
     let written_end = file.written_end_offset().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
-    let mut window = ReadWindow { file, file_len: len, start: 0, bytes: Vec::new() };
+    let mut read_buffer = ReadBuffer { file, file_len: len, start: 0, bytes: Vec::new() };
     let mut result = ScanResult { data_end: PAGE_BYTES, file_len: len, ..ScanResult::default() };
     let mut offset = PAGE_BYTES;
 
     while offset + PAGE_BYTES <= written_end {
-        let (step_bytes, is_zero_page) = match window.read_at(offset, PAGE_BYTES) {
+        let (step_bytes, is_zero_page) = match read_buffer.read_at(offset, PAGE_BYTES) {
             Err(_) => {
                 result.unreadable_count += 1;
                 (PAGE_BYTES, false)
             }
             Ok(page) => match RecordHeader::decode(page, nonce, offset) {
                 Ok(header) => {
-                    let record = window.read_at(offset, record_bytes(header.len).min(len - offset));
+                    let record = read_buffer.read_at(offset, record_bytes(header.len).min(len - offset));
                     result.add_record(FooterEntry { header, offset }, record);
                     (record_bytes(header.len), false)
                 }
@@ -87,19 +88,19 @@ fn is_intact(record: &[u8], header: &RecordHeader) -> bool {
     crcs.is_ok_and(|crcs| check_crcs(payload, &crcs).is_ok())
 }
 
-struct ReadWindow<'a> {
+struct ReadBuffer<'a> {
     file: &'a dyn DiskFile,
     file_len: u64,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl ReadWindow<'_> {
+impl ReadBuffer<'_> {
     /// Returns the `len` bytes at `offset`. The range must lie within the file.
     fn read_at(&mut self, offset: u64, len: u64) -> io::Result<&[u8]> {
         if offset < self.start || offset + len > self.start + self.bytes.len() as u64 {
-            // If the full window cannot be read, retry with only the requested range, which may be readable.
-            self.fill(offset, len.max(READ_WINDOW_BYTES).min(self.file_len - offset))
+            // If the whole buffer cannot be filled, retry with only the requested range, which may be readable.
+            self.fill(offset, len.max(READ_BUFFER_BYTES).min(self.file_len - offset))
                 .or_else(|_| self.fill(offset, len))?;
         }
         let from = to_usize(offset - self.start)?;

@@ -2,9 +2,11 @@
 //! makes syncs faster. A spare is either the file of a removed extent, or a new file that is prefilled with zeros after
 //! a burst of writes. See [ADR 30](../../../docs/internals/adr/0030-reuse-emptied-extent-files.md).
 //!
-//! - A spare is named like an unfinished extent. A restart keeps such files, and older builds remove them.
-//! - Old records in a reused file are never mistaken for new ones; see [`crate::format`].
-//! - Spares use only a small fraction of the free space, and none of the disk's reserve.
+//! - A spare has the temporary file name of an extent that is still being created. A restart keeps such files, and
+//!   older builds remove them.
+//! - Old chunks in a reused file are never mistaken for new ones; see [`crate::format`].
+//! - Spares use only a small fraction of the free space, and none of the space that is reserved for the metadata index
+//!   and for compaction.
 //! - Only the disk's writer thread takes and prefills spares, so zeros are never written to a file that has become an
 //!   extent.
 
@@ -99,8 +101,8 @@ impl SpareExtents {
         self.spares.lock().pop_front().map(|spare| spare.name)
     }
 
-    /// Removes spares that take too much of the free space.
-    pub(super) fn trim(&self, disk: &dyn Disk) -> io::Result<()> {
+    /// Removes spares until the remaining ones take no more than their allowed fraction of the free space.
+    pub(super) fn remove_surplus(&self, disk: &dyn Disk) -> io::Result<()> {
         while let Some(Spare { name, .. }) = self.pop_surplus(disk) {
             remove_in_steps(&name, disk)?;
         }

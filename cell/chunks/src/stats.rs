@@ -29,8 +29,8 @@ pub enum CopyHealth {
     Damaged { reason: String },
 }
 
-/// Statistics of one extent (an append-only file of chunks). Byte counts include the headers and padding of the
-/// records.
+/// Statistics of one extent (an append-only file with one record per chunk). Byte counts include the headers and
+/// padding of the records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentStats {
     pub id: ExtentId,
@@ -40,7 +40,7 @@ pub struct ExtentStats {
     /// Bytes that compaction can reclaim.
     pub dead_bytes: u64,
     /// The number of damaged records that have been neither replaced nor freed.
-    pub corrupt_records: u32,
+    pub damaged_records: u32,
 }
 
 impl ExtentStats {
@@ -50,7 +50,7 @@ impl ExtentStats {
             state: usage.state,
             live_bytes: usage.live_bytes,
             dead_bytes: usage.dead_bytes(),
-            corrupt_records: usage.corrupt_records,
+            damaged_records: usage.damaged_records,
         }
     }
 }
@@ -62,7 +62,7 @@ pub struct DiskStats {
     pub extents: Vec<ExtentStats>,
     pub chunk_count: usize,
     /// The number of chunks that have only a damaged record on this disk.
-    pub corrupt_chunks: usize,
+    pub damaged_chunk_count: usize,
     /// The number of extents that compaction has emptied but that are not removed yet, and their total size.
     pub trash_extents: usize,
     pub trash_bytes: u64,
@@ -87,16 +87,17 @@ impl DiskStore {
     /// Returns the first `max` chunks on this disk after `after`, in the order of their ids. A shorter result means
     /// that there are no more.
     pub fn list_page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
-        self.components.index.list_page(after, max)
+        self.components.chunk_index.list_page(after, max)
     }
 
     /// Returns the live chunks of an extent, in the order of their records.
     ///
     /// # Errors
     /// Fails if the disk is out of service or the node is stopping.
-    pub async fn chunks_in(&self, extent: ExtentId) -> Result<Vec<ChunkId>, String> {
-        self.run_blocking(move |DiskComponents { index, .. }| {
-            let Some(extent_entry) = index.extent(extent).filter(|extent_entry| extent_entry.usage.live_bytes > 0)
+    pub async fn chunks_in_extent(&self, extent: ExtentId) -> Result<Vec<ChunkId>, String> {
+        self.run_blocking(move |DiskComponents { chunk_index, .. }| {
+            let Some(extent_entry) =
+                chunk_index.extent(extent).filter(|extent_entry| extent_entry.usage.live_bytes > 0)
             else {
                 return Ok(Vec::new());
             };
@@ -107,10 +108,10 @@ impl DiskStore {
             let Some((_, mut entries)) =
                 footer.flatten().filter(|(trailer, _)| trailer.nonce == extent_entry.extent.nonce)
             else {
-                return Ok(index.chunks_in_extent(extent));
+                return Ok(chunk_index.chunks_in_extent(extent));
             };
 
-            entries.retain(|entry| index.get(entry.header.id) == Some(RecordLocation::new(extent, entry)));
+            entries.retain(|entry| chunk_index.get(entry.header.id) == Some(RecordLocation::new(extent, entry)));
             Ok(entries.iter().map(|entry| entry.header.id).collect())
         })
         .await
@@ -118,7 +119,7 @@ impl DiskStore {
 
     /// Returns the total size of the records of all live chunks. This also works while the disk is out of service.
     pub fn live_bytes(&self) -> u64 {
-        self.components.index.live_bytes()
+        self.components.chunk_index.live_bytes()
     }
 
     /// Reads a whole chunk from the disk, bypassing the page cache, and checks every CRC. A damaged copy is treated as
@@ -130,7 +131,7 @@ impl DiskStore {
     pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReplicaReadError> {
         match self.run_read(deadline, move |disk_components| reader::verify(disk_components, id)).await {
             Ok(bytes) => {
-                self.drop_duplicates(id);
+                self.free_duplicates(id);
                 Ok(CopyHealth::Intact { bytes })
             }
             Err(ReplicaReadError::Missing) => Ok(CopyHealth::Missing),
@@ -152,8 +153,8 @@ impl DiskStore {
         if self.is_monitored { disk.last_free_bytes().filter(|_| !disk.is_closed()) } else { disk.free_bytes().ok() }
     }
 
-    /// Returns the number of bytes by which the disk's free space is below its reserve, or 0 if the free space is
-    /// unknown.
+    /// Returns the number of bytes by which the disk's free space is below its reserve (the space that ordinary writes
+    /// must leave free), or 0 if the free space is unknown.
     pub fn reserve_shortfall(&self) -> u64 {
         self.free_bytes().map_or(0, |free| self.config.reserve_bytes().saturating_sub(free))
     }
@@ -161,7 +162,7 @@ impl DiskStore {
     /// Returns the current statistics of the disk and its extents.
     pub fn stats(&self) -> DiskStats {
         let now = self.clock.now();
-        let DiskComponents { disk, index, health, trash, spare_extents: spares } = &self.components;
+        let DiskComponents { disk, chunk_index, health, trash, spare_extents: spares } = &self.components;
         if !self.is_monitored
             && let Err(error) = disk.check_present()
         {
@@ -169,9 +170,9 @@ impl DiskStore {
         }
 
         DiskStats {
-            extents: index.extent_usages().into_iter().map(ExtentStats::new).collect(),
-            chunk_count: index.chunk_count(),
-            corrupt_chunks: index.corrupt_count(),
+            extents: chunk_index.extent_usages().into_iter().map(ExtentStats::new).collect(),
+            chunk_count: chunk_index.chunk_count(),
+            damaged_chunk_count: chunk_index.damaged_count(),
             trash_extents: trash.len(),
             trash_bytes: trash.bytes(),
             total_bytes: disk.total_bytes(),
@@ -179,8 +180,8 @@ impl DiskStore {
             reserve_bytes: self.config.reserve_bytes(),
             is_full: self.is_full() || self.reserve_shortfall() > 0,
             state: self.state(),
-            sync_latency: health.sync_latencies.p99(now),
-            read_latency: health.read_latencies.p99(now),
+            sync_latency: health.sync_latencies.stats(now),
+            read_latency: health.read_latencies.stats(now),
         }
     }
 }

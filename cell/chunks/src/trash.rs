@@ -92,18 +92,18 @@ impl Trash {
     /// compaction chose it.
     ///
     /// # Errors
-    /// Fails if the extent cannot be renamed. Its name on the disk is then unknown, so it is marked as
-    /// [`ExtentState::Frozen`] and stays unchanged until the disk is next opened.
+    /// Fails if the extent's file cannot be renamed. It is then unknown which name the file has, so the extent is
+    /// marked as [`ExtentState::Frozen`] and stays unchanged until the disk is next opened.
     pub(super) fn add(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<bool> {
-        let Some(extent_entry) = disk_components.index.extent_if_unneeded(id) else { return Ok(false) };
+        let Some(extent_entry) = disk_components.chunk_index.extent_if_trashable(id) else { return Ok(false) };
         let bytes = extent_entry.extent.file.len()?;
         if let Err(error) = disk_components.disk.rename(&id.to_string(), &id.trash_file_name()) {
             disk_components.health.record_error("moving an extent to trash", &error);
-            disk_components.index.update_extent(id, ExtentState::Frozen, extent_entry.usage.used_bytes);
+            disk_components.chunk_index.update_extent(id, ExtentState::Frozen, extent_entry.usage.used_bytes);
             return Err(error);
         }
 
-        disk_components.index.remove_extent(id);
+        disk_components.chunk_index.remove_extent(id);
         self.extents.lock().insert(id, TrashedExtent { extent_entry, bytes });
         Ok(true)
     }
@@ -149,9 +149,9 @@ impl Trash {
         rename_result
             .inspect_err(|error| disk_components.health.record_error("taking an extent out of trash", error))?;
         if let Some(TrashedExtent { extent_entry, .. }) = self.extents.lock().remove(&id) {
-            disk_components.index.restore_extent(extent_entry);
+            disk_components.chunk_index.restore_extent(extent_entry);
             for entry in needed_records {
-                disk_components.index.insert_if_absent(entry.header.id, RecordLocation::new(id, entry));
+                disk_components.chunk_index.insert_if_absent(entry.header.id, RecordLocation::new(id, entry));
             }
         }
 
@@ -179,8 +179,9 @@ impl DiskStore {
             }
         }
 
-        let trim_result =
-            self.run_blocking(|disk_components| Ok(disk_components.spare_extents.trim(&*disk_components.disk))).await;
+        let trim_result = self
+            .run_blocking(|disk_components| Ok(disk_components.spare_extents.remove_surplus(&*disk_components.disk)))
+            .await;
         if let Err(error) = trim_result.map_err(io::Error::other).flatten()
             && self.is_in_service()
         {

@@ -28,7 +28,7 @@ use crate::{
     health::DiskHealth,
     index::{ChunkIndex, ExtentEntry, ExtentState, ExtentUsage, RecordLocation},
     payload::Chunk,
-    pending::PendingWrite,
+    pending_writes::PendingWrite,
     spares::SpareExtents,
 };
 use bulkhead_cell_limits::{
@@ -88,7 +88,7 @@ pub enum WriterMessage {
 /// State of the writer thread.
 pub struct ExtentWriter {
     pub disk: Arc<dyn Disk>,
-    pub index: Arc<ChunkIndex>,
+    pub chunk_index: Arc<ChunkIndex>,
     pub health: Arc<DiskHealth>,
     pub(super) spare_extents: Arc<SpareExtents>,
     pub node: NodeId,
@@ -108,11 +108,11 @@ pub struct ExtentWriter {
     /// copies.
     pub active_extent: Option<OpenExtent>,
     /// The open extent for the other kind of record: full copies if `is_writing_shards`, and otherwise shards.
-    pub inactive_extent: Option<OpenExtent>,
+    pub other_kind_extent: Option<OpenExtent>,
     pub is_writing_shards: bool,
     pub(super) extent_id_allocator: Arc<ExtentIdAllocator>,
-    /// Whether tenant writes have filled an extent in a short time, and no spare file has been prepared for the next
-    /// such burst yet.
+    /// Whether puts of full copies have filled an extent in a short time, and no spare file has been prepared for the
+    /// next such burst yet.
     pub had_write_burst: bool,
 }
 
@@ -121,8 +121,8 @@ pub struct OpenExtent {
     extent: Arc<Extent>,
     /// Size of the file, all of which is allocated.
     len: u64,
-    /// Offset of the next record.
-    tail: u64,
+    /// The offset at which the next record is written.
+    next_record_offset: u64,
     entries: Vec<FooterEntry>,
     /// Whether the extent was created in the disk's reserved space, in which case it accepts only compaction writes.
     uses_reserved_space: bool,
@@ -136,18 +136,18 @@ impl OpenExtent {
 
     /// Returns the file size that is needed to add `record_count` records with a total size of `bytes`.
     fn required_len(&self, record_count: usize, bytes: u64) -> u64 {
-        self.tail + bytes + footer_bytes(self.entries.len() + record_count)
+        self.next_record_offset + bytes + footer_bytes(self.entries.len() + record_count)
     }
 }
 
 /// A write request, with the header and the CRC table of its record.
-struct Record {
+struct PreparedWrite {
     request: WriteRequest,
     header: RecordHeader,
     crc_table: Vec<u8>,
 }
 
-impl Record {
+impl PreparedWrite {
     fn is_compaction_write(&self) -> bool {
         self.request.moved_from.is_some()
     }
@@ -241,7 +241,7 @@ impl ExtentWriter {
     fn write_requests(&mut self, mut requests: Vec<WriteRequest>) {
         while !requests.is_empty() {
             let (records, duplicates) = self.prepare_records(requests);
-            let (shards, copies) = records.into_iter().partition(Record::is_shard);
+            let (shards, copies) = records.into_iter().partition(PreparedWrite::is_shard);
             self.write_across_extents(copies);
             self.write_across_extents(shards);
             requests = duplicates;
@@ -250,7 +250,7 @@ impl ExtentWriter {
 
     /// Writes records of one kind (shards or full copies) to as many extents as they need. The records must be either
     /// all compaction writes or all ordinary writes, since only compaction may use the reserve.
-    fn write_across_extents(&mut self, mut records: Vec<Record>) {
+    fn write_across_extents(&mut self, mut records: Vec<PreparedWrite>) {
         while let Some(first) = records.first() {
             if let Err(error) = self.ensure_space(first) {
                 return fail_all(records, &error);
@@ -264,7 +264,7 @@ impl ExtentWriter {
 
     /// Responds to requests that need no write, and prepares the records of the others. Also returns the requests that
     /// repeat a chunk id of this batch, so that they can be handled once the first write of that id has finished.
-    fn prepare_records(&self, requests: Vec<WriteRequest>) -> (Vec<Record>, Vec<WriteRequest>) {
+    fn prepare_records(&self, requests: Vec<WriteRequest>) -> (Vec<PreparedWrite>, Vec<WriteRequest>) {
         let now = self.clock.now();
         let mut records = Vec::with_capacity(requests.len());
         let mut duplicates = Vec::new();
@@ -278,9 +278,10 @@ impl ExtentWriter {
                 metrics::counter!("bulkhead_chunk_writes_abandoned_total").increment(1);
             } else if request.deadline <= now {
                 respond(request, Err(ReplicaWriteError::DeadlineExceeded));
-            } else if request.moved_from.is_some() && self.index.get(id) != request.moved_from {
+            } else if request.moved_from.is_some() && self.chunk_index.get(id) != request.moved_from {
                 respond(request, Ok(WriteOutcome::Skipped));
-            } else if let (None, Some((existing, extent))) = (request.moved_from, self.index.get_with_extent(id)) {
+            } else if let (None, Some((existing, extent))) = (request.moved_from, self.chunk_index.get_with_extent(id))
+            {
                 let has_same_content = (existing.len, existing.crc_table_checksum) == (len, header.crc_table_checksum);
                 let file_exists_result = extent.check_present(&*self.disk).map_err(|error| to_write_error(&error));
                 respond(
@@ -292,7 +293,7 @@ impl ExtentWriter {
                     },
                 );
             } else if ids.insert(id) {
-                records.push(Record { request, header, crc_table });
+                records.push(PreparedWrite { request, header, crc_table });
             } else {
                 duplicates.push(request);
             }
@@ -302,17 +303,17 @@ impl ExtentWriter {
     }
 
     /// Ensures that the open extent has space for the record. An empty extent always has enough.
-    fn ensure_space(&mut self, record: &Record) -> Result<(), ReplicaWriteError> {
+    fn ensure_space(&mut self, record: &PreparedWrite) -> Result<(), ReplicaWriteError> {
         if self.is_writing_shards != record.is_shard() {
             self.swap_open_extents();
         }
 
         self.grow_or_seal(record);
-        let may_share_inactive_extent = self.active_extent.is_none() && self.inactive_extent.is_some();
-        if may_share_inactive_extent
+        let may_share_other_extent = self.active_extent.is_none() && self.other_kind_extent.is_some();
+        if may_share_other_extent
             && self.disk.free_bytes().is_ok_and(|free_bytes| self.new_extent_needs_reserve(free_bytes))
         {
-            self.active_extent = self.inactive_extent.take();
+            self.active_extent = self.other_kind_extent.take();
             self.grow_or_seal(record);
         }
 
@@ -326,7 +327,8 @@ impl ExtentWriter {
         if uses_reserved_space && !record.is_compaction_write() { Err(ReplicaWriteError::DiskFull) } else { Ok(()) }
     }
 
-    /// Lets an extent that was created in the reserve accept all writes, once the disk has free space again.
+    /// Lets an extent that was created in the reserve accept all writes, once the disk's free space is at least the
+    /// reserve again.
     fn update_reserve_status(&mut self) {
         if let Some(open_extent) = self.active_extent.as_mut().filter(|open_extent| open_extent.uses_reserved_space) {
             open_extent.uses_reserved_space =
@@ -336,26 +338,26 @@ impl ExtentWriter {
     }
 
     fn swap_open_extents(&mut self) {
-        std::mem::swap(&mut self.active_extent, &mut self.inactive_extent);
+        std::mem::swap(&mut self.active_extent, &mut self.other_kind_extent);
         self.is_writing_shards = !self.is_writing_shards;
     }
 
     /// Grows the open extent if the record does not fit, and seals it if that does not help.
-    fn grow_or_seal(&mut self, record: &Record) {
+    fn grow_or_seal(&mut self, record: &PreparedWrite) {
         self.grow(record);
         if let Some(full_extent) =
             self.active_extent.as_ref().filter(|open_extent| !open_extent.has_space(1, record_bytes(record.header.len)))
         {
-            let is_tenant_write = !record.is_compaction_write() && !record.is_shard();
+            let is_full_copy_put = !record.is_compaction_write() && !record.is_shard();
             let has_full_size = full_extent.len == self.extent_bytes;
-            self.had_write_burst |= is_tenant_write
+            self.had_write_burst |= is_full_copy_put
                 && has_full_size
                 && self.clock.now() <= full_extent.created_at + PREFILL_TRIGGER_FILL_TIME;
             self.seal();
         }
     }
 
-    fn grow(&mut self, record: &Record) {
+    fn grow(&mut self, record: &PreparedWrite) {
         let Some(open_extent) = &self.active_extent else { return };
         let required_bytes = open_extent.required_len(1, record_bytes(record.header.len));
         if required_bytes <= open_extent.len || required_bytes > self.extent_bytes {
@@ -370,9 +372,9 @@ impl ExtentWriter {
             return self.report_error("growing an extent", &error);
         }
 
-        // Make the new length durable before writing records. When the disk is opened, the last page is searched for a
-        // footer. After a crash the file must therefore not end inside a record's payload, where a tenant could forge a
-        // footer.
+        // Make the new length durable before writing records. When the disk is opened, the file's last page is read as
+        // a possible footer. After a crash the file must therefore not end inside a record's payload, where a tenant
+        // could forge a footer.
         let Some(mut open_extent) = self.active_extent.take() else { return };
         open_extent.len = len;
         match open_extent.extent.file.sync() {
@@ -386,7 +388,7 @@ impl ExtentWriter {
 
     /// Returns the size to allocate for an extent that needs `required_bytes` now.
     fn len_with_preallocation(&self, required_bytes: u64) -> u64 {
-        let extra_bytes = (self.index.live_bytes() / EXTENT_GROWTH_DIVISOR).max(EXTENT_GROWTH_BYTES_MIN);
+        let extra_bytes = (self.chunk_index.live_bytes() / EXTENT_GROWTH_DIVISOR).max(EXTENT_GROWTH_BYTES_MIN);
         (required_bytes + extra_bytes).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
     }
 
@@ -395,7 +397,7 @@ impl ExtentWriter {
         free_bytes < self.extent_bytes.saturating_add(self.reserve_bytes)
     }
 
-    fn create_extent(&mut self, first: &Record) -> Result<OpenExtent, ReplicaWriteError> {
+    fn create_extent(&mut self, first: &PreparedWrite) -> Result<OpenExtent, ReplicaWriteError> {
         self.health.check_writable()?;
         let result = self.try_create_extent(first);
         if let Err(error) = &result {
@@ -404,7 +406,7 @@ impl ExtentWriter {
         result.map_err(|error| to_write_error(&error))
     }
 
-    fn try_create_extent(&mut self, first: &Record) -> io::Result<OpenExtent> {
+    fn try_create_extent(&mut self, first: &PreparedWrite) -> io::Result<OpenExtent> {
         let free_bytes = self.disk.free_bytes()?;
         let uses_reserved_space = self.new_extent_needs_reserve(free_bytes);
         self.health.set_full(uses_reserved_space);
@@ -431,12 +433,12 @@ impl ExtentWriter {
             if uses_reserved_space || spare.is_some() { len } else { self.len_with_preallocation(required_bytes) };
         let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
-        self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), ExtentUsage::new(ExtentState::Open, 0)));
+        self.chunk_index.add_extent(ExtentEntry::new(Arc::clone(&extent), ExtentUsage::new(ExtentState::Open, 0)));
 
         Ok(OpenExtent {
             extent,
             len,
-            tail: PAGE_BYTES,
+            next_record_offset: PAGE_BYTES,
             entries: Vec::new(),
             uses_reserved_space,
             created_at: self.clock.now(),
@@ -463,7 +465,7 @@ impl ExtentWriter {
     }
 
     /// Writes records that fit the open extent, syncs once, and responds to their requests.
-    fn write_and_sync(&mut self, records: Vec<Record>) {
+    fn write_and_sync(&mut self, records: Vec<PreparedWrite>) {
         let Some(mut open_extent) = self.active_extent.take() else {
             return fail_all(records, &ReplicaWriteError::Stopping);
         };
@@ -486,13 +488,17 @@ impl ExtentWriter {
         metrics::counter!("bulkhead_chunk_bytes_written_total").increment(bytes);
         metrics::histogram!("bulkhead_chunk_batch_chunks").record(u32::try_from(records.len()).unwrap_or(u32::MAX));
         if let Some(last) = entries.last() {
-            open_extent.tail = last.offset + record_bytes(last.header.len);
-            self.index.update_extent(open_extent.extent.id, ExtentState::Open, open_extent.tail - PAGE_BYTES);
+            open_extent.next_record_offset = last.offset + record_bytes(last.header.len);
+            self.chunk_index.update_extent(
+                open_extent.extent.id,
+                ExtentState::Open,
+                open_extent.next_record_offset - PAGE_BYTES,
+            );
         }
 
         let id = open_extent.extent.id;
         for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_compaction_write()) {
-            self.index.insert(record.header.id, RecordLocation::new(id, entry));
+            self.chunk_index.insert(record.header.id, RecordLocation::new(id, entry));
         }
 
         open_extent.entries.extend(&entries);
@@ -515,10 +521,12 @@ impl ExtentWriter {
     /// Seals the open extent. Its records are durable even if this fails.
     fn seal(&mut self) {
         let Some(open_extent) = self.active_extent.take() else { return };
-        match open_extent.extent.seal(&open_extent.entries, open_extent.tail) {
-            Ok(()) => {
-                self.index.update_extent(open_extent.extent.id, ExtentState::Sealed, open_extent.tail - PAGE_BYTES)
-            }
+        match open_extent.extent.seal(&open_extent.entries, open_extent.next_record_offset) {
+            Ok(()) => self.chunk_index.update_extent(
+                open_extent.extent.id,
+                ExtentState::Sealed,
+                open_extent.next_record_offset - PAGE_BYTES,
+            ),
             Err(error) => {
                 self.report_error("sealing an extent", &error);
                 self.mark_failed(&open_extent);
@@ -528,7 +536,7 @@ impl ExtentWriter {
 
     /// Marks an extent as failed. The rest of its preallocated space counts as used.
     fn mark_failed(&self, open_extent: &OpenExtent) {
-        self.index.mark_extent_failed(open_extent.extent.id, open_extent.len - PAGE_BYTES, &open_extent.entries);
+        self.chunk_index.mark_extent_failed(open_extent.extent.id, open_extent.len - PAGE_BYTES, &open_extent.entries);
     }
 
     fn report_error(&self, operation: &'static str, error: &io::Error) {
@@ -557,9 +565,9 @@ impl ExtentWriter {
 
 impl OpenExtent {
     /// Returns how many records from the start of `records` fit into the extent.
-    fn count_fitting(&self, records: &[Record]) -> usize {
+    fn count_fitting(&self, records: &[PreparedWrite]) -> usize {
         let mut bytes = 0;
-        let fits = |(index, record): &(usize, &Record)| {
+        let fits = |(index, record): &(usize, &PreparedWrite)| {
             bytes += record_bytes(record.header.len);
             self.has_space(index + 1, bytes)
         };
@@ -567,9 +575,9 @@ impl OpenExtent {
     }
 
     /// Assigns each record its offset.
-    fn assign_offsets(&self, records: &[Record]) -> Vec<FooterEntry> {
-        let mut offset = self.tail;
-        let next_entry = |record: &Record| {
+    fn assign_offsets(&self, records: &[PreparedWrite]) -> Vec<FooterEntry> {
+        let mut offset = self.next_record_offset;
+        let next_entry = |record: &PreparedWrite| {
             let entry = FooterEntry { header: record.header, offset };
             offset += record_bytes(record.header.len);
             entry
@@ -578,7 +586,7 @@ impl OpenExtent {
     }
 }
 
-fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -> io::Result<()> {
+fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[PreparedWrite]) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
     let Some(first) = entries.first() else { return Ok(()) };
     let encoded_headers: Vec<_> = entries.iter().map(|entry| entry.header.encode(extent.nonce, entry.offset)).collect();
@@ -600,7 +608,7 @@ fn to_write_error(error: &io::Error) -> ReplicaWriteError {
     }
 }
 
-fn fail_all(records: Vec<Record>, error: &ReplicaWriteError) {
+fn fail_all(records: Vec<PreparedWrite>, error: &ReplicaWriteError) {
     for record in records {
         respond(record.request, Err(error.clone()));
     }

@@ -1,10 +1,11 @@
-//! Reads and repairs a chunk whose bytes passed their checksums but failed decryption. The caller reads the bytes from
-//! each available source until one result decrypts, and then uses that result to replace the wrong copies.
+//! Reads and repairs a chunk that has a *wrong copy*: a full copy or erasure-coded shard whose bytes pass their
+//! checksums but fail decryption. The caller reads the bytes from each available source until one result decrypts, and
+//! then uses that result to replace the wrong copies.
 
 use crate::{
     ChunkId, ChunkStore, LocalStore, RepairRequest, ReplicaReadError, ReplicaWriteError,
     erasure::reconstruct_without,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{Chunk, Payload},
     reader,
     writer::WriteOutcome,
@@ -19,7 +20,7 @@ impl ChunkStore {
     /// Returns bytes `range` of a chunk once for each way of reading them: first from each readable copy, and then
     /// decoded from the shards, leaving out one shard at a time. The results may differ, so the caller must find one
     /// that decrypts.
-    pub fn read_candidates(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> BoxStream<'_, Bytes> {
+    pub fn read_from_each_source(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> BoxStream<'_, Bytes> {
         let store = &*self.inner;
         let layout = store.local_layout(id);
         let mut reads = Vec::new();
@@ -51,7 +52,8 @@ impl ChunkStore {
         stream::iter(reads).buffered(1).filter_map(ready).boxed()
     }
 
-    /// Replaces the copies and shards that differ from `data`. The caller must have authenticated all of `data`.
+    /// Replaces the copies and shards that differ from `data`. The caller must have verified all of `data` by
+    /// decrypting it.
     ///
     /// # Errors
     /// Fails if a node may still have wrong bytes. The other nodes are corrected regardless.
@@ -63,25 +65,25 @@ impl ChunkStore {
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
         let layout = self.inner.local_layout(id);
-        let mut records = Vec::new();
+        let mut copies_and_shards = Vec::new();
         if let Some(layout) = layout {
             let request = RepairRequest { chunk_id: id, account, chunk_len: layout.chunk_len };
-            records =
+            copies_and_shards =
                 self.encode_shards(request, layout.scheme, data.clone()).await.map_err(ReplicaWriteError::Protocol)?;
         }
 
         if layout.is_none_or(|layout| layout.has_full_copies) {
-            records.push(Chunk { id, account, payload: Payload::with_crcs(data) });
+            copies_and_shards.push(Chunk { id, account, payload: Payload::with_crcs(data) });
         }
 
         let mut replacements = Vec::new();
-        for record in &records {
-            for member in self.replica_nodes(record.id) {
+        for copy_or_shard in &copies_and_shards {
+            for member in self.replica_nodes(copy_or_shard.id) {
                 replacements.push(async move {
                     if member.node == self.node() {
-                        self.local_store().replace_wrong_copies(record, deadline).await
+                        self.local_store().replace_wrong_copies(copy_or_shard, deadline).await
                     } else {
-                        self.inner.peer_transport.replace_wrong_copies(&member, record, deadline).await
+                        self.inner.peer_transport.replace_wrong_copies(&member, copy_or_shard, deadline).await
                     }
                 });
             }
@@ -92,8 +94,8 @@ impl ChunkStore {
 }
 
 impl LocalStore {
-    /// Replaces this node's records of a chunk if their bytes differ. As in compaction, the old record stays in use
-    /// until the new one is durable and verified.
+    /// Replaces this node's on-disk records of a chunk if their bytes differ from those of `chunk`. As in compaction,
+    /// the old record stays in use until the new one is durable and verified.
     ///
     /// # Errors
     /// Fails if a record cannot be compared or replaced.
@@ -101,7 +103,7 @@ impl LocalStore {
         let id = chunk.id;
         let to_disk_error = |error: ReplicaReadError| ReplicaWriteError::DiskFailed(error.to_string());
         for disk in self.disks().into_iter().filter(|disk| disk.is_in_service()) {
-            let Some(old_location) = disk.components.index.get(id) else { continue };
+            let Some(old_location) = disk.components.chunk_index.get(id) else { continue };
             let stored_payload =
                 disk.run_read(deadline, move |components| reader::read_at(components, id, old_location)).await;
             if stored_payload.map_err(to_disk_error)?.data() == chunk.payload.data() {
@@ -114,10 +116,10 @@ impl LocalStore {
                 continue;
             };
 
-            disk.run_read(deadline, move |components| reader::verify_at(&components.index, id, new_location))
+            disk.run_read(deadline, move |components| reader::verify_at(&components.chunk_index, id, new_location))
                 .await
                 .map_err(to_disk_error)?;
-            if disk.components.index.relocate(id, old_location, new_location) {
+            if disk.components.chunk_index.relocate(id, old_location, new_location) {
                 tracing::warn!(chunk = %id, disk = %disk.path().display(), "replaced wrong bytes that had valid checksums");
             }
         }

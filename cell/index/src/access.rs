@@ -6,20 +6,21 @@ use serde::{Deserialize, Serialize};
 /// The access settings of a bucket: its policy, its ACL, and the settings that limit their effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketAccess {
-    /// The policy document as the client sent it, except that the ARNs of users and roles are paired with their unique
-    /// ids ([`bulkhead_policy::add_principal_ids`]). It was validated when it was set.
+    /// The policy document as the client sent it, except that the unique id of each user or role is added to its ARN
+    /// ([`bulkhead_policy::add_principal_ids`]). It was validated when it was set.
     pub policy: Option<String>,
     /// The public access block settings. `None` if the client has deleted them, in which case public access is not
     /// blocked.
     pub public_access_block: Option<PublicAccessBlock>,
-    /// Whether the bucket has ownership controls. This does not affect ownership, because the bucket owner always owns
-    /// all objects. It is stored because clients that delete the controls poll until they are reported as absent.
+    /// Whether the bucket has an S3 ownership controls configuration. This does not affect ownership, because the
+    /// bucket owner always owns all objects. It is stored because clients that delete the configuration poll until it
+    /// is reported as absent.
     pub has_ownership_controls: bool,
     pub ownership: ObjectOwnership,
     /// The grants of the bucket's ACL.
     pub acl_grants: Grants,
-    /// Whether a client has suspended transfer acceleration. No bucket is accelerated, but Terraform expects to read
-    /// the status that it has set.
+    /// Whether a client has set the bucket's S3 Transfer Acceleration status to suspended. No bucket is accelerated,
+    /// but Terraform expects to read the status that it has set.
     pub is_acceleration_suspended: bool,
 }
 

@@ -20,8 +20,8 @@ use std::{collections::HashMap, sync::Arc};
 pub struct AccessKeyUseBuffer(Arc<Mutex<HashMap<AccessKeyId, AccessKeyLastUse>>>);
 
 impl AccessKeyUseBuffer {
-    /// Records in memory that a key has signed a valid request. If the buffer is full, a new key is ignored until a
-    /// later request.
+    /// Records in memory that a key has signed a valid request. If the buffer is full, a key that is not in it yet is
+    /// ignored until a later request.
     pub fn record_use(&self, key: &AccessKeyId, last_use: AccessKeyLastUse) {
         let mut uses = self.0.lock();
         if uses.len() < BUFFERED_KEY_USES_MAX || uses.contains_key(key) {
@@ -31,7 +31,7 @@ impl AccessKeyUseBuffer {
 
     /// Empties the buffer, and returns the command that stores its uses. Omits the keys whose last use in `index` is
     /// recent enough.
-    fn take_command(&self, index: &IndexHandle) -> Result<Option<Command>, StoreError> {
+    fn drain_into_command(&self, index: &IndexHandle) -> Result<Option<Command>, StoreError> {
         let view = index.local_view();
         let mut uses = Vec::new();
         for (key, last_use) in std::mem::take(&mut *self.0.lock()) {
@@ -47,7 +47,7 @@ impl AccessKeyUseBuffer {
     /// Writes the buffered uses to the index. If that fails, they are discarded, because the key's next request records
     /// a use again.
     pub async fn flush(&self, index: &IndexHandle, env: &Env) {
-        let command = match self.take_command(index) {
+        let command = match self.drain_into_command(index) {
             Ok(Some(command)) => command,
             Ok(None) => return,
             Err(error) => return tracing::error!(%error, "the last uses of access keys cannot be read"),

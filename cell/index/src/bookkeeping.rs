@@ -30,8 +30,8 @@ pub struct CellState {
     pub last_outbox_sequence: u64,
     /// Number of [`DeletedBucket`] rows.
     pub deleted_bucket_count: u64,
-    /// The number of ticks so far. At least [`bulkhead_cell_limits::TICK_INTERVAL`] of real time passes between two
-    /// ticks, regardless of the wall clocks.
+    /// The number of ticks, the cell's replicated units of time, so far. At least
+    /// [`bulkhead_cell_limits::TICK_INTERVAL`] of real time passes between two ticks, regardless of the wall clocks.
     pub tick_count: u64,
     /// Number of recorded outcomes.
     pub recorded_outcome_count: u64,
@@ -48,8 +48,9 @@ pub struct CellState {
     /// copies.
     pub fenced_or_copy_account_count: u64,
     pub undo_logs: CellUndoState,
-    /// Whether a change feed has ever had a pinned consumer, which never expires. If so, every account may have a feed.
-    pub has_had_pinned_consumer: bool,
+    /// Whether a change feed has ever had a permanent consumer, which never expires. If so, any account may have a
+    /// feed.
+    pub has_had_permanent_consumer: bool,
     /// Whether any version has ever been queued for replication.
     pub has_used_replication: bool,
     pub queues: CellQueueState,
@@ -87,7 +88,7 @@ pub struct BucketState {
     pub mode: BucketMode,
     /// The counter from which the bucket's last [`crate::version::VersionId`] was generated.
     pub version_counter: u64,
-    /// The revision of the last lifecycle configuration.
+    /// The revision number of the bucket's most recent lifecycle configuration.
     pub last_lifecycle_revision: u64,
     /// The storage that the bucket has used over time.
     pub storage_meter: StorageMeter,
@@ -98,11 +99,11 @@ pub struct BucketState {
     pub metering_bucket_id: Option<BucketId>,
 }
 
-/// The progress of the cell's daily lifecycle pass.
+/// The progress of the cell's lifecycle pass, the daily scan that applies the lifecycle rules of all buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifecyclePass {
     pub started_at: Timestamp,
-    /// The node that runs the pass. Another node takes over if this one has not reported for a while.
+    /// The node that runs the pass. Another node takes over if this one has not reported its progress for a while.
     pub node: u64,
     pub reported_at: Timestamp,
     /// The bucket that comes next; `None` when the pass is complete.
@@ -141,7 +142,7 @@ pub struct LifecycleReport {
 }
 
 /// Blocks stale requests to create a bucket. A claim is a numbered reservation of the bucket name, and claims up to and
-/// including this one are rejected.
+/// including `claim` are rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimFence {
     pub claim: ClaimId,
@@ -151,8 +152,8 @@ pub struct ClaimFence {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobState {
     /// Referenced by the object with this key, or by a part of an upload to this key. Completing an upload does not
-    /// change the row. `len` and `chunk_bytes` are the sizes in the chunk store, including the encryption tags. A
-    /// shared blob can outlive this key and this bucket.
+    /// change the row. `len` and `chunk_bytes` are the sizes in the chunk store, including the authentication tags of
+    /// encrypted data. A blob that several objects share can outlive this key and this bucket.
     Referenced { bucket: BucketId, key: String, len: u64, chunk_bytes: u32 },
     /// No longer referenced. It is never referenced again.
     Released { at: Timestamp },

@@ -67,8 +67,8 @@ impl CellKey {
         Ok(Self::new(bytes))
     }
 
-    /// Derives the secret of a user's access key. The secret depends only on the key's id, so every retry of a request
-    /// that creates the key returns the same secret.
+    /// Derives the secret of a user's access key. Within a cell, the secret depends only on the access key id, so every
+    /// retry of a request that creates the access key returns the same secret.
     pub fn derive_user_key_secret(&self, key: &AccessKeyId) -> String {
         const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
         let bytes = (0..3_u8).flat_map(|part| hmac(&self.derivation_key, &[key.as_str().as_bytes(), &[part]].concat()));
@@ -79,8 +79,8 @@ impl CellKey {
         bytes.chunks_exact(2).take(SECRET_CHARACTERS).map(character).collect()
     }
 
-    /// Returns the secret from which an account's sessions and upload ids are derived. The secret is derived from the
-    /// key of the account's first cell, and moves with the account.
+    /// Returns the secret from which an account's session credentials and upload ids are derived. The secret is derived
+    /// from the cell key of the account's first cell, and moves with the account.
     ///
     /// # Errors
     /// Fails if the store cannot be read, or the stored secret cannot be decrypted.
@@ -113,7 +113,7 @@ impl CellKey {
     pub fn encrypt_secret(&self, rng: &Rng, account: AccountId, key: &AccessKeyId, secret: &str) -> Credential {
         Credential {
             account,
-            encrypted_secret: self.encrypt_bytes(rng, secret.as_bytes(), &key_associated_data(account, key)),
+            encrypted_secret: self.encrypt_bytes(rng, secret.as_bytes(), &access_key_associated_data(account, key)),
         }
     }
 
@@ -142,12 +142,13 @@ impl CellKey {
     /// # Errors
     /// Returns [`DecryptError`] if the secret was not encrypted for this access key with this cell key.
     pub fn decrypt_secret(&self, key: &AccessKeyId, credential: &Credential) -> Result<String, DecryptError> {
-        let secret = self.decrypt_bytes(&credential.encrypted_secret, &key_associated_data(credential.account, key))?;
+        let secret =
+            self.decrypt_bytes(&credential.encrypted_secret, &access_key_associated_data(credential.account, key))?;
         String::from_utf8(secret).map_err(|_| DecryptError::NotUtf8)
     }
 }
 
-fn key_associated_data(account: AccountId, key: &AccessKeyId) -> Vec<u8> {
+fn access_key_associated_data(account: AccountId, key: &AccessKeyId) -> Vec<u8> {
     format!("{account}/{key}").into_bytes()
 }
 
@@ -160,7 +161,7 @@ fn hmac(key: &[u8], text: &[u8]) -> [u8; 32] {
 mod tests {
     use super::*;
 
-    fn key(text: &str) -> AccessKeyId {
+    fn access_key_id(text: &str) -> AccessKeyId {
         text.parse().expect("the test's access key id is valid")
     }
 
@@ -169,19 +170,19 @@ mod tests {
         let cell_key = CellKey::new([7; 32]);
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let access_key = key("AAAAAAAAAAAAAAAAAAAA");
-        let other_access_key = key("BBBBBBBBBBBBBBBBBBBB");
-        let encrypted = cell_key.encrypt_secret(&rng, account, &access_key, "secret");
-        assert_eq!(cell_key.decrypt_secret(&access_key, &encrypted), Ok("secret".to_owned()));
-        assert!(!encrypted.encrypted_secret.windows(6).any(|window| window == b"secret"));
-        assert_eq!(cell_key.decrypt_secret(&other_access_key, &encrypted), Err(DecryptError::AuthenticationFailed));
+        let access_key = access_key_id("AAAAAAAAAAAAAAAAAAAA");
+        let other_access_key = access_key_id("BBBBBBBBBBBBBBBBBBBB");
+        let credential = cell_key.encrypt_secret(&rng, account, &access_key, "secret");
+        assert_eq!(cell_key.decrypt_secret(&access_key, &credential), Ok("secret".to_owned()));
+        assert!(!credential.encrypted_secret.windows(6).any(|window| window == b"secret"));
+        assert_eq!(cell_key.decrypt_secret(&other_access_key, &credential), Err(DecryptError::AuthenticationFailed));
         assert_eq!(
-            CellKey::new([8; 32]).decrypt_secret(&access_key, &encrypted),
+            CellKey::new([8; 32]).decrypt_secret(&access_key, &credential),
             Err(DecryptError::AuthenticationFailed)
         );
 
         let other_account_credential =
-            Credential { account: AccountId::new(AccountId::FIRST + 1).expect("in range"), ..encrypted };
+            Credential { account: AccountId::new(AccountId::FIRST + 1).expect("in range"), ..credential };
         assert_eq!(
             cell_key.decrypt_secret(&access_key, &other_account_credential),
             Err(DecryptError::AuthenticationFailed)
@@ -193,7 +194,7 @@ mod tests {
         let cell_key = CellKey::new([7; 32]);
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let access_key = key("AAAAAAAAAAAAAAAAAAAA");
+        let access_key = access_key_id("AAAAAAAAAAAAAAAAAAAA");
         assert_ne!(
             cell_key.encrypt_secret(&rng, account, &access_key, "s"),
             cell_key.encrypt_secret(&rng, account, &access_key, "s")

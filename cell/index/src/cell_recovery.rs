@@ -48,8 +48,8 @@ pub struct RecoveryRecord(pub IndexRecovery);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedAccountRecord(pub UncheckedAccount);
 
-/// The upload epochs in which writes that the recovery lost may have stored blobs. Their unreferenced chunks are not
-/// garbage collected before `expires_at`.
+/// The upload epochs that may contain the blobs of writes which the recovery has lost. Their unreferenced chunks are
+/// not garbage collected before `expires_at`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcProtectedEpochs {
     pub epochs: Range<u64>,
@@ -59,8 +59,8 @@ pub struct GcProtectedEpochs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LastFreshnessMarker {
     At(Timestamp),
-    /// A recovery has started since the last freshness marker was stored. The index is then expected to be behind, and
-    /// is not reported as outdated.
+    /// A recovery has started since the last freshness marker was stored. The index is then expected to lack recent
+    /// changes, and is not reported as outdated.
     RecoveryStarted,
 }
 
@@ -75,7 +75,7 @@ pub fn outdated_freshness_marker(view: &dyn StateReader, expected: Timestamp) ->
 }
 
 pub fn latest_recovery(view: &dyn StateReader) -> Result<Option<IndexRecovery>, StoreError> {
-    Ok(keys::meta::recovery().get(view)?.map(|record| record.0))
+    Ok(keys::meta::latest_recovery().get(view)?.map(|record| record.0))
 }
 
 /// Up to `max` unchecked accounts with an id above `after`.

@@ -25,7 +25,7 @@ const COPIES_PER_CHUNK: u64 = 3;
 pub struct CodedBlob {
     #[serde(with = "scheme_as_number")]
     pub scheme: ErasureScheme,
-    /// The length in the chunk store. Like `chunk_bytes`, it includes the encryption tags.
+    /// The length in the chunk store. Like `chunk_bytes`, it includes the authentication tags of encrypted data.
     pub len: u64,
     pub chunk_bytes: u32,
     pub phase: CodingPhase,
@@ -41,7 +41,7 @@ pub enum CodingPhase {
     ShardsOnly,
 }
 
-/// The time at which a waiting blob is to be coded.
+/// The time at which a blob in [`CodingQueue::Waiting`] is to be erasure coded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodingDueTime(pub Timestamp);
 
@@ -49,9 +49,10 @@ pub struct CodingDueTime(pub Timestamp);
 /// retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodingCommand {
-    /// The proposer has stored every shard of these blobs durably and read it back.
+    /// The node that proposes this command has stored every shard of these blobs durably and read it back.
     MarkCoded(Vec<BlobId>),
-    /// The grace period of these blobs has passed, and the proposer has since verified that every shard exists.
+    /// The grace period of these blobs has passed, and the node that proposes this command has since verified that
+    /// every shard exists.
     MarkCopiesFreeable(Vec<BlobId>),
     /// Deletes entries of [`CodingQueue::CopiesToFree`] that every running node has had time to see.
     Dequeue(Vec<CodingQueuePosition>),
@@ -72,14 +73,15 @@ pub enum CodingQueue {
 pub type CodingQueuePosition = (Timestamp, BlobId);
 
 impl CodingQueue {
-    /// Returns up to `max` entries starting at `from`. The segments have the lengths used in the chunk store.
+    /// Returns up to `max` entries starting at `from`, each with its time and its blob. The blobs' lengths are those in
+    /// the chunk store.
     pub fn list_page(
         self,
         view: &dyn StateReader,
         from: CodingQueuePosition,
         max: usize,
     ) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
-        let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+        let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
         cursor.seek(&keys::coding::queue_entry(self, from).key)?;
         let mut entries = Vec::new();
         while entries.len() < max

@@ -21,7 +21,7 @@ pub fn http_date(time: Timestamp) -> String {
     httpdate::fmt_http_date(time.min(MAX_TIME).into())
 }
 
-/// The format of signatures: `20130524T000000Z`.
+/// The format of `x-amz-date` in request signatures: `20130524T000000Z`.
 pub fn amz_date(time: Timestamp) -> String {
     format_time(time, AMZ_DATE_FORMAT)
 }
@@ -39,12 +39,12 @@ pub fn xml_date_with_millis(time: Timestamp) -> String {
 }
 
 /// The format of access logs: `24/May/2013:00:00:00 +0000`.
-pub fn log_date(time: Timestamp) -> String {
+pub fn access_log_date(time: Timestamp) -> String {
     format_time(time, format_description!("[day]/[month repr:short]/[year]:[hour]:[minute]:[second] +0000"))
 }
 
-/// The formats in the keys of log objects: `2013/05/24` and `2013-05-24-00-00-00`.
-pub fn log_key_dates(time: Timestamp) -> (String, String) {
+/// The two formats that occur in the keys of access log objects: `2013/05/24` and `2013-05-24-00-00-00`.
+pub fn access_log_key_dates(time: Timestamp) -> (String, String) {
     let day = format_time(time, format_description!("[year]/[month]/[day]"));
     (day, format_time(time, format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]")))
 }
@@ -77,9 +77,9 @@ pub fn parse_amz_date_with_millis(text: &str) -> Option<Timestamp> {
     Some(Timestamp(parse_amz_date(&format!("{second}Z"))?.0 + u64::from(parse_digits(fraction)?)))
 }
 
-/// Parses an HTTP date in any of the three formats. Also accepts the variations that some clients send: a one-digit
-/// day, and `UTC` or `+0000` instead of `GMT`. Returns `None` for any other text, which RFC 9110 requires servers to
-/// ignore.
+/// Parses an HTTP date in any of the three formats that RFC 9110 defines. Also accepts the variations that some clients
+/// send: a one-digit day, and `UTC` or `+0000` instead of `GMT`. Returns `None` for any other text, which RFC 9110
+/// requires servers to ignore.
 pub fn parse_http_date(text: &str) -> Option<Timestamp> {
     let mut month = None;
     let mut time_of_day = None;

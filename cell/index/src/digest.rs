@@ -48,8 +48,9 @@ pub struct BucketDigest {
 }
 
 impl BucketDigest {
-    /// Whether a row is in the sum, or will be once it exists.
-    pub fn covers(&self, family: StateColumnFamily, key: &[u8]) -> bool {
+    /// Whether the row is within the range that has been hashed so far, so that it is included in the sum whenever it
+    /// exists.
+    pub fn includes_row(&self, family: StateColumnFamily, key: &[u8]) -> bool {
         self.hashed_up_to.as_ref().is_none_or(|(last_family, last_key)| (family.index, key) <= (*last_family, last_key))
     }
 

@@ -5,7 +5,7 @@ use super::{
     feed::CONSUMER_NEVER_EXPIRES,
     format, inventory,
     keys::{self, entry_with_prefix},
-    move_state::{MoveState, ScanProgress},
+    move_state::{CopyScanProgress, MoveState},
 };
 use bulkhead_model::{
     AccountId,
@@ -19,8 +19,8 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{AccountPresence, backup, call};
 use serde::{Deserialize, Serialize};
 
-/// Text that the control plane stores in the cell. The control plane does so only when all nodes can read data format
-/// 14, so the cell starts to write tombstones once this row exists.
+/// Opaque text that the control plane stores in the cell, and reads back to rebuild its directory. It stores the text
+/// only when all nodes can read data format 14, so the cell starts to write tombstones once this row exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetRecoveryNotes(pub String);
 
@@ -76,13 +76,13 @@ fn describe_copy(
     let Some(mut record) = keys::accounts::record(account).get(view)? else { return Ok(None) };
     record.epoch = epoch;
     // A copy's change feed has a consumer that is named after the source cell, so that the account can move back there.
-    // That consumer identifies the source. It never expires if the copy is a standby.
+    // That consumer identifies the source cell. If the copy is a standby, the consumer never expires.
     let consumers = keys::feeds::feed(account).get(view)?.map(|feed| feed.consumers).unwrap_or_default();
-    let source = consumers.iter().find_map(|consumer| {
+    let source_cell_and_is_standby = consumers.iter().find_map(|consumer| {
         Some((call::feed_consumer_cell(&consumer.name)?, consumer.last_reported_at == CONSUMER_NEVER_EXPIRES))
     });
 
-    let (kind, source_cell) = match source {
+    let (kind, source_cell) = match source_cell_and_is_standby {
         _ if is_fenced => (CopyKind::FencedSource, None),
         Some((cell, true)) => (CopyKind::Standby, Some(cell)),
         Some((cell, false)) => (CopyKind::Move, Some(cell)),
@@ -90,7 +90,7 @@ fn describe_copy(
         None => (CopyKind::Restore, None),
     };
 
-    let is_complete = is_fenced || move_state.position.scan == ScanProgress::Done;
+    let is_complete = is_fenced || move_state.position.scan == CopyScanProgress::Done;
     Ok(Some(StoredCopy {
         account: inventory::describe_account(view, default_quota, account, record)?,
         kind,
@@ -120,7 +120,7 @@ pub(super) fn for_each_move_state(
 }
 
 pub fn stored_configuration(view: &dyn StateReader) -> Result<StoredConfiguration, StoreError> {
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let mut backed_up_accounts = Vec::new();
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((account, feed)) = keys::feeds::feed_at(&*cursor)? {

@@ -44,7 +44,7 @@ impl Segment {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
     pub account_key_id: AccountKeyId,
-    pub key_kind: KeyKind,
+    pub key_kind: EncryptionKeyKind,
     /// The encryption headers of the request. Stored only for multipart uploads, because the policies for the upload's
     /// later calls are evaluated against them.
     pub request_headers: UploadEncryptionHeaders,
@@ -54,7 +54,7 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    pub fn new(account_key_id: AccountKeyId, key_kind: KeyKind) -> Self {
+    pub fn new(account_key_id: AccountKeyId, key_kind: EncryptionKeyKind) -> Self {
         Self {
             account_key_id,
             key_kind,
@@ -71,7 +71,7 @@ impl Encryption {
 
 /// The key from which the keys of an object's blobs are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeyKind {
+pub enum EncryptionKeyKind {
     /// SSE-S3: the account's key.
     Account,
     /// SSE-KMS: a KMS key that the tenant manages.
@@ -92,7 +92,8 @@ pub struct NamedKeyRef {
     pub version: u32,
     /// The context as the client sent it, without the ARN that S3 adds.
     pub context: EncryptionContext,
-    /// Whether the context contains the bucket's ARN instead of the object's.
+    /// Whether S3 Bucket Keys are enabled, in which case the encryption context contains the bucket's ARN instead of
+    /// the object's.
     pub uses_bucket_key: bool,
 }
 
@@ -101,7 +102,7 @@ pub struct NamedKeyRef {
 pub enum UploadEncryptionHeaders {
     Unspecified,
     AlgorithmOnly,
-    /// The request specified the algorithm and this key name.
+    /// The request specified the algorithm and a KMS key, which is stored here as the client named it.
     AlgorithmAndKey(String),
 }
 
@@ -168,7 +169,7 @@ pub struct RootKeys {
     pub current: RootKeyName,
     /// Earlier root keys, which may still wrap some account keys.
     pub retiring: Vec<RootKeyName>,
-    /// Counts the changes of `current`.
+    /// The number of times that `current` has changed.
     pub revision: u64,
 }
 
@@ -205,7 +206,8 @@ pub struct DefaultEncryption {
 pub enum DefaultKey {
     #[default]
     Account,
-    /// A KMS key, identified by id, ARN or alias. `None` selects the account's managed key.
+    /// A KMS key, identified by id, ARN or alias. `None` selects the account's default KMS key, which the service
+    /// manages.
     Named(Option<String>),
 }
 
@@ -250,16 +252,16 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{liveness::chunk_count, record::UploadEpoch};
+    use crate::{blob_liveness::chunk_count, record::UploadEpoch};
 
     proptest::proptest! {
         #[test]
         fn encrypted_segment_keeps_chunk_count_and_adds_tag_per_block(len in 0_u64..3_000_000, chunk_bytes in 65_536_u32..600_000) {
             let plain = Segment { blob: BlobId { epoch: UploadEpoch(1), number: 1 }, len, chunk_bytes };
-            let stored = plain.with_encrypted_sizes();
-            proptest::prop_assert_eq!(chunk_count(stored.len, stored.chunk_bytes), chunk_count(len, chunk_bytes));
+            let encrypted_segment = plain.with_encrypted_sizes();
+            proptest::prop_assert_eq!(chunk_count(encrypted_segment.len, encrypted_segment.chunk_bytes), chunk_count(len, chunk_bytes));
             let chunks = (0..len).step_by(chunk_bytes as usize).map(|start| (len - start).min(chunk_bytes.into()));
-            proptest::prop_assert_eq!(stored.len, chunks.map(|chunk| chunk + chunk.div_ceil(65_536) * 16).sum::<u64>());
+            proptest::prop_assert_eq!(encrypted_segment.len, chunks.map(|chunk| chunk + chunk.div_ceil(65_536) * 16).sum::<u64>());
         }
     }
 

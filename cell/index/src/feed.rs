@@ -1,9 +1,9 @@
-//! The change feed of an account: the rows that each command changed, in log order.
+//! The change feed of an account: the rows that each command changed, in the order of the Raft log.
 //!
 //! The feed is written only while the account has a consumer, such as a move, standby or backup, and costs nothing
-//! otherwise. A consumer first submits [`FeedCommand::AddConsumer`], then copies the account ([`super::copy`]), and
-//! then reads the entries in order. It starts at the entry that [`next_entry_number`] returns for the first view from
-//! which it copied rows.
+//! otherwise. A consumer first submits [`FeedCommand::AddConsumer`], then copies the account's rows
+//! ([`super::account_scan`]), and then reads the entries in order. It starts at the entry that [`next_entry_number`]
+//! returns for the first view from which it copied rows.
 
 use super::{
     digest::BucketDigest,
@@ -51,7 +51,7 @@ pub struct FeedEntry {
     /// Whether the command only [relocated](crate::relocation) data to other blobs or changed storage classes by
     /// lifecycle rules. Copies of the account must apply such an entry, but losing it in a failover loses no tenant
     /// write.
-    pub is_relocation: bool,
+    pub is_storage_maintenance: bool,
 }
 
 /// A row of the index after a change. [`keys::owner::owner_from_key`] determines which account or bucket it belongs to.
@@ -82,8 +82,9 @@ pub enum FeedCommand {
         account: AccountId,
         consumer: String,
     },
-    /// Adds the next batch of a bucket's rows to its digest. The account must have a feed.
-    ExtendDigest {
+    /// Adds the next batch of a bucket's rows to its digest, the sum of row hashes with which two copies of the bucket
+    /// are compared. The account must have a feed.
+    HashNextDigestBatch {
         bucket: BucketId,
     },
 }
@@ -118,7 +119,7 @@ pub fn read_page(
     }
 
     let prefix = keys::feeds::entry_prefix(account);
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&keys::feeds::entry(account, next_entry).key)?;
 
     let mut entries = Vec::new();
@@ -134,9 +135,9 @@ pub fn read_page(
     Ok(FeedPage::Entries(entries))
 }
 
-/// Returns whether any feed has entries that all its consumers have read.
+/// Returns whether any feed still stores entries that all its consumers have already read.
 pub fn has_fully_consumed_entries(view: &dyn StateReader) -> Result<bool, StoreError> {
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
         if feed.consumers.iter().all(|consumer| consumer.next_entry > feed.first_entry) {
@@ -148,7 +149,8 @@ pub fn has_fully_consumed_entries(view: &dyn StateReader) -> Result<bool, StoreE
     Ok(false)
 }
 
-/// Returns the digest of a bucket, if its account has a feed and the digest was requested.
+/// Returns the digest (the sum of the row hashes) of a bucket, if its account has a feed and a consumer has requested
+/// the digest.
 pub fn bucket_digest(view: &dyn StateReader, bucket: BucketId) -> Result<Option<BucketDigest>, StoreError> {
     keys::buckets::digest(bucket).get(view)
 }

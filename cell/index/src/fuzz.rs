@@ -2,6 +2,7 @@
 
 use super::{
     access::{BucketAccess, CorsConfig},
+    access_logging::LoggingConfig,
     bookkeeping::{
         AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
@@ -12,10 +13,9 @@ use super::{
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     format::{Record, decode, decode_object_version, decode_storage_class, encode},
-    identity::{AccessKeyLastUse, IdentitiesRevision, Identity, ManagedPolicy, UserAccessKey},
-    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, recorded_outcomes, uploads, versions},
+    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, ManagedPolicy, UserAccessKey},
+    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, shared_family, uploads, versions},
     lifecycle::Lifecycle,
-    logging::LoggingConfig,
     move_state::{AccountSecret, KmsKeyRegion, MoveState},
     named_key::{KeyAlias, NamedKey},
     record::{
@@ -38,7 +38,7 @@ pub fn records(input: &[u8]) {
     check_round_trips! { input:
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
-        Part, RecordedOutcome, IdentitiesRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
+        Part, RecordedOutcome, AccountConfigRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
         KeyAlias, NamedKey, CodedBlob, CodingUsage, CodingDueTime,
         AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }
@@ -67,7 +67,7 @@ pub fn keys(input: &[u8]) {
     let bucket = BucketId(input.first_chunk().map_or(0, |id| u64::from_be_bytes(*id)));
     if let Ok((key, kind)) = versions::parse_key(input) {
         let rebuilt = match kind {
-            versions::VersionRowKind::NullVersion => versions::null_version(bucket, &key).key,
+            versions::VersionRowKind::NullVersionPointer => versions::null_version_pointer(bucket, &key).key,
             versions::VersionRowKind::Object(version) => versions::object(bucket, &key, version).key,
             versions::VersionRowKind::DeleteMarker(version) => versions::delete_marker(bucket, &key, version).key,
         };
@@ -90,7 +90,7 @@ pub fn keys(input: &[u8]) {
         garbage::parse_key(input),
         objects::parse_key(input),
         parts::parse_number(input),
-        recorded_outcomes::parse_age_key(input),
+        shared_family::parse_outcome_age_key(input),
     );
 }
 

@@ -1,5 +1,5 @@
-//! Users, groups, roles and managed policies of an account, and the access keys of users. All of these records need
-//! format 5.
+//! The users, groups, roles and managed policies of an account, the access keys of users, and the changes to these and
+//! to the account's other configuration. The records need cell format version 5, unless a later format is stated.
 
 use super::{
     encryption::NamedKeyId,
@@ -11,9 +11,10 @@ use crate::queue::{Queue, topic::Topic};
 use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Restriction};
 use serde::{Deserialize, Serialize};
 
-/// The number of changes to an account's identities. Each change includes the revision that it is based on.
+/// The number of changes to an account's configuration: its identities, policies, KMS keys, queues and topics. Each
+/// change includes the revision that it is based on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IdentitiesRevision(pub u64);
+pub struct AccountConfigRevision(pub u64);
 
 /// A user, a group or a role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,7 +111,7 @@ pub struct IdentityProvider {
     pub issuer: String,
     /// The audiences of the tokens that are accepted.
     pub client_ids: Vec<String>,
-    /// Stored only to be returned to clients. The certificates of issuers are verified against the machine's CAs.
+    /// Stored only to be returned to clients. The TLS certificates of issuers are verified against the machine's CAs.
     pub thumbprints: Vec<String>,
     pub tags: Tags,
     pub created_at: Timestamp,
@@ -124,9 +125,9 @@ pub enum IdentityKind {
     Role,
 }
 
-/// One of several changes that are applied atomically. `None` deletes the item.
+/// One of several changes to an account's configuration that are applied atomically. `None` deletes the item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum IdentityChange {
+pub enum AccountConfigChange {
     Identity {
         kind: IdentityKind,
         name: String,
@@ -167,7 +168,7 @@ pub enum IdentityChange {
     },
     /// Needs format 15.
     RevokeSession(AccessKeyId),
-    /// Like `RevokeSession`, but also revokes the share links that the session has created.
+    /// Like `RevokeSession`, but also revokes the share links (presigned URLs) that the session has created.
     RevokeSessionAndShareLinks(AccessKeyId),
     /// Imposes restrictions that cannot be derived from the changed rows.
     AddRestrictions(Vec<Restriction>),

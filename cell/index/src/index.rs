@@ -5,10 +5,10 @@
 
 use super::{
     command::{Command, CommandEnvelope, CommandResponse, Outcome},
-    epochs::{BlobLease, OpenEpochRequest, UploadEpochs},
     format,
     notification::RequestDetails,
     record::{UploadEpoch, UploadId},
+    upload_epochs::{BlobLease, OpenEpochRequest, UploadEpochs},
     view::IndexView,
 };
 use crate::ownership_gate::OwnershipGate;
@@ -173,19 +173,19 @@ impl IndexHandle {
         Ok(IndexView::new(self.replica.linearizable_view(deadline).await?))
     }
 
-    /// Returns this node's own state, which may be stale. Used for credentials and metrics.
+    /// Returns a view of this node's own replica, which may be stale. Used for credentials and metrics.
     pub fn local_view(&self) -> IndexView {
         IndexView::new(self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into))
     }
 
-    /// Opens another upload epoch for this node, and closes its epochs without uploads. The first call closes all
-    /// epochs of earlier processes. Called at startup and every few minutes.
+    /// Opens another upload epoch for this node, and closes the node's upload epochs that no upload uses. The first
+    /// call closes all upload epochs of the node's earlier processes. Called at startup and every few minutes.
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn rotate_upload_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
         self.upload_epochs
-            .rotate(self.env.clock.now(), |open_request| self.propose_open_epoch(open_request, deadline))
+            .rotate(self.env.clock.now(), |open_request| self.propose_open_upload_epoch(open_request, deadline))
             .await
     }
 
@@ -196,17 +196,18 @@ impl IndexHandle {
     /// Fails like [`IndexHandle::submit`] if an epoch must be opened and cannot be.
     pub async fn lease_blob_id(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
         self.upload_epochs
-            .lease(self.env.clock.now(), |open_request| self.propose_open_epoch(open_request, deadline))
+            .lease(self.env.clock.now(), |open_request| self.propose_open_upload_epoch(open_request, deadline))
             .await
     }
 
-    /// Reports that a command was rejected because this epoch is closed. The next blob id will come from a new epoch.
-    pub fn on_epoch_closed(&self, epoch: UploadEpoch) {
+    /// Reports that a command was rejected because this upload epoch is closed. The next blob id will come from a new
+    /// one.
+    pub fn on_upload_epoch_closed(&self, epoch: UploadEpoch) {
         self.upload_epochs.record_closed(epoch);
     }
 
     /// Returns the number of this node's upload epochs that are not known to be closed.
-    pub fn open_epoch_count(&self) -> usize {
+    pub fn open_upload_epoch_count(&self) -> usize {
         self.upload_epochs.open_count()
     }
 
@@ -220,7 +221,7 @@ impl IndexHandle {
         &self.replica
     }
 
-    async fn propose_open_epoch(
+    async fn propose_open_upload_epoch(
         &self,
         open_request: OpenEpochRequest,
         deadline: Instant,

@@ -121,10 +121,11 @@ pub fn buckets(view: &dyn StateReader, after: &str, max: usize) -> Result<Vec<St
     Ok(listed_buckets)
 }
 
-/// Returns the counts and the digest of the cell's accounts, root access keys and bucket names.
+/// Returns the counts and a hash of the cell's accounts, root access keys and bucket names.
 pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, StoreError> {
     let mut hasher = InventoryHasher::default();
-    // All keys are read with one cursor, because creating one per account takes seconds in a cell with 50,000 accounts.
+    // All access keys are read with one cursor, because creating a cursor per account takes seconds in a cell with
+    // 50,000 accounts.
     let mut credentials_cursor = view.cursor(keys::credentials::FAMILY);
     credentials_cursor.seek(&keys::credentials::BY_ACCOUNT_PREFIX)?;
 
@@ -162,8 +163,8 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
         fence_cursor.advance()?;
     }
 
-    // Include each moved account's `last_fenced_claim`. An account that came from a lost cell may reject higher claim
-    // numbers than this cell has seen.
+    // Include each moved account's `last_fenced_claim`. An account that came from a lost cell may reject claims
+    // (numbered reservations of bucket names) with higher numbers than this cell has seen.
     super::directory_recovery::for_each_move_state(view, |_, move_state| {
         hasher.record_claim(move_state.last_fenced_claim);
         Ok(true)
@@ -190,7 +191,7 @@ pub fn largest_accounts(view: &dyn StateReader, max: usize) -> Result<Vec<LargeA
     Ok(large_accounts)
 }
 
-/// All accounts by their canonical ids.
+/// Returns all accounts by their S3 canonical user ids.
 pub fn accounts_by_canonical_id(view: &dyn StateReader) -> Result<HashMap<String, AccountId>, StoreError> {
     let mut accounts = HashMap::new();
     for_each_account(view, None, |account, _| {
@@ -273,7 +274,7 @@ fn root_access_keys_at(cursor: &mut dyn Cursor, prefix: &[u8]) -> Result<Vec<Acc
     let mut root_key_ids = Vec::new();
     while let Some((rest, _)) = entry_with_prefix(&*cursor, prefix) {
         let key = keys::credentials::parse_access_key(rest)?;
-        if key.account().is_none() {
+        if key.embedded_account_id().is_none() {
             root_key_ids.push(key);
         }
         cursor.advance()?;

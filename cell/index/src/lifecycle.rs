@@ -86,7 +86,8 @@ pub struct NoncurrentExpiration {
     pub versions_to_keep: Option<u32>,
 }
 
-/// The properties of an object that a filter tests. Tags are read only if a rule needs them.
+/// The properties of an object that a filter tests. The caller need not load the tags unless [`Lifecycle::needs_tags`]
+/// is true.
 #[derive(Debug, Clone, Copy)]
 pub struct FilterInput<'o> {
     pub key: &'o str,
@@ -112,7 +113,7 @@ impl ObjectFilter {
     }
 }
 
-/// The length of a day: 24 hours, except in tests.
+/// The length of a day for lifecycle rules and KMS key periods: 24 hours, except in tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DayLength(Duration);
 
@@ -172,7 +173,7 @@ impl Lifecycle {
 
     /// Returns when a current object expires, and the rule that expires it. If several rules match, the earliest expiry
     /// applies.
-    pub fn expiry(
+    pub fn current_version_expiry(
         &self,
         input: &FilterInput<'_>,
         written_at: Timestamp,
@@ -216,7 +217,7 @@ impl Lifecycle {
         expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// Returns when a delete marker without older versions is removed, and the rule that removes it.
+    /// Returns when a delete marker without older versions is removed, and the rule that removes it. A rule with
     /// `ExpiredDeleteMarkers` removes it immediately. Other rules remove it when an object of the same age would
     /// expire.
     pub fn delete_marker_expiry(
@@ -336,14 +337,14 @@ mod tests {
             rule("other", "other/", Some(Expiration::Days(1))),
         ]);
 
-        let expiry = |key| {
+        let expiry_day_and_rule = |key| {
             lifecycle
-                .expiry(&input(key), Timestamp(HOUR_MS), DayLength::default())
+                .current_version_expiry(&input(key), Timestamp(HOUR_MS), DayLength::default())
                 .map(|(expires_at, rule)| (expires_at.0 / DAY_MS, rule.id.as_str()))
         };
 
-        assert_eq!(expiry("a"), Some((11, "ten")));
-        assert_eq!(expiry("logs/a"), Some((5, "date")));
+        assert_eq!(expiry_day_and_rule("a"), Some((11, "ten")));
+        assert_eq!(expiry_day_and_rule("logs/a"), Some((5, "date")));
     }
 
     #[test]
@@ -366,13 +367,13 @@ mod tests {
         let noncurrent = Some(NoncurrentExpiration { days: 2, versions_to_keep: Some(1) });
         let lifecycle =
             lifecycle_with(vec![LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "", None) }]);
-        let expiry = |newer_version_count| {
+        let expiry_with_newer_versions = |newer_version_count| {
             lifecycle.noncurrent_expiry(&input("k"), newer_version_count, Timestamp(DAY_MS), DayLength::default())
         };
-        assert!(expiry(Some(0)).is_none());
+        assert!(expiry_with_newer_versions(Some(0)).is_none());
         for newer_version_count in [Some(1), None] {
             assert_eq!(
-                expiry(newer_version_count).map(|(expires_at, _)| expires_at),
+                expiry_with_newer_versions(newer_version_count).map(|(expires_at, _)| expires_at),
                 Some(Timestamp(3 * DAY_MS)),
                 "{newer_version_count:?}"
             );

@@ -11,7 +11,7 @@ use bulkhead_cell_limits::dedup::{RUN_METADATA_BYTES, SEGMENT_METADATA_BYTES};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range};
 
-/// Maps a blob's id to its origin: the id under which the blob was encrypted, if that differs. See
+/// Maps a blob's id in this cell to the id under which the blob was encrypted, if that differs. See
 /// [`Encryption::origin_blob_ids`](crate::encryption::Encryption::origin_blob_ids).
 pub type OriginBlobIds = BTreeMap<BlobId, BlobId>;
 
@@ -32,7 +32,7 @@ pub struct Run<S = SourceBlob> {
     pub len: u64,
 }
 
-/// A blob, with all information needed to read it except the encryption key.
+/// The blob from which a run takes its bytes, with all information needed to read it except the encryption key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceBlob {
     pub segment: Segment,

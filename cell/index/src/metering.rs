@@ -5,8 +5,8 @@
 //! nothing, and its usage in any hour can be derived from the next row or from the bucket's current state.
 
 use super::{
+    account_scan,
     bookkeeping::BucketState,
-    copy,
     keys::{self, entry_with_prefix, metering},
     move_state,
     record::{BucketId, Usage},
@@ -90,13 +90,13 @@ pub struct MeteredTraffic {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MeterCommand {
+pub enum MeteringCommand {
     /// Starts to meter the storage of buckets.
     Start,
-    /// Adds requests that a node has served. Bucket id 0 is used for requests without a bucket.
+    /// Adds the request counts and traffic that a node has served. Bucket id 0 is used for requests without a bucket.
     AddTraffic { hour: Hour, rows: Vec<(AccountId, BucketId, MeteredTraffic)> },
     /// Deletes a batch of rows for hours before `before`, starting at the key `from`.
-    Expire { before: Hour, from: Vec<u8> },
+    DeleteOldRows { before: Hour, from: Vec<u8> },
     /// Counts another batch of the noncurrent versions that existed before the cell started to count them.
     CountVersions,
 }
@@ -129,34 +129,34 @@ pub fn usage_page(
     max: usize,
 ) -> Result<(Vec<BucketUsageReport>, Option<BucketId>), StoreError> {
     let cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
-    let mut names: BTreeMap<BucketId, String> = BTreeMap::new();
+    let mut bucket_names: BTreeMap<BucketId, String> = BTreeMap::new();
     let prefix = metering::account_prefix(metering::BUCKET_NAME_TAG, account);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::bucket_name(account, from).key)?;
-    while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix).filter(|_| names.len() <= max) {
-        names.insert(metering::parse_bucket(rest)?, format::decode::<MeteredBucketName>(value)?.0);
+    while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix).filter(|_| bucket_names.len() <= max) {
+        bucket_names.insert(metering::parse_bucket(rest)?, format::decode::<MeteredBucketName>(value)?.0);
         cursor.advance()?;
     }
 
-    let mut states = BTreeMap::new();
-    let mut sizes = BTreeMap::new();
-    for (name, bucket) in copy::buckets(view, account)? {
+    let mut bucket_states = BTreeMap::new();
+    let mut current_sizes = BTreeMap::new();
+    for (name, bucket) in account_scan::buckets(view, account)? {
         let Some(state) = keys::buckets::state(bucket.id).get(view)? else { continue };
         let id = state.metering_bucket_id.unwrap_or(bucket.id);
-        names.insert(id, name);
-        sizes.insert(id, bucket_sizes(view, bucket.id, state.usage)?);
-        states.insert(id, state);
+        bucket_names.insert(id, name);
+        current_sizes.insert(id, bucket_sizes(view, bucket.id, state.usage)?);
+        bucket_states.insert(id, state);
     }
 
     let metering_started_at = move_state::load(view, account)?.metered_since.unwrap_or(cell_state.metering_started_at);
-    names.insert(BucketId(0), String::new());
+    bucket_names.insert(BucketId(0), String::new());
     let mut reports = Vec::new();
-    let mut names = names.split_off(&from).into_iter();
-    for (bucket, name) in names.by_ref().take(max) {
+    let mut bucket_names = bucket_names.split_off(&from).into_iter();
+    for (bucket, name) in bucket_names.by_ref().take(max) {
         let samples = usage_samples(
             view,
             account,
-            (bucket, states.get(&bucket)),
+            (bucket, bucket_states.get(&bucket)),
             period_bounds,
             metering_started_at,
             cell_state.last_applied_at,
@@ -182,12 +182,12 @@ pub fn usage_page(
             reports.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,
-                current_size: sizes.remove(&bucket),
+                current_size: current_sizes.remove(&bucket),
             });
         }
     }
 
-    Ok((reports, names.next().map(|(bucket, _)| bucket)))
+    Ok((reports, bucket_names.next().map(|(bucket, _)| bucket)))
 }
 
 /// Returns the logical size of a bucket with this `usage`, and its stored size after deduplication.

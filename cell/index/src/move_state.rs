@@ -18,9 +18,9 @@ use super::{
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder,
-    call::PresenceOrderParams,
-    discard::{DiscardProof, RESTORE_FEED_CONSUMER},
+    AccountPresence, PresenceCommand,
+    call::PresenceCommandParams,
+    copy_deletion::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,8 +33,8 @@ pub const UNSERVED_EPOCH: Epoch = Epoch(0);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveState {
     pub presence: AccountPresence,
-    /// The step number of the last page that the copy has imported. Each page increments it, and a new import series
-    /// advances it further.
+    /// The step number of the last page that the copy has imported. Each page increments it, and it jumps ahead when a
+    /// new import job starts its session.
     pub import_step: u64,
     pub position: CopyPosition,
     /// Reservations of bucket names (claims) up to this id cannot create buckets, because the cell that previously
@@ -52,12 +52,12 @@ impl MoveState {
     pub fn is_incomplete_or_restored(&self, feed: Option<&Feed>) -> bool {
         let is_restored =
             feed.is_some_and(|feed| feed.consumers.iter().any(|consumer| consumer.name == RESTORE_FEED_CONSUMER));
-        is_restored || self.position.scan != ScanProgress::Done
+        is_restored || self.position.scan != CopyScanProgress::Done
     }
 
     /// Combines an account's stored move state, if it has one, with the epoch in its record. The record's epoch takes
     /// precedence while the cell serves the account.
-    pub fn resolve(stored_state: Option<Self>, epoch: Option<Epoch>) -> Self {
+    pub fn from_stored_state_and_epoch(stored_state: Option<Self>, epoch: Option<Epoch>) -> Self {
         let serving_presence = epoch.map(|epoch| AccountPresence::Serving { epoch });
         match stored_state {
             Some(stored_state) if stored_state.presence.is_stored_but_not_served() => stored_state,
@@ -76,7 +76,7 @@ impl MoveState {
 
 pub fn load(view: &dyn StateReader, account: AccountId) -> Result<MoveState, StoreError> {
     let epoch = keys::accounts::record(account).get(view)?.map(|record| record.epoch);
-    Ok(MoveState::resolve(keys::meta::move_state(account).get(view)?, epoch))
+    Ok(MoveState::from_stored_state_and_epoch(keys::meta::move_state(account).get(view)?, epoch))
 }
 
 /// Whether the cell has rows of the account that it must neither serve nor change, because the account is fenced or is
@@ -92,12 +92,12 @@ pub fn is_fenced_or_copy(view: &dyn StateReader, account: AccountId) -> Result<b
 pub struct CopyPosition {
     /// The next entry of the change feed, and the next row within that entry. `None` before the first page.
     pub feed_position: Option<(u64, u32)>,
-    pub scan: ScanProgress,
+    pub scan: CopyScanProgress,
 }
 
 /// The progress of the scan through all rows of an account. `after` is the key of the last row that was read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ScanProgress {
+pub enum CopyScanProgress {
     #[default]
     #[serde(rename = "NotBegun")]
     NotStarted,
@@ -121,8 +121,8 @@ pub enum ScanProgress {
 pub enum MoveCommand {
     ChangePresence {
         account: AccountId,
-        order: PresenceOrder,
-        parameters: PresenceOrderParams,
+        presence_command: PresenceCommand,
+        parameters: PresenceCommandParams,
     },
     /// Registers a consumer of the account's change feed, unless it is already registered.
     AddFeedConsumer {
@@ -145,14 +145,14 @@ pub enum MoveCommand {
         account: AccountId,
         feed_consumer: String,
     },
-    /// Deletes a copy if it is at exactly the import step `expected_import_step`. Unlike [`PresenceOrder::Discard`],
+    /// Deletes a copy if it is at exactly the import step `expected_import_step`. Unlike [`PresenceCommand::Discard`],
     /// this allows a new copy to start at the same epoch.
     DeleteCopy {
         account: AccountId,
         expected_import_step: u64,
     },
     /// Records the account's [`KmsKeyRegion`], unless it has one or is not served here.
-    RecordKeyRegion {
+    RecordKmsKeyRegion {
         account: AccountId,
         region: String,
     },
@@ -160,8 +160,8 @@ pub enum MoveCommand {
     /// Like `ChangePresence`, but deletes a copy only if `proof` shows that this is safe.
     ChangePresenceWithProof {
         account: AccountId,
-        order: PresenceOrder,
-        parameters: PresenceOrderParams,
+        presence_command: PresenceCommand,
+        parameters: PresenceCommandParams,
         proof: DiscardProof,
     },
     /// Like `DeleteCopy`, but deletes the copy only if `proof` shows that this is safe.
@@ -179,8 +179,8 @@ pub enum MoveCommand {
         import_step: u64,
         page: Box<ImportPage>,
     },
-    /// Stores the cell's private key, unless the cell already has one.
-    CreatePrivateKey(TransferPrivateKey),
+    /// Stores the cell's private key for transfers, unless the cell already has one.
+    CreateTransferPrivateKey(TransferPrivateKey),
     /// Like `ImportWithSharedBlobs`, but rejected unless the copy is at the preceding step and at position
     /// `expected_position`. The step alone is ambiguous, because a rebuilt copy reuses its step numbers.
     ImportAtPosition {
@@ -190,9 +190,9 @@ pub enum MoveCommand {
         expected_position: Box<CopyPosition>,
         page: Box<ImportPage>,
     },
-    /// Advances the copy's step number to the start of a new [series](bulkhead_transfer::series), so that pages from
-    /// earlier import jobs are no longer accepted. Does nothing unless the cell has this copy.
-    StartImportSeries {
+    /// Starts a new import session by advancing the copy's step number to the first step of that session, so that pages
+    /// from earlier import jobs are no longer accepted. Does nothing unless the cell has this copy.
+    StartImportSession {
         account: AccountId,
         copy_start_epoch: Epoch,
     },
@@ -220,7 +220,8 @@ pub struct ImportPage {
     /// The time of the source's index.
     pub source_time: Timestamp,
     pub metered_since: Timestamp,
-    /// The source's last bucket id. The target assigns higher ids, so that the ids in the account's usage stay unique.
+    /// The source's last bucket id. The target assigns higher ids, so that the bucket ids in the account's metering
+    /// rows stay unique.
     pub last_bucket_id: u64,
     /// Rows of the account itself, and of its access keys.
     pub rows: Vec<RowChange>,
@@ -265,8 +266,8 @@ pub struct BucketMetadata {
     pub metered_byte_ms: (u128, Timestamp),
 }
 
-/// The secret from which an account's sessions and upload ids are derived, encrypted with the cell's key. Only an
-/// account that came from another cell has this row.
+/// The secret from which an account's session credentials and upload ids are derived, encrypted with the cell's key.
+/// Only an account that came from another cell has this row.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSecret(pub Vec<u8>);
 

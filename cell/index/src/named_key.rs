@@ -2,7 +2,7 @@
 //! format 10.
 
 use super::{
-    encryption::{KeyKind, NamedKeyId},
+    encryption::{EncryptionKeyKind, NamedKeyId},
     lifecycle::DayLength,
     record::Object,
     version::{RetentionMode, Tags},
@@ -24,8 +24,8 @@ pub struct NamedKey {
     /// `None` while automatic rotation is off.
     pub rotation: Option<KeyRotation>,
     pub on_demand_rotation_count: u32,
-    /// The secret of each version, wrapped by the account's key. The last one encrypts new objects. No version is
-    /// deleted before the key itself.
+    /// The key material of each version of the key, wrapped by the account's key. The last version encrypts new
+    /// objects. No version is deleted before the key itself.
     pub wrapped_versions: Vec<Bytes>,
 }
 
@@ -84,15 +84,15 @@ pub struct KeyAlias {
 impl Object {
     /// Returns the KMS key that encrypts this version, and the end of the version's `COMPLIANCE` retention. Returns
     /// `None` unless the version has both.
-    pub fn compliance_locked_key(&self) -> Option<(NamedKeyId, Timestamp)> {
+    pub fn kms_key_and_compliance_retention_end(&self) -> Option<(NamedKeyId, Timestamp)> {
         let retention = self.attributes.retention.filter(|retention| retention.mode == RetentionMode::Compliance)?;
         Some((self.named_key_id()?, retention.until))
     }
 
     pub fn named_key_id(&self) -> Option<NamedKeyId> {
         match &self.encryption.as_ref()?.key_kind {
-            KeyKind::Named(key_ref) => Some(key_ref.key_id),
-            KeyKind::Account | KeyKind::Customer { .. } => None,
+            EncryptionKeyKind::Named(key_ref) => Some(key_ref.key_id),
+            EncryptionKeyKind::Account | EncryptionKeyKind::Customer { .. } => None,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Bucket notifications: rules, listeners and events. All of these records require data format 14.
+//! Bucket notifications: rules, events, and listeners (clients that stream the events of a bucket). All of these
+//! records require data format 14.
 
 use crate::{
     queue::{MessageDestination, QueueId},
@@ -48,7 +49,7 @@ kinds! {
     RestoreCompleted: "s3:ObjectRestore:Completed",
 }
 
-/// Selects events by their type and key.
+/// Selects events by their type and object key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventFilter {
     pub kinds: Vec<Kind>,

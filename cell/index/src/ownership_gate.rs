@@ -10,9 +10,9 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
 use std::sync::Arc;
 
-/// A node's view of the fleet's routing.
-pub trait RoutingView: Send + Sync {
-    /// Whether the node has checked the routes of its accounts since it started.
+/// What a node knows about the fleet's routing.
+pub trait FleetRouting: Send + Sync {
+    /// Whether the node has checked, since it started, which cell the control plane assigns each of its accounts to.
     fn has_checked_routes(&self) -> bool;
 
     /// Whether the node's index is behind the last state that the control plane had recorded for the cell when the node
@@ -27,10 +27,10 @@ pub trait RoutingView: Send + Sync {
 /// Combines the index with the fleet's routing to decide whether the cell may act on an account. The default value is
 /// for a cell that belongs to no fleet.
 #[derive(Clone, Default)]
-pub struct OwnershipGate(Option<Arc<dyn RoutingView>>);
+pub struct OwnershipGate(Option<Arc<dyn FleetRouting>>);
 
 impl OwnershipGate {
-    pub fn new(routing: Arc<dyn RoutingView>) -> Self {
+    pub fn new(routing: Arc<dyn FleetRouting>) -> Self {
         Self(Some(routing))
     }
 

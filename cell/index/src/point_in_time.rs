@@ -51,13 +51,13 @@ impl PointInTimeBucket {
         }
 
         // A recovery may have lost changes to tags. The tenant could repeat those changes only for objects that still
-        // existed, so the logged tags of a deleted object may be outdated.
+        // existed, so the tags that the undo log has for a deleted object may be outdated.
         if restrictions::had_outdated_tags(view, self.account, &self.name, self.as_of)? {
             return Ok(None);
         }
 
         let item = UndoItem { bucket: &self.name, kind: OBJECT_KIND, key };
-        let mut undo_records = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+        let mut undo_records = view.cursor(keys::shared_family::SHARED_FAMILY);
         let item_prefix = keys::undo::item_prefix(self.account, item);
         undo_records
             .seek(&keys::undo::previous_value(self.account, item, Timestamp(self.as_of.0.saturating_add(1))).key)?;
@@ -76,7 +76,7 @@ impl PointInTimeBucket {
     }
 }
 
-/// A key with its encoded past and current objects.
+/// An object key, with the encoded object that it had at the earlier time and the one that it has now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyComparison {
     pub key: String,
@@ -102,7 +102,7 @@ impl<'w> ComparisonCursor<'w> {
         Self {
             bucket,
             current_objects: view.cursor(objects::FAMILY),
-            undo_records: view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+            undo_records: view.cursor(keys::shared_family::SHARED_FAMILY),
             objects_prefix: bucket.id.map(|id| objects::key_prefix(id, &[])),
             undo_records_prefix: keys::undo::kind_prefix(bucket.account, &bucket.name, OBJECT_KIND),
             undo_record_key: None,
@@ -181,7 +181,7 @@ impl StateReader for PointInTimeView<'_> {
         let key = objects::parse_key(key)?;
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
         undo::value_at(
-            &mut *self.view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+            &mut *self.view.cursor(keys::shared_family::SHARED_FAMILY),
             (*account, item),
             *as_of,
             current_value.as_deref(),

@@ -19,8 +19,8 @@ impl IndexView {
         })
     }
 
-    /// See [`RawSpaceBudget::replication_overhead`]. Returns `None` in a cell without erasure coding, which has no
-    /// budget.
+    /// See [`RawSpaceBudget::replication_overhead`]. Returns `None` if `budget` is `None`, as it is in a cell without
+    /// erasure coding.
     ///
     /// # Errors
     /// Fails if the store cannot be read.

@@ -28,7 +28,8 @@ pub struct UploadEpoch(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobId {
     pub epoch: UploadEpoch,
-    /// The number of the blob within its epoch. Each process starts at a random number: see [`super::epochs`].
+    /// The number of the blob within its upload epoch. Each process starts at a random number: see
+    /// [`super::upload_epochs`].
     pub number: u64,
 }
 
@@ -160,12 +161,13 @@ pub struct ContentHeaders {
     /// The unparsed value, as the client sent it.
     pub expires: Option<String>,
     pub website_redirect_location: Option<String>,
-    /// `x-amz-meta-` names (lower case, without the prefix) and values, in the order of their names. The [storage
-    /// class](crate::storage_class) may follow them, so read them with [`ContentHeaders::user_metadata`].
+    /// `x-amz-meta-` names (lower case, without the prefix) and values, in the order of their names. A last entry may
+    /// hold the [storage class](crate::storage_class), so use [`ContentHeaders::user_metadata`] to read only the user's
+    /// metadata.
     pub metadata_entries: Vec<(String, String)>,
 }
 
-/// One part of a completed multipart object, for `partNumber` reads.
+/// One part of a completed multipart object, as needed for GET and HEAD requests with `partNumber`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartSummary {
     pub number: u16,
@@ -219,7 +221,7 @@ pub struct RateLimitsRecord {
     pub version: u64,
 }
 
-/// An account's quota, reservation, suspension and disabled keys.
+/// An account's quota, capacity reservation, suspension and disabled access keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSettingsRecord {
     /// The quota for the total size of objects and parts.
@@ -247,7 +249,8 @@ impl AccountSettingsRecord {
     }
 }
 
-/// A credential; the secret is encrypted with the cell's key (AES-256-GCM, nonce in front).
+/// The owner and the secret of an access key. The secret is encrypted with the cell's key (AES-256-GCM, with the nonce
+/// in front).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     pub account: AccountId,

@@ -139,7 +139,8 @@ pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, BlobReplace
     replaced_segments
 }
 
-/// Whether two object records for the same key reference the same bytes, or did so before a relocation.
+/// Whether two object records for the same key reference the same bytes, or did so before [`relocate`] replaced their
+/// blobs.
 pub fn has_same_bytes(first: &Object, second: &Object) -> bool {
     let write_identity =
         |object: &Object| object.manifest.as_ref().map(|_| (object.modified_at, object.version, object.etag));

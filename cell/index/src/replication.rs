@@ -134,7 +134,10 @@ impl<'s> ReplicationCandidate<'s> {
     pub fn object(key: &'s str, object: &'s super::record::Object) -> Self {
         let kind = object.encryption.as_ref().map(|encryption| &encryption.key_kind);
         let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
-        Self::Object { filter_input, uses_kms_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
+        Self::Object {
+            filter_input,
+            uses_kms_key: matches!(kind, Some(super::encryption::EncryptionKeyKind::Named(_))),
+        }
     }
 }
 
@@ -172,7 +175,7 @@ pub fn tags_digest(tags: &Tags) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(tags).expect("tags can always be serialized"))
 }
 
-/// Returns a hash of a version's mutable attributes, which changes when its tags or locks change.
+/// Returns a hash of a version's mutable attributes, which changes when its tags, retention or legal hold change.
 pub fn attributes_hash(attributes: &VersionAttributes) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(attributes).expect("attributes can always be serialized"))
 }
@@ -190,7 +193,7 @@ pub enum ReplicationCommand {
     /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has
     /// it.
     MergeUnsentWrite { bucket: BucketId, unsent_key: String },
-    /// Increments the account's [`LatestReplicationJob`], which invalidates the credentials of earlier jobs.
+    /// Increments the account's [`LatestReplicationJob`], which invalidates the tickets of earlier jobs.
     StartJob { account: AccountId },
 }
 

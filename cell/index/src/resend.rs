@@ -6,8 +6,8 @@
 //! the lost period.
 
 use crate::{
-    copy, keys,
-    list::version_scan::{self, ScanPosition},
+    account_scan, keys,
+    list::version_scan::{self, VersionScanPosition},
     record::BucketId,
     replication::{ReplicationCandidate, ReplicationStatus},
     restrictions::{self, replication_history::ReplicationHistory},
@@ -34,13 +34,13 @@ pub struct ReplicationSummary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct DeliveryPeriod {
     end: Timestamp,
-    /// No version that was delivered in this period or later was written before this time.
+    /// The earliest write time among the versions that were delivered in this period or a later one.
     #[serde(rename = "oldest")]
     oldest_written_at: Timestamp,
 }
 
 impl ReplicationSummary {
-    pub fn add(&mut self, written_at: Timestamp, now: Timestamp) {
+    pub fn record_delivery(&mut self, written_at: Timestamp, now: Timestamp) {
         self.periods.retain(|period| period.oldest_written_at < written_at);
         if self.periods.last().is_none_or(|last| last.end < now) {
             self.periods.push(DeliveryPeriod { end: now, oldest_written_at: written_at });
@@ -73,29 +73,31 @@ impl ReplicationSummary {
 pub struct ResendVersions {
     pub destination: String,
     pub versions: Vec<(BucketId, String, VersionId)>,
-    /// The new value for the summary's `last_handled_loss_at`. Only the last page of a scan sets it.
+    /// The new value of [`ReplicationSummary::last_handled_loss_at`]. Only the last page of a scan sets it.
     pub last_handled_loss_at: Option<Timestamp>,
 }
 
-/// Returns the next command and the position at which to continue, or `None` if all losses have already been handled.
+/// Returns the next command and the position at which the scan of versions continues, or `None` if the versions have
+/// already been queued again for all of the destination's data losses.
 pub fn next_resend_command<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     ResendReplicas { destination, mut losses, after }: ResendReplicas,
-) -> Result<Option<(ResendVersions, Option<ScanPosition>)>, StoreError> {
+) -> Result<Option<(ResendVersions, Option<VersionScanPosition>)>, StoreError> {
     let summary =
         keys::restrictions::replication_summary(account, &destination).get(view.reader())?.unwrap_or_default();
     losses.retain(|loss| loss.occurred_at > summary.last_handled_loss_at);
-    let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
-    let since = since.minus(CROSS_CELL_CLOCK_SKEW_MAX);
+    let Some(lost_since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
+    let lost_since = lost_since.minus(CROSS_CELL_CLOCK_SKEW_MAX);
     // Deliveries before data format 15 are not in the summary, so always resend at least the versions that were written
     // during the lost period.
-    let oldest_written_at =
-        summary.oldest_write_delivered_since(since).map_or(since, |oldest_written_at| oldest_written_at.min(since));
+    let oldest_written_at = summary
+        .oldest_write_delivered_since(lost_since)
+        .map_or(lost_since, |oldest_written_at| oldest_written_at.min(lost_since));
 
     let account_restrictions = restrictions::load(view.reader(), account)?;
     let mut history_by_source_bucket = BTreeMap::new();
-    for (name, bucket) in copy::buckets(view.reader(), account)? {
+    for (name, bucket) in account_scan::buckets(view.reader(), account)? {
         if let Some(replication) = keys::buckets::replication(bucket.id).get(view.reader())?
             && replication.rules.iter().any(|rule| rule.destination.bucket == destination)
         {
@@ -109,7 +111,7 @@ pub fn next_resend_command<R: StateReader>(
         view,
         account,
         |bucket| history_by_source_bucket.contains_key(&bucket.id),
-        after.as_deref().and_then(ScanPosition::parse).as_ref(),
+        after.as_deref().and_then(VersionScanPosition::parse).as_ref(),
         RESEND_VERSIONS_PER_CALL,
         |bucket, key, version, object| {
             let (status, replication_candidate) = match object {
@@ -146,7 +148,7 @@ mod tests {
     fn summary_covers_lost_period_and_at_most_twice_as_much() {
         let now = 100_000;
         let mut summary = ReplicationSummary::default();
-        (1..=now).for_each(|time_ms| summary.add(Timestamp(time_ms), Timestamp(time_ms)));
+        (1..=now).for_each(|time_ms| summary.record_delivery(Timestamp(time_ms), Timestamp(time_ms)));
 
         assert_eq!(summary.periods.len(), REPLICATION_SUMMARY_PERIODS_MAX);
         for age in [10, 100, 1_000, 10_000] {
@@ -156,7 +158,7 @@ mod tests {
         }
         assert_eq!(summary.oldest_write_delivered_since(Timestamp(now + 1)), None);
 
-        summary.add(Timestamp(1), Timestamp(now + 1));
+        summary.record_delivery(Timestamp(1), Timestamp(now + 1));
         assert_eq!(
             summary.oldest_write_delivered_since(Timestamp(now)),
             Some(Timestamp(1)),

@@ -1,8 +1,9 @@
 //! The record of a rewind, which returns an account, bucket or prefix to an earlier time, and the planning of its
-//! changes in pages. The earlier values come from the account's undo log. Nothing here writes to the index.
+//! changes in batches, called pages. The earlier values come from the account's undo log. Nothing here writes to the
+//! index.
 //!
 //! A page is planned from one node's possibly outdated state, so it only lists the items to rewind. The state machine
-//! compares each item again when it applies the page.
+//! compares each item's earlier and current values again when it applies the page.
 
 use super::{
     encryption::NamedKeyId,
@@ -20,7 +21,7 @@ use super::{
 use bulkhead_cell_limits::undo::{KEYS_COMPARED_PER_PAGE, REWIND_CHANGES_PER_PAGE, REWIND_PAGE_IDENTITIES_MAX};
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::RewindEffect};
 use bulkhead_raft_store::{StateReader, StoreError};
-use bulkhead_transfer::call::PresenceOrderParams;
+use bulkhead_transfer::call::PresenceCommandParams;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -57,8 +58,8 @@ pub struct Rewind {
     pub managed_key_id: Option<NamedKeyId>,
 }
 
-/// Commands that return an account to an earlier state. All require data format 14. `day_length_ms` is the length of
-/// one day of the waiting period before a KMS key is deleted.
+/// Commands that return an account to an earlier state. All require data format 14. A KMS key is deleted after a
+/// waiting period that is given in days, and `day_length_ms` is the length of such a day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindCommand {
     /// Starts a rewind, and restarts the waiting periods of KMS keys that are pending deletion. Does nothing if the
@@ -66,13 +67,13 @@ pub enum RewindCommand {
     Begin { account: AccountId, id: u32, scope: RewindScope, day_length_ms: u64, managed_key_id: Option<NamedKeyId> },
     /// Stops the rewind with this id, if it is running. Changes that were already made are kept.
     Cancel { account: AccountId, id: u32 },
-    /// Activates a copy that may be missing changes, as the `ActivateCopy` step of a move does. Also pauses the copy's
-    /// lifecycle rules and restarts its pending key deletions.
+    /// Activates a copy of the account that may be missing changes, as the `ActivateCopy` step of a move does. Also
+    /// pauses the copy's lifecycle rules and restarts the waiting periods of its KMS keys that are pending deletion.
     ActivateCopy {
         account: AccountId,
         copy_epoch: Epoch,
         epoch: Epoch,
-        presence_params: PresenceOrderParams,
+        presence_params: PresenceCommandParams,
         day_length_ms: u64,
     },
     /// Resumes the paused lifecycle rules of the account, or of one bucket.
@@ -89,7 +90,8 @@ pub struct RewindItemCounts {
     pub failed: u64,
 }
 
-/// The next item that a rewind will compare.
+/// The next item that a rewind will compare with its earlier value. In each variant, `from` is the first name or object
+/// key that is still to be compared. The `kind` of an identity is its row type (an `AccountTag`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindPosition {
     Identities {
@@ -116,7 +118,7 @@ pub struct RewindPage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindPageAction {
-    /// The identities to rewind, each given by its kind and name.
+    /// The identities to rewind, each given by its row type (an `AccountTag`) and name.
     Identities(Vec<(u8, String)>),
     /// Rewinds a bucket's settings. If `claim` holds a reservation of the bucket's name, the deleted bucket is
     /// recreated first.
@@ -169,8 +171,8 @@ fn rewind_effect<T>(
     }
 }
 
-/// Returns the change that restores a key's earlier object. Dates, version ids and locks are never restored, so they
-/// are not compared.
+/// Returns the change that restores a key's earlier object. Modification times, version ids, retention and legal holds
+/// are never restored, so they are not compared.
 pub fn object_rewind_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<RewindEffect> {
     rewind_effect(earlier, current, |earlier, current| {
         relocation::has_same_bytes(earlier, current)
@@ -181,7 +183,7 @@ pub fn object_rewind_effect(earlier: Option<&Object>, current: Option<&Object>) 
     })
 }
 
-/// Returns an identity's value at `time`, and its current value.
+/// Returns an identity's encoded row as it was at `time`, and as it is now.
 ///
 /// # Errors
 /// Fails if the store cannot be read, as do the functions below.
@@ -195,7 +197,7 @@ pub fn past_and_current_identity(
     let item = UndoItem { bucket: "", kind, key: name };
     Ok([
         undo::value_at(
-            &mut *view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+            &mut *view.cursor(keys::shared_family::SHARED_FAMILY),
             (account, item),
             time,
             current.as_deref(),
@@ -215,7 +217,7 @@ pub fn past_and_current_bucket(
     let item = UndoItem { bucket: name, kind: BucketTag::ByName as u8, key: "" };
     let encoded = current.as_ref().map(format::encode);
     let earlier = undo::value_at(
-        &mut *view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+        &mut *view.cursor(keys::shared_family::SHARED_FAMILY),
         (account, item),
         time,
         encoded.as_deref(),
@@ -229,9 +231,9 @@ pub fn changed_settings(
     view: &dyn StateReader,
     past_bucket: &PointInTimeBucket,
 ) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
-    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let mut differences = Vec::new();
-    for kind in buckets::setting_kinds() {
+    for kind in buckets::setting_row_types() {
         let current = past_bucket
             .id
             .map(|id| view.get(buckets::FAMILY, &buckets::setting_key(kind, id, &past_bucket.name)))
@@ -259,10 +261,10 @@ pub fn changed_settings(
     Ok(differences)
 }
 
-/// The rules that a rewind of a bucket's settings would restore or change.
+/// The lifecycle and replication rules that a rewind of a bucket's settings would restore or change.
 #[derive(Debug, Default)]
 pub struct RuleChanges {
-    /// The ids of the lifecycle rules that are not in force now.
+    /// The ids of the lifecycle rules that the rewind would bring back into force.
     pub reactivated_rule_ids: BTreeSet<String>,
     /// Whether the bucket still exists, and had different replication rules at the target time.
     pub replication_differs: bool,
@@ -355,7 +357,7 @@ pub fn plan_page(
 
 /// Returns the first bucket, starting at the name `from`, that the account owns or has undo records for.
 pub fn next_bucket(view: &dyn StateReader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
-    // Skip the hidden bucket of unsent writes from a failover, which is not rewound.
+    // Skip the hidden bucket that holds the unsent writes from a failover, because it is not rewound.
     let from = from.max(super::unsent::NAME_AFTER_HIDDEN_BUCKETS);
     let mut bucket_cursor = view.cursor(buckets::FAMILY);
     let owner_prefix = buckets::owner_prefix(account);
@@ -363,10 +365,10 @@ pub fn next_bucket(view: &dyn StateReader, account: AccountId, from: &str) -> Re
 
     let next_owned =
         entry_with_prefix(&*bucket_cursor, &owner_prefix).map(|(name, _)| buckets::parse_name(name)).transpose()?;
-    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let account_prefix = keys::undo::account_prefix(account);
 
-    // Skip the empty bucket name, under which identities are recorded.
+    // Skip the empty bucket name, under which the undo log stores the records of IAM identities.
     undo_cursor.seek(&keys::undo::seek_key(&account_prefix, from.max("\0").as_bytes()))?;
     let next_with_undo_records =
         entry_with_prefix(&*undo_cursor, &account_prefix).map(|(rest, _)| keys::undo::parse_name(rest)).transpose()?;
@@ -379,7 +381,7 @@ fn plan_identities(
     time: Timestamp,
     (first_kind, from): (u8, &str),
 ) -> Result<PlannedRewindPage, StoreError> {
-    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let mut items = Vec::new();
     let mut effects = Vec::new();
     let mut next = RewindPosition::Bucket { from: String::new() };

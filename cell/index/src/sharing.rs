@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeduplicationEnabled;
 
-/// A blob that is or may become shared. The row is deleted together with the blob's state or inline body.
+/// The row of a blob that is or may become shared. It is deleted together with the blob's `BlobState` row or inline
+/// body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedBlob {
     pub account: AccountId,
@@ -30,10 +31,10 @@ pub struct SharedBlob {
     /// 0.
     pub len: u64,
     pub chunk_bytes: u32,
-    /// See [`Manifest::piece_counts`].
+    /// The number of deduplication pieces in the blob: see [`Manifest::piece_counts`].
     pub piece_count: u32,
-    /// The fingerprint prefixes under which the pack is listed in this cell's fingerprint index. Empty if it has not
-    /// been indexed here.
+    /// If the blob is a pack, the prefixes of its pieces' fingerprints under which this cell's fingerprint index lists
+    /// it. Empty if it has not been indexed here.
     pub fingerprint_prefixes: Vec<u64>,
     /// The number of references from each bucket's versions and parts.
     pub ref_counts_by_bucket: BTreeMap<BucketId, u64>,
@@ -70,11 +71,11 @@ pub struct CellSharingState {
     pub saved_bytes: i64,
 }
 
-/// Describes where the blobs of a new record come from. Every blob that is not new must already be referenced by the
-/// same account.
+/// Describes where the blobs of a new object or part come from. Every blob that is not new must already be referenced
+/// by the same account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobReferences {
-    /// The blobs that were newly written for this record, each with the [fingerprint
+    /// The blobs that were newly written for this object or part, each with the [fingerprint
     /// prefixes](SharedBlob::fingerprint_prefixes) under which to index it.
     pub new_blobs: BTreeMap<BlobId, Vec<u64>>,
     /// For a copy, the bucket of the source object. It is needed because a body that is stored in the index does not
@@ -106,7 +107,7 @@ pub enum SharedWriteCommand {
     },
 }
 
-/// Copies the current object at `from`, which must have this ETag and date.
+/// Copies the current object with the key `from`, which must have this ETag and modification time, to the key `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectCopy {
     pub from: String,

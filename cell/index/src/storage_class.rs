@@ -82,7 +82,8 @@ impl StorageClass {
         }
     }
 
-    /// Whether S3 keeps the class offline, so that clients check for a completed restore before they read.
+    /// Whether AWS S3 keeps objects of this class offline, so that clients check for a completed `RestoreObject`
+    /// request before they read.
     pub fn is_archival(self) -> bool {
         matches!(self, Self::Glacier | Self::DeepArchive)
     }
@@ -115,7 +116,7 @@ impl ContentHeaders {
 }
 
 impl Object {
-    /// Whether the object has the same headers as `earlier`. If both are the same version, the storage class is
+    /// Whether the object has the same headers as `earlier`. If both are the same object version, the storage class is
     /// ignored, because a lifecycle transition may have changed it.
     pub fn has_same_headers_as(&self, earlier: &Self) -> bool {
         self.headers == earlier.headers

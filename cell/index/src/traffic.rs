@@ -5,7 +5,7 @@
 use super::{
     command::Command,
     index::{IndexHandle, RequestMetadata, SubmitError},
-    metering::{Hour, MeterCommand, MeteredTraffic},
+    metering::{Hour, MeteredTraffic, MeteringCommand},
     record::BucketId,
     view::IndexView,
 };
@@ -38,14 +38,14 @@ pub struct ServedRequest {
 #[derive(Debug, Clone, Default)]
 pub struct TrafficRecorder {
     pending: Arc<Mutex<PendingTraffic>>,
-    reports: Arc<tokio::sync::Mutex<UnconfirmedReports>>,
+    unconfirmed_reports: Arc<tokio::sync::Mutex<UnconfirmedReports>>,
 }
 
 #[derive(Debug, Default)]
 struct PendingTraffic {
     hour: Option<Hour>,
-    current_hour: HourlyTraffic,
-    earlier_hours: Vec<(Hour, HourlyTraffic)>,
+    current_traffic: HourlyTraffic,
+    earlier_traffic: Vec<(Hour, HourlyTraffic)>,
 }
 
 #[derive(Debug, Default)]
@@ -63,9 +63,9 @@ impl TrafficRecorder {
             pending.rotate(hour);
         }
 
-        let HourlyTraffic { buckets, accounts } = &mut pending.current_hour;
-        // Any client can send requests for nonexistent buckets. Failed requests may therefore fill only half of the
-        // table, which leaves space for billable requests.
+        let HourlyTraffic { buckets, accounts } = &mut pending.current_traffic;
+        // Any client can send requests for nonexistent buckets. Failed requests may therefore use only half of the
+        // available counters, which leaves space for billable requests.
         let has_room_for_new_counter = buckets.len() + accounts.len()
             < if request.has_failed { TRAFFIC_COUNTERS_MAX / 2 } else { TRAFFIC_COUNTERS_MAX };
 
@@ -84,34 +84,35 @@ impl TrafficRecorder {
         }
     }
 
-    /// Reports the counted requests. A report that is not confirmed is sent again by the next call. Cancel-safe.
+    /// Reports the counted requests to the index. A report whose commit is not confirmed is sent again by the next
+    /// call. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if a report is not confirmed.
+    /// Fails if the commit of a report is not confirmed.
     pub async fn report(&self, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
-        self.reports.lock().await.send(self, index, env).await
+        self.unconfirmed_reports.lock().await.send(self, index, env).await
     }
 
     pub async fn unconfirmed_report_count(&self) -> usize {
-        self.reports.lock().await.0.len()
+        self.unconfirmed_reports.lock().await.0.len()
     }
 
     fn take_pending(&self) -> Vec<(Hour, HourlyTraffic)> {
         let mut pending = self.pending.lock();
         let hour = pending.hour.unwrap_or(Hour(0));
         pending.rotate(hour);
-        std::mem::take(&mut pending.earlier_hours)
+        std::mem::take(&mut pending.earlier_traffic)
     }
 }
 
 impl PendingTraffic {
     fn rotate(&mut self, hour: Hour) {
-        let traffic = std::mem::take(&mut self.current_hour);
+        let traffic = std::mem::take(&mut self.current_traffic);
         if let Some(previous_hour) = self.hour.filter(|_| !traffic.buckets.is_empty() || !traffic.accounts.is_empty()) {
-            if self.earlier_hours.len() >= PENDING_TRAFFIC_REPORTS_MAX {
-                self.earlier_hours.remove(0);
+            if self.earlier_traffic.len() >= PENDING_TRAFFIC_REPORTS_MAX {
+                self.earlier_traffic.remove(0);
             }
-            self.earlier_hours.push((previous_hour, traffic));
+            self.earlier_traffic.push((previous_hour, traffic));
         }
         self.hour = Some(hour);
     }
@@ -140,7 +141,7 @@ impl UnconfirmedReports {
             for rows in rows.chunks(TRAFFIC_ROWS_PER_COMMAND) {
                 let rows =
                     rows.iter().map(|((account, bucket), traffic_sum)| (*account, *bucket, *traffic_sum)).collect();
-                let command = Command::Metering(MeterCommand::AddTraffic { hour, rows });
+                let command = Command::Metering(MeteringCommand::AddTraffic { hour, rows });
                 self.0.push_back((RequestId(env.rng.u128()), command));
             }
         }

@@ -1,4 +1,5 @@
-//! Pure functions for lifecycle transitions, which determine the storage class that the rules give a version, and when.
+//! Pure functions for lifecycle transitions. They determine to which storage class a bucket's lifecycle rules move a
+//! version, and when.
 
 use crate::{
     lifecycle::{DayLength, FilterInput, Lifecycle, LifecycleRule, TransitionMinSize},
@@ -39,7 +40,7 @@ pub enum AgeBasis {
     },
 }
 
-/// A version that a lifecycle pass has found to be due for `storage_class`.
+/// A version that a scan by the lifecycle job has found to be due for a transition to `storage_class`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DueTransition {
     pub key: String,
@@ -56,8 +57,8 @@ impl TransitionSchedule {
     }
 
     /// Returns the time at which a version is due, or `None` if the schedule does not apply to the version.
-    pub fn due_at(self, age: AgeBasis, day_length: DayLength) -> Option<Timestamp> {
-        match (self, age) {
+    pub fn due_at(self, age_basis: AgeBasis, day_length: DayLength) -> Option<Timestamp> {
+        match (self, age_basis) {
             (Self::Days(days), AgeBasis::Current { written_at }) => Some(day_length.end_after_days(written_at, days)),
             (Self::Date(date), AgeBasis::Current { .. }) => Some(date),
             (Self::Noncurrent { days, versions_to_keep }, AgeBasis::Noncurrent { replaced_at, newer_count }) => {

@@ -28,7 +28,7 @@ pub fn is_hidden_bucket(bucket: &str) -> bool {
 }
 
 /// Returns a unique name for a new hidden bucket. Copies of an account tell a recreated bucket from its predecessor by
-/// the id of its name reservation. A hidden bucket has no reservation, so its name must never be reused.
+/// the id of its claim (the reservation of its name). A hidden bucket has no claim, so its name must never be reused.
 pub fn new_hidden_bucket_name(account: AccountId, created_at: Timestamp, number: u64) -> String {
     format!("{HIDDEN_BUCKET_PREFIX}{account}-{}-{number}", created_at.0)
 }
@@ -60,7 +60,7 @@ pub struct UnsentMetadata {
     pub failed_over_at: Option<Timestamp>,
     /// Whether the version was stored with SSE-S3, because its KMS key was missing from the account.
     pub has_lost_kms_key: bool,
-    /// The replication status, if the version is a replica.
+    /// The replication status, if the version is a replica that S3 replication has created.
     pub replica_status: Option<ReplicationStatus>,
 }
 
@@ -136,9 +136,9 @@ pub fn find_possible_duplicates(
         candidates.extend(find_version(view, original_bucket.id, &unsent.key, unsent.metadata.version.id)?);
     }
 
-    if let Some(hidden_bucket_record) = hidden_bucket(view, account)? {
+    if let Some(bucket_record) = hidden_bucket(view, account)? {
         let mut cursor = view.cursor(objects::FAMILY);
-        let prefix = objects::key_prefix(hidden_bucket_record.id, unsent.hidden_key_prefix().as_bytes());
+        let prefix = objects::key_prefix(bucket_record.id, unsent.hidden_key_prefix().as_bytes());
         cursor.seek(&prefix)?;
 
         // Skip rows with a further slash. They belong to a longer object key that happens to start with this prefix.
@@ -156,7 +156,7 @@ pub fn find_possible_duplicates(
 /// Whether a KMS key from another cell is missing from the account and should be saved. A key that was deliberately
 /// deleted does not count as missing, unless its deletion had been cancelled.
 pub fn is_kms_key_missing(view: &dyn StateReader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
-    let deletion = restrictions::load_state(view, account, &grants::key_deletion_restriction(key))?;
+    let deletion = restrictions::load_restriction_state(view, account, &grants::key_deletion_restriction(key))?;
     Ok(deletion.is_none_or(|entry| entry.is_lifted) && named_keys::key(account, key.id).get(view)?.is_none())
 }
 

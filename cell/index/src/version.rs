@@ -1,4 +1,5 @@
-//! Versions, tags and locks of objects, and the bucket settings that enable versioning and object lock.
+//! Versions, tags, retention and legal holds of objects, and the bucket settings that enable versioning and object
+//! lock.
 
 use super::{access::Grants, record::Object};
 use bulkhead_model::Timestamp;
@@ -93,8 +94,8 @@ impl Object {
     }
 }
 
-/// The properties of a bucket that determine how writes and reads behave. They are stored in both the bucket's by-name
-/// row and its state row.
+/// The properties of a bucket that determine how writes and reads behave. They are stored twice: in the `Bucket` row,
+/// which is found by name, and in the `BucketState` row, which is found by id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketMode {
     pub versioning: Versioning,
@@ -137,7 +138,7 @@ pub enum RetentionPeriod {
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl DefaultRetention {
-    /// The retention of an object written at `time`, in whole seconds.
+    /// The retention of an object written at `time`. Its end is rounded up to a whole second.
     pub fn starting_at(self, time: Timestamp) -> Retention {
         let days = match self.period {
             RetentionPeriod::Days(days) => u64::from(days),

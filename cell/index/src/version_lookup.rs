@@ -47,7 +47,7 @@ pub fn find_version(
 
     let id = match version_id {
         ClientVersionId::Id(id) => Some(id),
-        ClientVersionId::Null => reader.get_row(&versions::null_version(bucket, key))?,
+        ClientVersionId::Null => reader.get_row(&versions::null_version_pointer(bucket, key))?,
     };
 
     let Some(id) = id else { return Ok(None) };

@@ -4,11 +4,12 @@
 
 use super::{
     access::{BucketAccess, CorsRules},
+    access_logging::LoggingConfig,
     bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, StoredFleetId},
     encryption::{AccountKey, NamedKeyId, RootKeys},
     format,
     identity::{
-        AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
+        AccessKeyLastUse, AccountConfigRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
     },
     keys::{self, entry_with_prefix},
     lifecycle::Lifecycle,
@@ -17,7 +18,6 @@ use super::{
         UploadsPage, UploadsQuery, VersionCursor, VersionsPage, VersionsQuery, list_buckets, list_objects, list_parts,
         list_uploads, list_versions,
     },
-    logging::LoggingConfig,
     named_key::{KeyAlias, NamedKey},
     point_in_time::{PointInTimeBucket, PointInTimeView},
     record::{
@@ -50,12 +50,13 @@ impl<R: StateReader> IndexView<R> {
         Self { reader, point_in_time_bucket: None }
     }
 
-    /// Returns a view that shows this bucket's objects and listings as they were at the bucket's past time.
+    /// Returns a view that shows this bucket's objects and listings as they were at the time `bucket.as_of`.
     pub fn at_point_in_time(self, bucket: PointInTimeBucket) -> Self {
         Self { point_in_time_bucket: Some(Box::new(bucket)), ..self }
     }
 
-    /// Returns the past state in which this view shows a bucket, or `None` if it shows the current state.
+    /// Returns the bucket with the past time at which this view shows it, or `None` if the view shows its current
+    /// state.
     pub fn point_in_time_bucket(&self, bucket: BucketId) -> Option<&PointInTimeBucket> {
         self.point_in_time_bucket.as_deref().filter(|point_in_time_bucket| point_in_time_bucket.id == Some(bucket))
     }
@@ -102,16 +103,16 @@ impl<R: StateReader> IndexView<R> {
 
     /// The credential of an access key, with the secret encrypted.
     pub fn credential(&self, key: &AccessKeyId) -> Result<Option<Credential>, StoreError> {
-        keys::credentials::by_key(key).get(&self.reader)
+        keys::credentials::by_access_key(key).get(&self.reader)
     }
 
     /// The first `max` credentials of the cell.
     pub fn credentials(&self, max: usize) -> Result<Vec<(AccessKeyId, Credential)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
         let mut credentials = Vec::new();
-        cursor.seek(&[keys::credentials::BY_KEY])?;
+        cursor.seek(&[keys::credentials::BY_ACCESS_KEY])?;
         while let Some((key, value)) =
-            entry_with_prefix(&*cursor, &[keys::credentials::BY_KEY]).filter(|_| credentials.len() < max)
+            entry_with_prefix(&*cursor, &[keys::credentials::BY_ACCESS_KEY]).filter(|_| credentials.len() < max)
         {
             credentials.push((keys::credentials::parse_access_key(key)?, format::decode(value)?));
             cursor.advance()?;
@@ -208,9 +209,9 @@ impl<R: StateReader> IndexView<R> {
         keys::buckets::website(bucket).get(&self.reader)
     }
 
-    /// Returns a counter that increases with each change to an account's users, groups and policies.
-    pub fn identities_revision(&self, account: AccountId) -> Result<IdentitiesRevision, StoreError> {
-        Ok(keys::identities::revision(account).get(&self.reader)?.unwrap_or_default())
+    /// Returns a counter that increases with each change to an account's IAM identities, policies and KMS keys.
+    pub fn account_config_revision(&self, account: AccountId) -> Result<AccountConfigRevision, StoreError> {
+        Ok(keys::identities::config_revision(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// Returns a user, group or role.
@@ -253,12 +254,12 @@ impl<R: StateReader> IndexView<R> {
         keys::named_keys::alias(account, name).get(&self.reader)
     }
 
-    /// All aliases of an account, in the order of their names.
+    /// All KMS key aliases of an account, in the order of their names.
     pub fn key_aliases(&self, account: AccountId) -> Result<Vec<KeyAlias>, StoreError> {
         self.values_with_prefix(&keys::named_keys::alias_prefix(account))
     }
 
-    /// The values of all rows in the accounts family that have this prefix.
+    /// The values of all rows in the `accounts` column family whose keys have this prefix.
     fn values_with_prefix<T: format::Record>(&self, prefix: &[u8]) -> Result<Vec<T>, StoreError> {
         let mut cursor = self.reader.cursor(keys::accounts::FAMILY);
         cursor.seek(prefix)?;
@@ -293,7 +294,7 @@ impl<R: StateReader> IndexView<R> {
         Ok(user_keys)
     }
 
-    /// Returns the progress of the current or most recent lifecycle pass.
+    /// Returns the progress of the current or most recent pass in which lifecycle rules are applied to all buckets.
     pub fn lifecycle_pass(&self) -> Result<LifecyclePass, StoreError> {
         Ok(keys::meta::lifecycle_pass().get(&self.reader)?.unwrap_or_default())
     }
@@ -339,12 +340,12 @@ impl<R: StateReader> IndexView<R> {
         Ok(keys::meta::inline_usage().get(&self.reader)?.map_or(0, |usage| usage.bytes))
     }
 
-    /// An upload in progress.
+    /// A multipart upload in progress.
     pub fn upload(&self, bucket: BucketId, key: &str, upload: UploadId) -> Result<Option<Upload>, StoreError> {
         keys::uploads::row(bucket, key, upload).get(&self.reader)
     }
 
-    /// A part of an upload in progress.
+    /// A part of a multipart upload in progress.
     pub fn part(&self, bucket: BucketId, key: &str, upload: UploadId, number: u16) -> Result<Option<Part>, StoreError> {
         keys::parts::row(bucket, key, upload, number).get(&self.reader)
     }
@@ -352,15 +353,15 @@ impl<R: StateReader> IndexView<R> {
     /// Whether this upload epoch, a period in which one node writes blobs, is open. A blob can get its first reference
     /// only while its epoch is open.
     pub fn is_upload_epoch_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
-        Ok(keys::meta::open_epoch(epoch).get(&self.reader)?.is_some())
+        Ok(keys::meta::open_upload_epoch(epoch).get(&self.reader)?.is_some())
     }
 
     /// All open upload epochs, oldest first: at most a few hundred per node.
     pub fn open_upload_epochs(&self) -> Result<Vec<(UploadEpoch, OpenUploadEpoch)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::meta::FAMILY);
-        cursor.seek(&keys::meta::OPEN_EPOCH_PREFIX)?;
+        cursor.seek(&keys::meta::OPEN_UPLOAD_EPOCH_PREFIX)?;
         let mut epochs = Vec::new();
-        while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::OPEN_EPOCH_PREFIX) {
+        while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::OPEN_UPLOAD_EPOCH_PREFIX) {
             epochs.push((UploadEpoch(keys::meta::parse_number(rest)?), format::decode(value)?));
             cursor.advance()?;
         }
@@ -374,15 +375,15 @@ impl<R: StateReader> IndexView<R> {
 
     /// The cell's usage.
     pub fn cell_usage(&self) -> Result<CellUsage, StoreError> {
-        let cell = keys::meta::cell_state().get(&self.reader)?.unwrap_or_default();
-        let Usage { bytes, objects } = cell.usage;
-        let stored_bytes = Some(cell.stored_bytes()).filter(|stored_size| *stored_size != bytes);
+        let cell_state = keys::meta::cell_state().get(&self.reader)?.unwrap_or_default();
+        let Usage { bytes, objects } = cell_state.usage;
+        let stored_bytes = Some(cell_state.stored_bytes()).filter(|stored_size| *stored_size != bytes);
         Ok(CellUsage {
             bytes,
             stored_bytes,
             objects,
-            accounts: cell.account_count,
-            buckets: cell.bucket_count,
+            accounts: cell_state.account_count,
+            buckets: cell_state.bucket_count,
             ..CellUsage::default()
         })
     }
@@ -422,7 +423,7 @@ impl<R: StateReader> IndexView<R> {
         Ok(buckets)
     }
 
-    /// Returns the ballast: artificial usage that simulates a full cell in load tests.
+    /// Returns the artificial usage that load tests add to simulate a full cell.
     ///
     /// # Errors
     /// Fails if the state cannot be read.

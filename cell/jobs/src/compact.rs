@@ -1,18 +1,18 @@
 //! Runs compaction. Each disk compacts the extents (append-only files of chunks) that are mostly garbage. A compacted
 //! extent goes to the disk's trash, and is deleted after a check against the index. While the disk is idle, the job
-//! prefills a spare extent file for later writes.
+//! prefills a spare extent file, which allocates its space for later writes.
 
 use super::{
     Job, JobContext, JobProgress,
+    chunk_survey::{ChunkSurvey, CopyStatus},
     per_disk::{DiskJob, PerDiskWorkers},
     read_blocking,
-    survey::{ChunkSurvey, CopyStatus},
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
-    ChunkId, CompactionBudget, CompactionOutcome, DiskStore, ReferenceChecker, TrashReport, pace::IoClass,
+    ChunkId, CompactionBudget, CompactionOutcome, DiskStore, ReferenceChecker, TrashReport, io_pacer::IoClass,
 };
-use bulkhead_cell_index::liveness::{BlobLiveness, GcVerdict};
+use bulkhead_cell_index::blob_liveness::{BlobLiveness, GcVerdict};
 use bulkhead_cell_limits::{
     COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT_THRESHOLD, COMPACTION_STEP_BYTES,
     COMPACTION_THROTTLED_BYTES_PER_SECOND, LOW_SPACE_COMPACTION_LIVE_PERCENT, LOW_SPACE_FREE_PERCENT,
@@ -50,7 +50,7 @@ impl ReferenceChecker for IndexReferenceChecker {
 
         let needed = needed.await.map_err(|error| error.to_string())?;
         let (mut needed_here, placed_elsewhere): (Vec<_>, Vec<_>) =
-            needed.into_iter().partition(|chunk| chunks.is_placed_here(*chunk));
+            needed.into_iter().partition(|chunk| chunks.belongs_on_this_node(*chunk));
         let survey = ChunkSurvey::query(chunks, placed_elsewhere.iter().copied().collect(), &env.clock).await;
         for chunk in placed_elsewhere {
             match survey.copy_status(chunk, &chunks.replica_nodes(chunk)) {
@@ -67,12 +67,12 @@ impl ReferenceChecker for IndexReferenceChecker {
 
 pub struct Compaction {
     cx: JobContext,
-    disks: PerDiskWorkers<DiskCompaction>,
+    disk_workers: PerDiskWorkers<DiskCompaction>,
 }
 
 impl Compaction {
     pub fn new(cx: JobContext) -> Self {
-        Self { disks: PerDiskWorkers::new(Arc::clone(cx.chunks.local_store()), cx.env.clock.clone()), cx }
+        Self { disk_workers: PerDiskWorkers::new(Arc::clone(cx.chunks.local_store()), cx.env.clock.clone()), cx }
     }
 }
 
@@ -113,7 +113,7 @@ impl Job for Compaction {
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, String> {
-        self.disks.step(|disk| DiskCompaction { cx: self.cx.clone(), disk }).await
+        self.disk_workers.step(|disk| DiskCompaction { cx: self.cx.clone(), disk }).await
     }
 
     fn progress(&self) -> JobProgress {
@@ -127,7 +127,7 @@ impl DiskJob for DiskCompaction {
         let JobContext { chunks, stats, tenant_load, settings, .. } = &self.cx;
         let pace = settings.selected_option(&COMPACTION_PACE, None, None);
         let free_percent = free_percent(&self.disk);
-        let (bytes_per_second, class) = rate_and_class(pace, tenant_load.is_node_saturated(), free_percent);
+        let (bytes_per_second, class) = rate_and_io_class(pace, tenant_load.is_node_saturated(), free_percent);
         let live_percent_max = if free_percent < LOW_SPACE_FREE_PERCENT {
             LOW_SPACE_COMPACTION_LIVE_PERCENT
         } else {
@@ -168,8 +168,9 @@ fn free_percent(disk: &DiskStore) -> u64 {
         .unwrap_or(100)
 }
 
-/// Returns the maximum rate and the I/O class of compaction at the pace `gentle`, `normal` or `eager`.
-fn rate_and_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, IoClass) {
+/// Returns the maximum rate in bytes per second and the I/O class of compaction. `pace` is the value of the compaction
+/// setting: `gentle`, `normal` or `eager`.
+fn rate_and_io_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, IoClass) {
     let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_COMPACTION_FREE_PERCENT);
     let is_urgent = pace == "eager" || free_percent < URGENT_COMPACTION_FREE_PERCENT;
     (
@@ -219,19 +220,19 @@ mod tests {
         };
         assert_eq!((choices, default), (&["gentle", "normal", "eager"][..], "normal"));
 
-        let rates_and_classes = ["gentle", "normal", "eager"].map(|pace| rate_and_class(pace, false, 50));
+        let rates_and_classes = ["gentle", "normal", "eager"].map(|pace| rate_and_io_class(pace, false, 50));
         assert_eq!(
             rates_and_classes,
             [(min_rate, IoClass::Background), (max_rate, IoClass::Background), (max_rate, IoClass::Urgent)]
         );
 
         assert!(
-            choices.iter().all(|pace| rate_and_class(pace, true, 50).0 == min_rate),
+            choices.iter().all(|pace| rate_and_io_class(pace, true, 50).0 == min_rate),
             "compaction slows down on a saturated node"
         );
 
         assert_eq!(
-            rate_and_class("normal", true, URGENT_COMPACTION_FREE_PERCENT - 1),
+            rate_and_io_class("normal", true, URGENT_COMPACTION_FREE_PERCENT - 1),
             (max_rate, IoClass::Urgent),
             "compaction runs at full speed if the disk is nearly full"
         );

@@ -1,5 +1,5 @@
-//! Syncs the node's journals, keeps them within their disk space, and refreshes the list of buckets with access
-//! logging.
+//! Flushes the node's request journals (the audit journal of changes, and the access log journal) to disk, keeps them
+//! within their disk space, and refreshes the list of buckets with access logging.
 
 use super::Job;
 use bulkhead_cell_index::index::IndexHandle;

@@ -1,18 +1,18 @@
 //! The background jobs of a node, one per module. The [`JobRunner`] runs them, and `bulkhead cell jobs` lists them.
 
+pub mod access_key_uses;
 pub mod census;
+mod chunk_survey;
 pub mod coding;
 pub mod compact;
-pub mod epochs;
+mod discarded_rows;
+pub mod existing_object_encryption;
 pub mod garbage;
 pub mod journals;
-pub mod key_uses;
 pub mod lifecycle;
 pub mod log_delivery;
 pub mod named_keys;
-pub mod old_objects;
 pub mod outbox;
-pub mod pace;
 pub mod packs;
 mod per_disk;
 pub mod purge;
@@ -26,10 +26,10 @@ pub mod scrub;
 mod slow_disk_cell;
 pub mod startup_reserve;
 pub mod stats;
-mod survey;
-mod sweep;
+pub mod throttling;
 pub mod ticks;
 pub mod undo;
+pub mod upload_epochs;
 pub mod usage;
 pub mod webhooks;
 
@@ -37,7 +37,7 @@ use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    day::DayLengthSource,
+    day_length::DayLengthSource,
     index::{IndexHandle, RequestMetadata, SubmitError},
 };
 use bulkhead_cell_limits::TENANT_LOAD_PERCENT_MAX;
@@ -46,9 +46,9 @@ use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawSpaceBudget};
 use bulkhead_raft_store::{ReadError, StoreError};
 pub use bulkhead_service::jobs::{Job, JobProgress, JobRunner};
 use bulkhead_service::{Env, env::Tasks, settings::LiveSettings};
-use pace::TenantLoad;
 use stats::JobStats;
 use std::{path::PathBuf, sync::Arc, time::Duration};
+use throttling::TenantLoad;
 use tokio::time::Instant;
 
 /// The shared handles of the jobs that maintain a node's data. Cheap to clone.
@@ -68,12 +68,12 @@ pub struct JobContext {
 pub struct MaintenanceJobs {
     pub cx: JobContext,
     pub node: NodeId,
-    /// The length of a day for lifecycle rules.
+    /// The length of a day for lifecycle rules. Tests shorten it.
     pub day_length: DayLengthSource,
     /// The scrub job reads and verifies every stored byte within this period.
     pub scrub_period: Duration,
-    /// The file in which older builds save the progress of the scrub job. Each disk's progress and the list of damaged
-    /// chunks are saved next to it.
+    /// The file in which older builds save the progress of the scrub job. This build saves each disk's progress and the
+    /// list of damaged chunks in the same directory.
     pub legacy_scrub_file: PathBuf,
     /// Pause between two censuses.
     pub census_interval: Duration,
@@ -102,8 +102,8 @@ impl MaintenanceJobs {
         let index = cx.index.clone();
         let env = cx.env.clone();
         runner.start(ticks::TickJob::new(index.clone(), env.clone()));
-        runner.start(sweep::DiscardedRowCleanup::new(index.clone(), env.clone()));
-        runner.start(epochs::UploadEpochRotation { index, env });
+        runner.start(discarded_rows::DiscardedRowCleanup::new(index.clone(), env.clone()));
+        runner.start(upload_epochs::UploadEpochRotation { index, env });
         runner.start(garbage::GarbageCollector::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census_interval));
 
@@ -118,10 +118,11 @@ impl MaintenanceJobs {
     }
 }
 
-/// Starts the jobs that do follow-up work for client requests, and those that maintain encryption keys.
+/// Starts the jobs that complete the work of client requests in the background, such as usage metering, rewinds and
+/// webhook delivery, and those that maintain encryption keys.
 ///
 /// `key_file_and_cell_key` holds the path of the root key file and the cell key. `census_interval` is the pause between
-/// two censuses (comparisons of a node's chunks with the index).
+/// two censuses (comparisons of a node's chunks with the index). The job that rewrites packs uses the same pause.
 pub fn start_follow_up_and_key_jobs(
     node_cx: &NodeContext,
     key_file_and_cell_key: (PathBuf, [u8; 32]),
@@ -130,13 +131,13 @@ pub fn start_follow_up_and_key_jobs(
 ) {
     let NodeContext { index, control_plane_client, keyring, env, .. } = node_cx.clone();
     runner.start(usage::UsageMetering::new(node_cx.traffic.clone(), index.clone(), env.clone()));
-    runner.start(key_uses::KeyUseRecorder {
+    runner.start(access_key_uses::AccessKeyUseRecorder {
         uses: node_cx.access_key_uses.clone(),
         index: index.clone(),
         env: env.clone(),
     });
     runner.start(rewind::RewindJob::new(index.clone(), control_plane_client.clone(), env.clone()));
-    runner.start(outbox::Outbox::new(index.clone(), control_plane_client, env.clone()));
+    runner.start(outbox::OutboxDelivery::new(index.clone(), control_plane_client, env.clone()));
 
     runner.start(named_keys::NamedKeyMaintenance::new(
         index.clone(),
@@ -146,7 +147,7 @@ pub fn start_follow_up_and_key_jobs(
     ));
 
     runner.start(root_keys::RootKeyMaintenance::new(keyring, key_file_and_cell_key, index, env));
-    runner.start(old_objects::ExistingObjectEncryption::new(node_cx.clone()));
+    runner.start(existing_object_encryption::ExistingObjectEncryption::new(node_cx.clone()));
     runner.start(packs::PackRewriteJob::new(node_cx.clone(), census_interval));
     runner.start(webhooks::WebhookDispatcher::new(node_cx.clone()));
 }
@@ -182,7 +183,7 @@ async fn execute(index: &IndexHandle, command: Command, deadline: Instant) -> Re
     Ok(index.execute(RequestMetadata::default(), command, deadline).await??)
 }
 
-/// Runs a longer read of the index on a thread where it does not delay requests.
+/// Runs a slow read of the index on a separate thread, so that it does not delay requests.
 async fn read_blocking<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,

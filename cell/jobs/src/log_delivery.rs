@@ -1,20 +1,20 @@
-//! Delivers access logs from the node's journal to tenants' buckets, at least once. Unlike the maintenance jobs, this
-//! job makes S3 calls.
+//! Delivers access logs from the node's journal to tenants' buckets, at least once. Unlike the jobs that work directly
+//! on the index, this job writes through the S3 operations.
 //!
-//! A journal file is deleted when all its objects are stored. Their keys depend only on the file, so a retry after a
-//! crash creates no duplicates.
+//! Each journal file is converted into log objects, and is deleted when all of them are stored. Their keys depend only
+//! on the file's contents, so a retry after a crash creates no duplicates.
 
 use crate::{Job, JobProgress};
-use bulkhead_cell_index::{command::Rejection, date::log_key_dates, logging::LogKeyFormat, move_state};
+use bulkhead_cell_index::{access_logging::LogKeyFormat, command::Rejection, date::access_log_key_dates, move_state};
 use bulkhead_cell_limits::journals::DELIVERY_POLL_INTERVAL;
 use bulkhead_cell_ops::{
     NodeContext, OpError,
+    access_logging::{LogObject, deliver},
     journal::{
         Journals,
         access::AccessLogEntry,
         files::{Journal, JournalFile},
     },
-    logging::{LogObject, deliver},
 };
 use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_INTERVAL_SECONDS};
 use bulkhead_transfer::AccountPresence;
@@ -32,10 +32,10 @@ pub struct LogDelivery {
     node: NodeContext,
     journals: Arc<Journals>,
     region: String,
-    /// When the journal was last sealed, which closes its current file so that it can be delivered.
-    sealed_at: Option<Instant>,
-    files: VecDeque<JournalFile>,
-    /// The objects of the first file that are not stored yet; `None` until it is read.
+    /// When the journal's current file was last closed so that it could be delivered.
+    file_closed_at: Option<Instant>,
+    undelivered_files: VecDeque<JournalFile>,
+    /// The log objects from the first of `undelivered_files` that are not stored yet; `None` until that file is read.
     pending_objects: Option<Vec<LogObject>>,
     delivered_objects: u64,
     rejected_objects: u64,
@@ -55,8 +55,8 @@ impl LogDelivery {
             node,
             journals,
             region,
-            sealed_at: None,
-            files: VecDeque::new(),
+            file_closed_at: None,
+            undelivered_files: VecDeque::new(),
             pending_objects: None,
             delivered_objects: 0,
             rejected_objects: 0,
@@ -119,14 +119,18 @@ impl Job for LogDelivery {
     type Error = DeliveryError;
 
     async fn step(&mut self) -> Result<Duration, DeliveryError> {
-        let Some(file) = self.files.front().cloned() else {
+        let Some(file) = self.undelivered_files.front().cloned() else {
             let now = self.node.env.clock.now();
             let interval_seconds = self.node.settings.number(&ACCESS_LOG_INTERVAL_SECONDS, None);
-            if self.sealed_at.is_some_and(|sealed_at| now < sealed_at + Duration::from_secs(interval_seconds)) {
+            if self
+                .file_closed_at
+                .is_some_and(|file_closed_at| now < file_closed_at + Duration::from_secs(interval_seconds))
+            {
                 return Ok(DELIVERY_POLL_INTERVAL);
             }
-            (self.files, self.sealed_at) = (self.with_journal(Journal::close_and_list_files).await?.into(), Some(now));
-            self.journals.access_logs.reset_quotas();
+            (self.undelivered_files, self.file_closed_at) =
+                (self.with_journal(Journal::close_and_list_files).await?.into(), Some(now));
+            self.journals.access_logs.reset_quota_usage();
             return Ok(Duration::ZERO);
         };
 
@@ -143,7 +147,7 @@ impl Job for LogDelivery {
             }
             Some(None) => {
                 self.with_journal(move |_| file.remove()).await?;
-                self.files.pop_front();
+                self.undelivered_files.pop_front();
                 self.pending_objects = None;
             }
         }
@@ -153,7 +157,7 @@ impl Job for LogDelivery {
 
     fn progress(&self) -> JobProgress {
         [
-            ("files_waiting", self.files.len() as u64),
+            ("files_waiting", self.undelivered_files.len() as u64),
             ("delivered", self.delivered_objects),
             ("refused", self.rejected_objects),
         ]
@@ -176,8 +180,11 @@ fn build_log_objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObje
 
     let objects = groups.into_iter().map(|((owner, source_bucket, logging, day), (last_entry_at, lines))| {
         let format = logging.key_format.unwrap_or(LogKeyFormat::Simple);
-        let (day, time) =
-            log_key_dates(if format == LogKeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last_entry_at });
+        let (day, time) = access_log_key_dates(if format == LogKeyFormat::ByEventTime {
+            Timestamp(day * DAY_MS)
+        } else {
+            last_entry_at
+        });
         let partition = if format == LogKeyFormat::Simple {
             String::new()
         } else {

@@ -20,20 +20,20 @@ pub enum OutboxError {
     Index(#[from] IndexError),
 }
 
-pub struct Outbox {
+pub struct OutboxDelivery {
     index: IndexHandle,
     control_plane: ControlPlaneClient,
     env: Env,
-    delivered: u64,
+    delivered_count: u64,
 }
 
-impl Outbox {
+impl OutboxDelivery {
     pub fn new(index: IndexHandle, control_plane: ControlPlaneClient, env: Env) -> Self {
-        Self { index, control_plane, env, delivered: 0 }
+        Self { index, control_plane, env, delivered_count: 0 }
     }
 }
 
-impl Job for Outbox {
+impl Job for OutboxDelivery {
     const NAME: &'static str = "outbox";
     type Error = OutboxError;
 
@@ -54,13 +54,13 @@ impl Job for Outbox {
                 }
             }
             execute(&self.index, Command::AcknowledgeOutbox { sequence }, deadline).await?;
-            self.delivered += 1;
+            self.delivered_count += 1;
         }
 
         Ok(OUTBOX_INTERVAL)
     }
 
     fn progress(&self) -> JobProgress {
-        [("delivered", self.delivered)].into()
+        [("delivered", self.delivered_count)].into()
     }
 }

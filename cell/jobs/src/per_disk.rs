@@ -21,11 +21,11 @@ pub trait DiskJob: Send + 'static {
 
 struct Worker<J> {
     disk: Arc<DiskStore>,
-    state: State<J>,
+    state: WorkerState<J>,
     is_failing: bool,
 }
 
-enum State<J> {
+enum WorkerState<J> {
     Pausing(J, Instant),
     Running(BoxFuture<'static, (J, Result<Duration, String>)>),
 }
@@ -53,7 +53,7 @@ impl<J: DiskJob> PerDiskWorkers<J> {
             let now = self.clock.now();
             self.workers = self.workers.drain(..).map(|worker| worker.start_if_due(now)).collect();
             if self.is_any_step_running() || self.is_any_disk_failing() {
-                timeout_at(self.next_due_at(), self.wait_for_next_step()).await.unwrap_or(Ok(()))?;
+                timeout_at(self.next_due_at(), self.wait_for_finished_step()).await.unwrap_or(Ok(()))?;
             }
 
             if !self.is_any_disk_failing() {
@@ -73,21 +73,21 @@ impl<J: DiskJob> PerDiskWorkers<J> {
 
         for disk in disks {
             if !self.workers.iter().any(|worker| Arc::ptr_eq(&disk, &worker.disk)) {
-                let state = State::Pausing(create_job(Arc::clone(&disk)), self.clock.now());
+                let state = WorkerState::Pausing(create_job(Arc::clone(&disk)), self.clock.now());
                 self.workers.push(Worker { disk, state, is_failing: false });
             }
         }
     }
 
-    async fn wait_for_next_step(&mut self) -> Result<(), String> {
+    async fn wait_for_finished_step(&mut self) -> Result<(), String> {
         poll_fn(|cx| {
             let mut poll_result = Poll::Pending;
             for worker in &mut self.workers {
-                let State::Running(step) = &mut worker.state else { continue };
+                let WorkerState::Running(step) = &mut worker.state else { continue };
                 let Poll::Ready((job, outcome)) = step.poll_unpin(cx) else { continue };
                 worker.is_failing = outcome.is_err();
                 worker.state =
-                    State::Pausing(job, self.clock.now() + *outcome.as_ref().unwrap_or(&DISK_JOB_POLL_INTERVAL));
+                    WorkerState::Pausing(job, self.clock.now() + *outcome.as_ref().unwrap_or(&DISK_JOB_POLL_INTERVAL));
                 outcome.map_err(|error| format!("{}: {error}", worker.disk.path().display()))?;
                 poll_result = Poll::Ready(Ok(()));
             }
@@ -114,21 +114,21 @@ impl<J: DiskJob> Worker<J> {
     /// When the next step starts, or `None` during a step.
     fn due_at(&self) -> Option<Instant> {
         match self.state {
-            State::Pausing(_, due_at) => Some(due_at),
-            State::Running(_) => None,
+            WorkerState::Pausing(_, due_at) => Some(due_at),
+            WorkerState::Running(_) => None,
         }
     }
 
     fn start_if_due(self, now: Instant) -> Self {
         let state = match self.state {
-            State::Pausing(mut job, due_at) if due_at <= now || job.should_wake() => {
+            WorkerState::Pausing(mut job, due_at) if due_at <= now || job.should_wake() => {
                 let step = async move {
                     let outcome = job.step().await;
                     (job, outcome)
                 };
-                State::Running(step.boxed())
+                WorkerState::Running(step.boxed())
             }
-            state @ (State::Pausing(..) | State::Running(_)) => state,
+            state @ (WorkerState::Pausing(..) | WorkerState::Running(_)) => state,
         };
 
         Self { state, ..self }

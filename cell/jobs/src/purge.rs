@@ -52,7 +52,7 @@ impl PurgeRequests {
     }
 
     /// Returns the next account, in round-robin order, whose purge should continue.
-    fn next_after(&self, last_account: Option<AccountId>, now: Instant) -> Option<(AccountId, PurgeProgress)> {
+    fn next_account_after(&self, last_account: Option<AccountId>, now: Instant) -> Option<(AccountId, PurgeProgress)> {
         let requests = self.0.lock();
         let from = last_account.map_or(Bound::Unbounded, Bound::Excluded);
         let round_robin = requests.range((from, Bound::Unbounded)).chain(requests.iter());
@@ -74,7 +74,7 @@ pub struct PurgeProgress {
     /// Objects, old versions and delete markers deleted so far.
     pub deleted_versions: u64,
     /// The bucket that was deleted last.
-    pub last_bucket: Option<String>,
+    pub last_deleted_bucket: Option<String>,
     /// Versions that object lock protects.
     pub locked_versions: u64,
     /// Whether nothing is left, or only locked versions and their buckets.
@@ -90,7 +90,7 @@ pub struct PurgeProgress {
 
 impl PurgeProgress {
     /// Returns the next command, which deletes a page of versions, or the bucket once it is empty. Returns `None` at
-    /// the end. Only a suspended account is purged, since it receives no writes.
+    /// the end. An account is purged only if it is suspended, because it then receives no writes.
     fn next_command<R: StateReader>(
         &mut self,
         view: &IndexView<R>,
@@ -142,7 +142,7 @@ impl PurgeProgress {
                 results.into_iter().map(|result| result.map(drop)).collect()
             }
             Ok(_) => {
-                self.last_bucket = Some(self.current_bucket.clone());
+                self.last_deleted_bucket = Some(self.current_bucket.clone());
                 return Ok(());
             }
             // An object was written just before the account was suspended, or another node is purging the account too.
@@ -205,7 +205,8 @@ impl Job for PurgeJob {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let index = &self.cx.index;
         let clock = &self.cx.env.clock;
-        let Some((account, mut progress)) = self.purge_requests.next_after(self.last_account, clock.now()) else {
+        let Some((account, mut progress)) = self.purge_requests.next_account_after(self.last_account, clock.now())
+        else {
             return Ok(PURGE_POLL_INTERVAL);
         };
         self.last_account = Some(account);
@@ -337,11 +338,11 @@ mod tests {
     fn accounts_are_purged_round_robin_and_only_while_requested() {
         let purge_requests = PurgeRequests::default();
         let now = Clock::system().now();
-        assert_eq!(purge_requests.next_after(None, now), None);
+        assert_eq!(purge_requests.next_account_after(None, now), None);
         purge_requests.request(account(1), now);
         purge_requests.request(account(2), now + PURGE_REQUEST_TTL / 2);
 
-        let next = |last_account, now| purge_requests.next_after(last_account, now).map(|(account, _)| account);
+        let next = |last_account, now| purge_requests.next_account_after(last_account, now).map(|(account, _)| account);
         assert_eq!([next(None, now), next(Some(account(1)), now)], [Some(account(1)), Some(account(2))]);
         assert_eq!(next(Some(account(2)), now), Some(account(1)));
         assert_eq!(next(Some(account(2)), now + PURGE_REQUEST_TTL), Some(account(2)));

@@ -16,8 +16,8 @@ pub struct RepairEstimate {
     pub bytes_per_second: Option<u64>,
     /// `None` if it cannot be estimated, which includes the case that no disk can accept some of the missing shards.
     pub seconds_left: Option<u64>,
-    /// Queued chunks that had exactly one reachable copy, or no redundant shard, when the current round of repair
-    /// started.
+    /// The number of queued chunks that had exactly one reachable copy, or no redundant shard, when the current round
+    /// of repair started.
     pub chunks_without_redundancy: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct UnplaceableShards {
 /// The findings of the census and of repair.
 #[derive(Debug, Default)]
 pub(crate) struct RedundancyState {
-    /// The values of the counters at the last census that queued every missing copy.
+    /// The values of the trigger counters at the last census that queued every missing copy for repair.
     pub counters_when_fully_queued: Option<CensusTriggerCounters>,
     /// The missing bytes that the running census has counted but not queued yet, with the counter values at the start
     /// of that census.
@@ -60,7 +60,7 @@ pub(crate) struct RedundancyState {
     pub unplaceable_shards: Option<UnplaceableShards>,
     /// The unplaceable shards that the running census has found so far.
     pub unplaceable_shards_so_far: Option<UnplaceableShards>,
-    /// The mean length of the queued chunks in the current round.
+    /// The mean length of the queued chunks in the current round of repair.
     pub mean_chunk_bytes: Option<u64>,
     pub chunks_without_redundancy: u64,
     /// Repaired bytes, in intervals of one second.
@@ -107,10 +107,11 @@ impl RedundancyState {
 impl JobStats {
     /// Returns the number of copies and shards that this node is missing. After a change of nodes or disks, returns
     /// `None` until a census has found all of them.
-    pub fn missing_copies(&self, chunks: &ChunkStore) -> Option<u64> {
+    pub fn total_missing_count(&self, chunks: &ChunkStore) -> Option<u64> {
         let are_all_queued =
             self.redundancy.lock().counters_when_fully_queued == Some(CensusTriggerCounters::from_store(chunks));
-        (are_all_queued && self.has_census_for(chunks.topology().as_ref())).then(|| self.known_missing_count(chunks))
+        (are_all_queued && self.has_census_for_topology(chunks.topology().as_ref()))
+            .then(|| self.known_missing_count(chunks))
     }
 
     /// Returns the number of missing copies and shards that have been found so far.
@@ -123,7 +124,7 @@ impl JobStats {
 
     /// Estimates when this node will hold all its copies.
     pub fn repair_estimate(&self, chunks: &ChunkStore, now: Instant) -> RepairEstimate {
-        let missing_count = self.missing_copies(chunks);
+        let missing_count = self.total_missing_count(chunks);
         let trigger_counters = CensusTriggerCounters::from_store(chunks);
         let mut redundancy = self.redundancy.lock();
         let queued_count = chunks.repair_queue().missing_local_count() as u64;

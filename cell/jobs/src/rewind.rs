@@ -1,5 +1,5 @@
 //! Advances running rewinds, which return an account's data to an earlier time. Accounts are served in round-robin
-//! order, one page per step. Runs only on the leader; the index stores the progress of each rewind.
+//! order, one page (batch of changes) per step. Runs only on the leader; the index stores the progress of each rewind.
 
 use super::{IndexError, Job, execute, read_blocking};
 use bulkhead_cell_index::{
@@ -33,12 +33,13 @@ pub enum RewindError {
     Claim(ClaimError),
 }
 
-/// The next account after `last_account` with a running rewind, or else the first.
+/// Returns the next account after `last_account` that has a running rewind, with that rewind. Wraps around to the first
+/// such account.
 fn next_running_rewind(
     view: &dyn StateReader,
     last_account: Option<AccountId>,
 ) -> Result<Option<(AccountId, Rewind)>, StoreError> {
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let after =
         last_account.map(|last_account| [keys::undo::running_rewind_marker(last_account).key, vec![0]].concat());
     for from in after.into_iter().chain([keys::undo::RUNNING_REWIND_PREFIX.into()]) {
@@ -53,8 +54,8 @@ fn next_running_rewind(
 }
 
 /// Protects against data loss in rewinds that were started with data format 12, which cannot pause lifecycle rules or
-/// preserve replication rules. If the page would revert the settings of an existing bucket whose rules have changed, it
-/// is replaced with a page that reports a failure.
+/// preserve replication rules. If the page would revert the settings of an existing bucket whose lifecycle or
+/// replication rules have changed, it is replaced with a page that reports a failure.
 fn fail_page_if_rules_changed(
     view: &dyn StateReader,
     account: AccountId,

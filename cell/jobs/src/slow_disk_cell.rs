@@ -5,7 +5,7 @@
 use bulkhead_cell_chunks::{
     ChunkDirectories, ChunkId, ChunkStore, DiskFactory, LocalStore, LocalStoreConfig, Topology,
     disk::{DiskSpeed, FaultyDisk, IoSimulator, SlowDisk},
-    remote::LoopbackTransport,
+    peer_transport::LoopbackTransport,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
 use bulkhead_service::{Env, env::SimulatedDiskDelay};
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 pub const DISKS_PER_NODE: usize = 6;
-/// With its header and CRC, a chunk fills one page, so that consecutive records are adjacent.
+/// With its header and CRC, a chunk fills one 4 KiB page, so that consecutive chunks are adjacent on disk.
 pub const CHUNK_LEN: u32 = 4_028;
 pub const DISK_SPEED: DiskSpeed = DiskSpeed { bytes_per_second: 512 << 10, seek_time: Duration::from_millis(8) };
 
@@ -40,7 +40,7 @@ impl SlowDiskCell {
         let env = Env::simulated(clock, rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
         let members = [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(|(node, az)| Member {
             node: NodeId(node),
-            az: az.parse().expect("a label"),
+            az: az.parse().expect("a valid name"),
             peer_address: ([127, 0, 0, 1], 1).into(),
         });
 
@@ -57,7 +57,7 @@ impl SlowDiskCell {
             let directories = ChunkDirectories {
                 first_dir: paths[0].clone(),
                 additional_dirs: paths[1..].to_vec(),
-                first_accepts_writes: true,
+                first_dir_accepts_writes: true,
             };
             let config = LocalStoreConfig { node: member.node, extent_bytes: 1 << 20, chunk_bytes: CHUNK_LEN };
             let local_store =

@@ -1,6 +1,6 @@
 //! Reserves disk space for startup in a placeholder file, which a node deletes when its disk is full.
 //!
-//! Opening the index and the log writes to the disk. Without space for that the node could not start, and only a
+//! Opening the index and the Raft log writes to the disk. Without space for that the node could not start, and only a
 //! running node can free space.
 //!
 //! The nodes of a development fleet share one disk. While that disk has ample space, each node reserves only enough to
@@ -29,9 +29,9 @@ pub struct StartupReserve {
     /// The free space that ordinary writes must leave, in addition to this file.
     disk_reserve_bytes: u64,
     tasks: Tasks,
-    /// The index whose WAL determines the size of the file. Without one, the file has its full size.
+    /// The index replica whose WAL determines the size of the file. If this is `None`, the file has its full size.
     index: Option<Replica>,
-    activity: WalActivity,
+    wal_activity: WalActivity,
 }
 
 impl Job for StartupReserve {
@@ -42,8 +42,8 @@ impl Job for StartupReserve {
     async fn step(&mut self) -> io::Result<Duration> {
         let mut startup_reserve = self.clone();
         let resize_task =
-            self.tasks.run_blocking_work(move || startup_reserve.resize().map(|()| startup_reserve.activity));
-        self.activity = resize_task.await.map_err(io::Error::other)??;
+            self.tasks.run_blocking_work(move || startup_reserve.resize().map(|()| startup_reserve.wal_activity));
+        self.wal_activity = resize_task.await.map_err(io::Error::other)??;
 
         Ok(if self.index.is_some() { STARTUP_RESERVE_RESIZE_INTERVAL } else { STARTUP_RESERVE_POLL_INTERVAL })
     }
@@ -51,7 +51,7 @@ impl Job for StartupReserve {
 
 impl StartupReserve {
     pub fn new(dir: &Path, disk_reserve_bytes: u64, tasks: Tasks) -> Self {
-        Self { dir: dir.to_owned(), disk_reserve_bytes, tasks, index: None, activity: WalActivity::default() }
+        Self { dir: dir.to_owned(), disk_reserve_bytes, tasks, index: None, wal_activity: WalActivity::default() }
     }
 
     /// Makes the size of the file follow the WAL of `index`.
@@ -87,8 +87,8 @@ impl StartupReserve {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Creates or resizes the file, and flushes an idle WAL. The file takes space from the disk's reserve only if it
-    /// would otherwise free too little space to flush the WAL.
+    /// Creates or resizes the file, and flushes an idle WAL. The file grows into `disk_reserve_bytes` only if it would
+    /// otherwise be too small for a flush of the WAL.
     fn resize(&mut self) -> io::Result<()> {
         let current_bytes = self.file_bytes();
         let available_bytes = self.free_bytes()?.saturating_add(current_bytes).saturating_sub(self.disk_reserve_bytes);
@@ -102,7 +102,7 @@ impl StartupReserve {
             open()?.set_len(target)?;
         }
 
-        let is_flush_due = wal_bytes.is_some_and(|bytes| self.activity.is_flush_due(bytes));
+        let is_flush_due = wal_bytes.is_some_and(|bytes| self.wal_activity.is_flush_due(bytes));
         match &self.index {
             Some(index) if is_flush_due && available_bytes >= STARTUP_RESERVE_SCALING_FREE_BYTES => index.flush_state(),
             _ => Ok(()),
@@ -120,7 +120,8 @@ impl StartupReserve {
     }
 }
 
-/// The size that the file should have. `available_bytes` is the space beyond the disk's reserve, including the file.
+/// Returns the size that the file should have. `available_bytes` is the free space plus the current size of the file,
+/// minus `disk_reserve_bytes`.
 fn target_bytes(current_bytes: u64, available_bytes: u64, wal_bytes: Option<u64>) -> u64 {
     let wal_based_bytes = wal_bytes.map(|bytes| {
         let rounded = bytes - bytes % STARTUP_RESERVE_STEP_BYTES;

@@ -47,7 +47,8 @@ pub struct ScrubStats {
     pub chunks_total: u64,
     /// The number of damaged chunks that were found.
     pub chunks_damaged: u64,
-    /// The replacement node for which the last [requested](JobStats::request_scrub) pass has finished.
+    /// Identifies the last [requested](JobStats::request_scrub) pass that has finished, by the id of the new node whose
+    /// replacement of another node required it.
     pub scrub_finished_for_node: Option<NodeId>,
 }
 
@@ -57,10 +58,11 @@ pub struct RepairStats {
     pub copies_repaired: u64,
     pub bytes_repaired: u64,
     /// The number of queued chunks of which no node has an intact copy, as of the last round.
-    pub chunks_without_source: u64,
+    pub chunks_without_intact_copy: u64,
 }
 
-/// Extents removed from trash.
+/// Totals for the compacted extents (append-only files of chunks) that were deleted from the trash. A record is one
+/// stored chunk or shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrashRemovalStats {
     pub extents: u64,
@@ -68,20 +70,20 @@ pub struct TrashRemovalStats {
     /// Records that were no longer needed, and their bytes.
     pub dead_records: u64,
     pub dead_bytes: u64,
-    /// Records that are stored elsewhere on this disk.
+    /// Records that compaction had copied to another extent of the same disk.
     pub moved_records: u64,
     /// Records that turned out to be needed, so that their extents were put back into use. A value above 0 indicates a
     /// fault.
     pub reinstated_records: u64,
 }
 
-/// Shared by the jobs and the admin API.
+/// The statistics and shared state of this node's jobs, used by the jobs and the admin API.
 #[derive(Default)]
 pub struct JobStats {
     /// The cell's erasure coding scheme. Never set in a replicated cell.
     pub coding_scheme: OnceLock<ErasureScheme>,
     current: Mutex<JobStatsSnapshot>,
-    /// The cell's nodes when the last complete census started.
+    /// The cell's topology when the last complete census started.
     census_topology: Mutex<Option<Arc<Topology>>>,
     pub(crate) scrub_requested_for_node: Mutex<Option<NodeId>>,
     pub(crate) redundancy: Mutex<RedundancyState>,
@@ -126,14 +128,14 @@ impl JobStats {
         }
     }
 
-    /// `topology` is the topology at the start of this census.
+    /// Records the end of a census. `topology` is the cell's topology at the start of that census.
     pub fn record_census_end(&self, ended_at: Timestamp, topology: Option<Arc<Topology>>) {
         self.current.lock().census.ended_at = Some(ended_at);
         *self.census_topology.lock() = topology;
     }
 
-    /// Whether a complete census was taken under exactly this topology. See also [`Self::missing_copies`].
-    pub fn has_census_for(&self, topology: Option<&Arc<Topology>>) -> bool {
+    /// Whether a complete census has run under exactly this topology. See also [`Self::total_missing_count`].
+    pub fn has_census_for_topology(&self, topology: Option<&Arc<Topology>>) -> bool {
         let census_topology = self.census_topology.lock();
         census_topology
             .as_ref()
@@ -162,8 +164,8 @@ impl JobStats {
         self.current.lock().last_queue_scan = Some(scan_result);
     }
 
-    pub fn set_chunks_without_source(&self, chunks: u64) {
-        self.current.lock().repair.chunks_without_source = chunks;
+    pub fn set_chunks_without_intact_copy(&self, chunks: u64) {
+        self.current.lock().repair.chunks_without_intact_copy = chunks;
     }
 }
 
@@ -175,13 +177,13 @@ mod tests {
     fn missing_chunks_are_known_only_after_census_of_current_topology() {
         let stats = JobStats::default();
         let [previous, current] = [(), ()].map(|()| Arc::new(Topology::new(Vec::new())));
-        assert!(!stats.has_census_for(None));
-        assert!(!stats.has_census_for(Some(&current)));
+        assert!(!stats.has_census_for_topology(None));
+        assert!(!stats.has_census_for_topology(Some(&current)));
         stats.record_census_end(Timestamp(1), Some(Arc::clone(&previous)));
-        assert!(!stats.has_census_for(Some(&current)), "the topology changed during the census");
+        assert!(!stats.has_census_for_topology(Some(&current)), "the topology changed during the census");
         stats.record_census_end(Timestamp(2), Some(Arc::clone(&current)));
-        assert!(stats.has_census_for(Some(&current)));
+        assert!(stats.has_census_for_topology(Some(&current)));
         stats.record_census_end(Timestamp(3), None);
-        assert!(!stats.has_census_for(None) && !stats.has_census_for(Some(&current)));
+        assert!(!stats.has_census_for_topology(None) && !stats.has_census_for_topology(Some(&current)));
     }
 }

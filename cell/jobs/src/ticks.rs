@@ -11,7 +11,7 @@ use bulkhead_service::Env;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The last tick that this node saw, and when it first saw that tick.
+/// Remembers the number of the last tick that this node saw, and when it first saw that tick.
 #[derive(Debug, Default)]
 struct TickTimer {
     last_tick: Option<(u64, Instant)>,

@@ -28,7 +28,7 @@ pub struct UndoLogMaintenance {
     cx: JobContext,
     capacity: Capacity,
     raw_space_budget: Option<RawSpaceBudget>,
-    size: UndoSize,
+    undo_logs_size: UndoSize,
     /// When to scan all logs again, unless the cell fills up first.
     next_scan_at: Instant,
     /// The bytes that the logs may keep, while they are being shortened because the disks are full.
@@ -42,7 +42,7 @@ impl UndoLogMaintenance {
             cx,
             capacity,
             raw_space_budget,
-            size: UndoSize::default(),
+            undo_logs_size: UndoSize::default(),
             bytes_max_during_shortage: None,
         }
     }
@@ -60,8 +60,8 @@ impl Job for UndoLogMaintenance {
         let JobContext { index, settings, chunks, env, grace_period, .. } = &self.cx;
         let bytes_max_during_shortage = self.bytes_max_during_shortage.take();
         let cell_state = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
-        self.size = cell_state.undo_logs.size;
-        metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
+        self.undo_logs_size = cell_state.undo_logs.size;
+        metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.undo_logs_size.bytes as f64);
         if !index.replica().is_leader() || index.replica().format_version() < UNDO_MIN_FORMAT {
             return Ok(UNDO_POLL_INTERVAL);
         }
@@ -98,7 +98,7 @@ impl Job for UndoLogMaintenance {
             reclaim_delay: *grace_period + RECLAIM_DELAY_AFTER_GRACE,
         });
 
-        let is_over_limit = shortage.is_some() || self.size.excess_over(limit) != UndoSize::default();
+        let is_over_limit = shortage.is_some() || self.undo_logs_size.excess_over(limit) != UndoSize::default();
         if cell_state.undo_logs == undo::CellUndoState::default()
             || !is_over_limit && env.clock.now() < self.next_scan_at
         {
@@ -136,12 +136,13 @@ impl Job for UndoLogMaintenance {
     }
 
     fn progress(&self) -> JobProgress {
-        [("bytes", self.size.bytes), ("records", self.size.records)].into()
+        [("bytes", self.undo_logs_size.bytes), ("records", self.undo_logs_size.records)].into()
     }
 }
 
-/// Returns the shortage that remains once erasure-coded blobs have dropped their full copies. Dropping them frees space
-/// as quickly as shortening a log would. `shortage_bytes` and `usage` both count one copy of each blob.
+/// Returns the shortage of disk space that remains once erasure-coded blobs have dropped their full copies. Dropping
+/// them frees space as quickly as shortening an undo log would. `shortage_bytes` and `usage` both count one copy of
+/// each blob.
 fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawSpaceUsage) -> Option<u64> {
     shortage_bytes.checked_sub(usage.copies_and_shards).filter(|remaining_bytes| *remaining_bytes > 0)
 }

@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
     format::METERING_MIN_FORMAT,
     index::IndexHandle,
     keys,
-    metering::{Hour, MeterCommand, VersionCountProgress},
+    metering::{Hour, MeteringCommand, VersionCountProgress},
     traffic::TrafficRecorder,
 };
 use bulkhead_cell_limits::{
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 pub struct UsageMetering {
     traffic: TrafficRecorder,
-    unconfirmed_reports: usize,
+    unconfirmed_report_count: usize,
     /// When expired hourly usage records were last deleted.
     last_expiry_at: Option<Instant>,
     index: IndexHandle,
@@ -32,10 +32,10 @@ pub struct UsageMetering {
 
 impl UsageMetering {
     pub fn new(traffic: TrafficRecorder, index: IndexHandle, env: Env) -> Self {
-        Self { traffic, unconfirmed_reports: 0, last_expiry_at: None, index, env }
+        Self { traffic, unconfirmed_report_count: 0, last_expiry_at: None, index, env }
     }
 
-    async fn execute_command(&self, command: MeterCommand) -> Result<CommandResponse, IndexError> {
+    async fn execute_command(&self, command: MeteringCommand) -> Result<CommandResponse, IndexError> {
         execute(&self.index, Command::Metering(command), self.env.clock.now() + COMMIT_TIMEOUT).await
     }
 
@@ -45,8 +45,8 @@ impl UsageMetering {
         let before = Hour::containing(Timestamp(now.0.saturating_sub(retention_ms)));
         let mut next = Some(Vec::new());
         while let Some(from) = next {
-            next = match self.execute_command(MeterCommand::Expire { before, from }).await? {
-                CommandResponse::ExpiryProgress { resume_key: from } => from,
+            next = match self.execute_command(MeteringCommand::DeleteOldRows { before, from }).await? {
+                CommandResponse::MeteringCleanupProgress { resume_key: from } => from,
                 _ => None,
             };
         }
@@ -70,11 +70,11 @@ impl Job for UsageMetering {
         let mut pause = TRAFFIC_REPORT_INTERVAL;
         if self.index.replica().is_leader() {
             if cell_state.metering_started_at == Timestamp::default() {
-                self.execute_command(MeterCommand::Start).await?;
+                self.execute_command(MeteringCommand::Start).await?;
             }
 
             if version_count_progress != Some(VersionCountProgress::Complete)
-                && self.execute_command(MeterCommand::CountVersions).await?
+                && self.execute_command(MeteringCommand::CountVersions).await?
                     == (CommandResponse::ScanProgress { is_complete: false })
             {
                 pause = VERSION_COUNT_PAUSE;
@@ -88,12 +88,12 @@ impl Job for UsageMetering {
         }
 
         let report_result = self.traffic.report(&self.index, &self.env).await;
-        self.unconfirmed_reports = self.traffic.unconfirmed_report_count().await;
+        self.unconfirmed_report_count = self.traffic.unconfirmed_report_count().await;
         report_result?;
         Ok(pause)
     }
 
     fn progress(&self) -> JobProgress {
-        [("reports_waiting", self.unconfirmed_reports as u64)].into()
+        [("reports_waiting", self.unconfirmed_report_count as u64)].into()
     }
 }

@@ -1,7 +1,7 @@
-//! Starts a worker for each webhook that has due messages. Runs only on the leader.
+//! Starts a delivery worker (an async task) for each webhook that has due messages. Runs only on the leader.
 //!
-//! The job never waits for a worker, so a slow endpoint occupies only its own worker. Keeps no durable state; the next
-//! leader continues from the queues.
+//! The job never waits for a worker, so a slow endpoint occupies only its own worker. It keeps no durable state; the
+//! next leader continues from the webhooks' message queues.
 
 use super::{Job, JobProgress, read_blocking};
 use bulkhead_cell_index::{
@@ -33,7 +33,7 @@ pub struct WebhookDispatcher {
     last_scanned: Option<(AccountId, QueueId)>,
     /// The webhooks that need a worker, each with the earliest time at which its worker may start. They are served in
     /// the order of these times.
-    waiting: BTreeMap<Webhook, Instant>,
+    waiting_webhooks: BTreeMap<Webhook, Instant>,
     workers: BTreeMap<Webhook, oneshot::Receiver<Result<DeliveryStats, OpError>>>,
     delivery_stats: DeliveryStats,
 }
@@ -45,7 +45,7 @@ impl WebhookDispatcher {
             node,
             sender,
             last_scanned: None,
-            waiting: BTreeMap::new(),
+            waiting_webhooks: BTreeMap::new(),
             workers: BTreeMap::new(),
             delivery_stats: DeliveryStats::default(),
         }
@@ -73,7 +73,7 @@ impl WebhookDispatcher {
                     Rejection::AccountMoved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue),
                 )) => {}
                 Err(error) => {
-                    self.waiting.insert(webhook.clone(), self.node.env.clock.now() + WORKER_TIME_SLICE);
+                    self.waiting_webhooks.insert(webhook.clone(), self.node.env.clock.now() + WORKER_TIME_SLICE);
                     outcome = Err(error);
                 }
             }
@@ -84,7 +84,7 @@ impl WebhookDispatcher {
         outcome
     }
 
-    async fn scan(&mut self) -> Result<(), OpError> {
+    async fn find_due_webhooks(&mut self) -> Result<(), OpError> {
         let index = self.node.index.clone();
         let after = self.last_scanned.take();
         let now = self.node.env.clock.wall_time();
@@ -116,7 +116,7 @@ impl WebhookDispatcher {
 
         self.last_scanned = last_queue;
         for webhook in due_webhooks.into_iter().filter(|webhook| !self.workers.contains_key(webhook)) {
-            self.waiting.entry(webhook).or_insert(self.node.env.clock.now());
+            self.waiting_webhooks.entry(webhook).or_insert(self.node.env.clock.now());
         }
         Ok(())
     }
@@ -124,19 +124,19 @@ impl WebhookDispatcher {
     fn start_workers(&mut self) {
         let now = self.node.env.clock.now();
         let tasks = &self.node.env.tasks;
-        let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
+        let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting_webhooks));
         waiting.sort_by_key(|(_, ready_at)| *ready_at);
         for ((account, queue), ready_at) in waiting {
             let account_workers = self.workers.keys().filter(|(other, _)| *other == account).count();
             if ready_at > now || !can_start_worker(account_workers, self.workers.len()) {
-                self.waiting.insert((account, queue), ready_at);
+                self.waiting_webhooks.insert((account, queue), ready_at);
                 continue;
             }
 
             let sender = self.sender.clone();
             let stop_token = tasks.stop_token();
-            let (result_sender, worker) = oneshot::channel();
-            self.workers.insert((account, queue.clone()), worker);
+            let (result_sender, result_receiver) = oneshot::channel();
+            self.workers.insert((account, queue.clone()), result_receiver);
             tasks.spawn("webhook", async move {
                 // The receiver is dropped only when the process stops.
                 stop_token
@@ -163,10 +163,10 @@ impl Job for WebhookDispatcher {
     async fn step(&mut self) -> Result<Duration, OpError> {
         let outcome = self.collect_results();
         if self.node.index.replica().is_leader() {
-            self.scan().await?;
+            self.find_due_webhooks().await?;
             self.start_workers();
         } else {
-            self.waiting.clear();
+            self.waiting_webhooks.clear();
         }
         outcome.map(|()| SCAN_INTERVAL)
     }
@@ -174,7 +174,7 @@ impl Job for WebhookDispatcher {
     fn progress(&self) -> JobProgress {
         let DeliveryStats { delivered, failed, last_failure } = &self.delivery_stats;
         let active = self.workers.len() as u64;
-        let waiting = self.waiting.len() as u64;
+        let waiting = self.waiting_webhooks.len() as u64;
         JobProgress {
             activity: last_failure
                 .as_ref()

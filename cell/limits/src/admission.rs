@@ -7,10 +7,10 @@ use super::{CHUNK_BYTES_MAX, CHUNK_FILL_TIMEOUT, READ_SLICE_BYTES};
 use bulkhead_raft_store::limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_TIMEOUT};
 use std::time::Duration;
 
-/// Keys of one DeleteObjects request, as in S3.
+/// The maximum number of keys in one DeleteObjects request, as in S3.
 pub const DELETE_KEYS_MAX: usize = 1_000;
-/// A request that exceeds a limit is rejected before its signature is verified. One in this many such requests is
-/// verified anyway, and is counted this many times in its account's statistics.
+/// A request that exceeds its account's rate limit is rejected before its signature is verified. One in this many such
+/// requests is verified anyway, and is counted this many times in its account's statistics.
 pub const EARLY_REJECTIONS_PER_SAMPLE: u64 = 8;
 /// The cost of opening a view of the index and making one lookup. Costs are in units of a 4 KiB GET.
 pub const COST_INDEX_READ: u64 = 1;
@@ -81,11 +81,11 @@ pub const LATENCY_TARGET_MIN: Duration = Duration::from_millis(25);
 pub const LATENCY_TARGET_MAX: Duration = Duration::from_secs(1);
 /// Under load, how often concurrency is reduced to measure the lowest latency again.
 pub const LATENCY_CALIBRATION_INTERVAL: Duration = Duration::from_secs(20);
-/// The duration of one latency probe.
+/// How long concurrency stays reduced for one such measurement.
 pub const LATENCY_CALIBRATION_DURATION: Duration = Duration::from_millis(250);
-/// Requests up to this cost are used as latency samples for views and commits.
+/// Requests up to this cost are used as latency samples for index reads and commits.
 pub const LATENCY_SAMPLE_COST_MAX: u64 = 8;
-/// The cost of the download slices that are used as latency samples for reads.
+/// The cost of reading one slice of a response body. Such reads are used as latency samples for reads.
 pub const COST_SLICE_READ: u64 = READ_SLICE_BYTES as u64 / BYTES_READ_PER_UNIT;
 /// The minimum cost of the chunks that are used as latency samples for writes: half of a 4 MiB chunk. Smaller chunks
 /// are not sampled, since several are written at once.
@@ -135,12 +135,12 @@ pub const STANDING_QUEUE_ENDS_AFTER: Duration = Duration::from_millis(100);
 pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
 /// How long a request waits for its client before it releases the units that it holds.
 pub const RELEASE_UNITS_AFTER: Duration = Duration::from_millis(20);
-/// The number of accounts in the statistics of waiting and rejected requests.
+/// The maximum number of accounts in a node's statistics of waiting and rejected requests.
 pub const TOP_ACCOUNTS_MAX: usize = 64;
 /// The period that those statistics cover.
 pub const TOP_ACCOUNTS_WINDOW: Duration = Duration::from_secs(60);
-/// Accounts whose limits a node tracks at once. Idle accounts are dropped; when all are busy, requests of further
-/// accounts are throttled.
+/// The maximum number of accounts whose rate limits a node tracks at once. Idle accounts are dropped; when all are
+/// busy, requests of further accounts are throttled.
 pub const ACCOUNTS_ACTIVE_MAX: usize = 65_536;
 /// The burst size of the rate limits. An account that was idle may at once use as much as its rates allow in this time.
 pub const RATE_LIMIT_BURST: Duration = Duration::from_secs(1);
@@ -170,9 +170,10 @@ const _: () = assert!(
 );
 const _: () =
     assert!(STATUS_REPORT_INTERVAL.as_millis() + STATUS_REPORT_TIMEOUT.as_millis() < BORROWED_RATE_TTL.as_millis());
-/// The maximum number of outstanding loans of an account's rate limit to one peer.
+/// The maximum number of parts of one account's rate limit that a node has lent to one peer at a time.
 pub const LOANS_PER_PEER_MAX: usize = 4;
-/// The maximum number of accounts whose demand one node reports to another. The accounts closest to a limit are chosen.
+/// The maximum number of accounts whose demand (the rate at which they try to use the node) one node reports to
+/// another. The accounts closest to a rate limit are chosen.
 pub const ACCOUNTS_PER_DEMAND_REPORT_MAX: usize = 256;
 /// The maximum size of the message in which a node reports its accounts' demand to a peer.
 pub const DEMAND_REPORT_BYTES_MAX: usize = 32 << 10;
@@ -180,6 +181,7 @@ pub const DEMAND_REPORT_BYTES_MAX: usize = 32 << 10;
 pub const BYTES_PER_DEMAND_UNIT: u64 = 1 << 10;
 /// The longest `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// A node reports the outcomes of requests for this many intervals of this length.
+/// A node reports the counts of recent request outcomes for this many intervals, each of length
+/// [`OUTCOME_INTERVAL_MS`].
 pub const RECENT_OUTCOME_INTERVAL_COUNT: u64 = 6;
 pub const OUTCOME_INTERVAL_MS: u64 = 5_000;

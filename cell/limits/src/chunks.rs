@@ -24,14 +24,15 @@ pub const DIRECT_WRITE_BYTES: usize = 260 << 10;
 pub const CONCURRENT_CHUNK_READS_MAX: usize = 32;
 /// Threads for blocking work, started on demand: tokio's default, plus those that 64 hung disks can hold.
 pub const BLOCKING_THREADS_MAX: usize = 512 + 64 * (CONCURRENT_CHUNK_READS_MAX + 4);
-/// Free space kept for Raft, the index and deletions. No extent is created for ordinary writes, and nothing is added to
-/// the index, unless this and one extent for compaction stay free.
+/// The disk's reserve: free space that is kept for Raft, the index and deletions. No extent is created for ordinary
+/// writes, and nothing is added to the index, unless this and one extent for compaction stay free.
 pub const DISK_RESERVE_BYTES: u64 = (1 << 30) - STARTUP_RESERVE_BYTES;
-/// The part of the reserve that compaction must leave free. It is less than the whole reserve, because the index and
-/// the log keep growing for a while on a full disk. If that growth stopped compaction, deletions could never free
-/// space.
+/// The part of the disk's reserve that compaction must leave free. It is less than the whole reserve, because the index
+/// and the Raft log keep growing for a while on a full disk. If that growth stopped compaction, deletions could never
+/// free space.
 pub const COMPACTION_RESERVE_BYTES: u64 = DISK_RESERVE_BYTES / 2;
-/// The maximum number of chunks that are freed while holding the lock once, because readers wait for that lock.
+/// The maximum number of chunks that are freed or listed while holding the lock on a disk's in-memory chunk index once,
+/// because readers wait for that lock.
 pub const CHUNK_INDEX_BATCH_SIZE: usize = 1_000;
 /// The window in which a disk's latency is measured.
 pub const LATENCY_WINDOW: Duration = Duration::from_secs(60);
@@ -57,7 +58,7 @@ pub const TRASH_EXTENTS_MAX: usize = 4;
 /// this number.
 pub const SPARE_EXTENT_SPACE_DIVISOR: u64 = 32;
 /// A spare file is prefilled with zeros after tenants have filled an extent within this time. With slower writes, the
-/// gain would not be worth the wear on the disk.
+/// gain in write speed would not be worth the wear on the disk.
 pub const PREFILL_TRIGGER_FILL_TIME: Duration = Duration::from_secs(120);
 /// The minimum extent size for prefilling spare files. Smaller extents fill up too quickly for one prefilled spare to
 /// help.
@@ -66,7 +67,7 @@ pub const PREFILLED_EXTENT_BYTES_MIN: u64 = 256 << 20;
 pub const PREFILL_STEP_BYTES: u64 = 512 << 10;
 /// Prefill steps between two rounds of compaction.
 pub const PREFILL_STEPS_MAX: usize = 128;
-/// Chunks that are checked against the index at once, before an extent is removed.
+/// The number of chunks that are checked against the index at once, before an extent is removed from the trash.
 pub const TRASH_CHECK_BATCH_MAX: usize = 1_000;
 /// The number of extents that may fail with I/O errors before the disk accepts no more writes. Each failed extent keeps
 /// its preallocated space until the node restarts.
@@ -83,7 +84,7 @@ pub const DISK_IO_CALL_TICKS_MAX: u64 = 60;
 pub const DISK_PROBE_TICKS: u64 = 10;
 /// How long closing a disk waits for the calls that are running on it.
 pub const DISK_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Extents of a disk that are checked for deletion at each tick.
+/// The number of a disk's extents that are checked at each tick, to detect files that were deleted.
 pub const EXTENTS_CHECKED_PER_TICK: usize = 128;
 /// An empty disk gets at most this many times the writes of an equally busy disk that is nearly full.
 pub const DISK_WEIGHT_RATIO_MAX: u64 = 4;
@@ -105,7 +106,8 @@ pub const REBUILD_HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// Bytes of chunks that reads reconstruct at once. Each takes about twice its size in memory.
 pub const RECONSTRUCTION_MEMORY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= RECONSTRUCTION_MEMORY_BYTES_MAX);
-/// Bytes of reconstructed chunks that are kept for the following slices of downloads.
+/// The maximum size of the chunks reconstructed from shards that are cached, so that a download can read their
+/// remaining slices.
 pub const RECONSTRUCTED_CACHE_BYTES_MAX: usize = 64 << 20;
 /// The number of reconstructed chunks that are cached.
 pub const RECONSTRUCTED_CACHE_CHUNKS_MAX: usize = 128;
@@ -118,7 +120,7 @@ pub const PEER_FAILURES_MAX: u32 = 3;
 pub const FAILED_SPACE_POLLS_MAX: u32 = 30;
 /// How long a failing peer is tried last before it is used normally again.
 pub const PEER_BREAKER_OPEN_DURATION: Duration = Duration::from_secs(1);
-/// Bytes of chunks that peers may be sending at once.
+/// The maximum total size of the chunks that a node receives from peers at once.
 pub const PEER_BODY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= PEER_BODY_BYTES_MAX);
 /// The maximum number of missing copies in the repair queue. The limit applies separately to the copies of this node

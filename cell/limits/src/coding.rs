@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 /// Pause between two passes over a queue of blobs that wait to be coded or to have their copies freed.
-pub const SCAN_INTERVAL: Duration = Duration::from_secs(2);
-/// Queue entries that are read at once, and blobs in one command.
-pub const PAGE_ENTRIES: usize = 512;
-/// Blobs that a node codes before it records them in the index.
-pub const BATCH_BLOBS: usize = 32;
-/// The total length of a batch. A larger blob is a batch of its own.
-pub const BATCH_BYTES: u64 = 256 << 20;
+pub const CODING_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of entries of a coding queue that are read at once, and of blobs in one command.
+pub const CODING_QUEUE_PAGE_ENTRIES: usize = 512;
+/// The maximum number of blobs in a batch, which a node codes before it records them in the index.
+pub const CODING_BATCH_BLOBS_MAX: usize = 32;
+/// The maximum total length of the blobs in a batch. A larger blob is a batch of its own.
+pub const CODING_BATCH_BYTES_MAX: u64 = 256 << 20;
 /// Memory for the chunks that a node is coding. Each takes three times its length.
 pub const CODING_MEMORY_BYTES_MAX: usize = 256 << 20;
 /// Timeout for coding one chunk.
-pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CHUNK_CODING_TIMEOUT: Duration = Duration::from_secs(30);
 /// The coding rate for each disk of a node when the setting `cell.coding` is `gentle`, or while tenants' requests queue
 /// for admission.
 pub const THROTTLED_BYTES_PER_SECOND: u64 = 4 << 20;

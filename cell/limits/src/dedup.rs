@@ -25,15 +25,16 @@ pub const TABLES_CACHED_MAX: usize = 48;
 /// New pieces that an upload remembers to find duplicates within its own body. They cover about 1 GiB.
 pub const RECENT_PIECES_MAX: usize = 16_384;
 
-/// The estimated encoded sizes, in an object's record, of a segment with the original id of its blob, and of a run.
+/// The estimated encoded sizes of two items in an object's record: a segment (a reference to a blob, with the id under
+/// which that blob was encrypted), and a run.
 pub const SEGMENT_METADATA_BYTES: u32 = 48;
 pub const RUN_METADATA_BYTES: u32 = 12;
 /// The maximum size that a manifest may add to the record of one PUT, copy or part. Once it is reached, the rest of the
 /// data is stored without deduplication.
 pub const WRITE_MANIFEST_BYTES_MAX: u32 = 512 << 10;
 const _: () = assert!(WRITE_MANIFEST_BYTES_MAX as usize * 2 <= RAFT_ENTRY_BYTES_MAX);
-/// The maximum size that the manifests of all parts may add to the record of a multipart upload. The record must fit
-/// into one command when the account moves to another cell.
+/// The maximum size that the manifests of all parts may add to the object record of a multipart upload. The record must
+/// fit into one command when the account moves to another cell.
 pub const UPLOAD_MANIFEST_BYTES_MAX: u32 = 1_536 << 10;
 
 /// An object with short runs is read in smaller slices, and more of them at a time.

@@ -11,16 +11,16 @@ pub const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const ROUTE_CHECK_WAIT_MAX: Duration = Duration::from_secs(7);
 /// How long an account counts as in use after its last request.
 pub const ACCOUNT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a check waits for the routers and the control plane together.
+/// How long a route check waits for the routers and the control plane together.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a check waits for one server before it also asks the next.
+/// How long a route check waits for one server before it also asks the next.
 pub const LOOKUP_HEDGE_DELAY: Duration = Duration::from_millis(120);
-/// The number of routers that a check asks before the control plane.
+/// The number of routers that a route check asks before the control plane.
 pub const LOOKUP_ROUTERS_MAX: usize = 3;
 /// The maximum number of accounts in one lookup request when the routes of all accounts are checked.
 pub const LOOKUP_ACCOUNTS_MAX: usize = 10_000;
-/// How long a check waits for the index when there is no router to relay requests to. Long enough to outlast a leader
-/// election.
+/// How long a route check waits for this node's index to catch up when there is no router to relay requests to. Long
+/// enough to outlast a leader election.
 pub const INDEX_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The average time between two requests for the list of routers.
 pub const ROUTER_DISCOVERY_INTERVAL: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ pub const ROUTER_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(6);
 pub const ROUTER_TTL: Duration = Duration::from_secs(600);
 /// The minimum time between two tests of the connection to the routers.
 pub const RELAY_TEST_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between attempts to open the listeners.
+/// The pause between attempts to open the endpoint's listening sockets.
 pub const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of entries in each cache of buckets, keys and accounts.
 pub const CACHE_ENTRIES_MAX: usize = 4_096;

@@ -1,4 +1,4 @@
-//! Bounds of the index, and of the background jobs that only change it.
+//! Limits of the index, and of the background jobs that change nothing but the index.
 
 use super::{EPOCH_ROTATION_INTERVAL, RAFT_ENTRY_BYTES_MAX};
 use std::time::Duration;
@@ -11,7 +11,7 @@ pub const OBJECT_BYTES_MAX: u64 = 5 << 40;
 pub const BUCKETS_PER_ACCOUNT_MAX: u64 = 1_000;
 /// Access keys of one account. Deleting an account deletes them all in one command.
 pub const ACCESS_KEYS_PER_ACCOUNT_MAX: u64 = 100;
-/// Uploads in progress of one account.
+/// Multipart uploads in progress of one account.
 pub const UPLOADS_PER_ACCOUNT_MAX: u64 = 100_000;
 /// The maximum number of leftover rows of a deleted bucket's uploads that one command deletes.
 pub const DELETED_BUCKET_ROWS_PER_COMMAND: usize = 64;
@@ -45,7 +45,8 @@ pub const UPLOAD_EPOCH_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 pub const UPLOAD_EPOCHS_PER_NODE_MAX: usize = 320;
 const _: () =
     assert!(UPLOAD_EPOCH_LIFETIME.as_secs() < UPLOAD_EPOCHS_PER_NODE_MAX as u64 * EPOCH_ROTATION_INTERVAL.as_secs());
-/// Garbage rows that one command deletes. This many fit in one Raft entry.
+/// The number of garbage rows (each lists a blob that is no longer referenced) that one command deletes. This many fit
+/// in one Raft entry.
 pub const GARBAGE_ROWS_PER_COMMAND: usize = 512;
 const _: () = assert!(GARBAGE_ROWS_PER_COMMAND * 32 <= RAFT_ENTRY_BYTES_MAX);
 /// A node that runs a lifecycle pass must report its progress at least this often. Otherwise another node takes over.

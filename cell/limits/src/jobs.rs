@@ -13,7 +13,7 @@ pub const TENANT_LOAD_PERCENT_MAX: u64 = 25;
 /// [`PURGE_POLL_INTERVAL`].
 pub const PURGE_REQUEST_TTL: Duration = Duration::from_secs(60);
 pub const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between polls of the outbox.
+/// Interval between polls of the outbox, the queue of messages that the cell must deliver to the control plane.
 pub const OUTBOX_INTERVAL: Duration = Duration::from_millis(250);
 /// Outbox messages that are sent in one step.
 pub const OUTBOX_MESSAGES_PER_STEP: usize = 32;
@@ -22,7 +22,7 @@ pub const OUTBOX_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two upload epochs of a node. Bytes that were never referenced can be freed only after their epoch
 /// is closed.
 pub const EPOCH_ROTATION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Timeout for opening an epoch.
+/// Timeout for opening an upload epoch.
 pub const EPOCH_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the leader waits beyond [`super::UPLOAD_EPOCH_LIFETIME`] before it closes an epoch that its node has not
 /// closed. If the node has left the cell, the leader waits only this long after the epoch was opened.
@@ -50,8 +50,8 @@ pub const CENSUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The census pauses while this many of the node's missing copies are queued for repair. The rest of the repair queue
 /// is for copies that readers find missing.
 pub const CENSUS_QUEUED_REPAIRS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
-/// The maximum number of chunks without a reachable copy that stay in the repair queue. More of them would keep the
-/// census from queueing repairable chunks.
+/// The maximum number of chunks without a reachable intact copy that stay in the repair queue. More of them would keep
+/// the census from queueing repairable chunks.
 pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = CENSUS_QUEUED_REPAIRS_MAX / 8 * 7;
 /// While the census pauses, chunks with one copy left are still queued, until the repair queue has this many of the
 /// node's missing copies.
@@ -117,16 +117,17 @@ pub const LIFECYCLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a leader waits for a follower to start a pass, so that the leader is free for tenants' writes.
 pub const LIFECYCLE_LEADER_WAIT: Duration = Duration::from_secs(15 * 60);
 /// Due versions in one page of a lifecycle pass: as many as one command deletes.
-pub const EXPIRATIONS_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
-/// A page also ends once its transitions rewrite this many bytes of records. One object can have ten thousand parts.
+pub const LIFECYCLE_ACTIONS_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
+/// A page of a lifecycle pass also ends once its storage class transitions rewrite this many bytes of object records.
+/// One record can list ten thousand parts.
 pub const TRANSITIONED_BYTES_PER_PAGE: usize = 256 << 10;
-/// Timeout for one command of a pass.
+/// Timeout for one command of a lifecycle pass.
 pub const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts for each command of a lifecycle pass.
 pub const LIFECYCLE_ATTEMPTS: usize = 10;
 /// The damaged copies and shards that a node remembers across a restart. Scrub finds any others again.
 pub const SAVED_DAMAGED_CHUNKS_MAX: usize = 32_768;
-/// How many of the saved damaged records are read again before each round of repair.
+/// How many of the remembered damaged copies and shards are verified again before each round of repair.
 pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;
 /// How often a node looks for data disks that have no label yet.
 pub const DISK_LABEL_INTERVAL: Duration = Duration::from_secs(5);

@@ -46,8 +46,8 @@ pub const RAFT_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// The largest body that a blueprint may store in the index. Many must fit one Raft entry, so that entries batch.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(INLINE_BYTES_MAX * 16 <= RAFT_ENTRY_BYTES_MAX);
-/// Timeout for the commit of a request with a body. Counted from the end of the body, since the client decides how long
-/// that takes.
+/// Timeout for committing a command to the index. For a request with a body, it is counted from the end of the body,
+/// since the client decides how long sending takes.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keys that one command deletes. This many fit in one Raft entry, however long they are.
 pub const DELETE_COMMAND_KEYS_MAX: usize = 250;
@@ -79,7 +79,7 @@ pub const IDLE_WAL_SAMPLES: u32 = 10;
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of the request with which the control plane stores, in a cell, the information that it needs for
 /// its own recovery. This includes the list of the fleet's cells.
-pub const FLEET_NOTES_BYTES_MAX: usize = 896 << 10;
+pub const FLEET_RECOVERY_DATA_BYTES_MAX: usize = 896 << 10;
 /// The maximum size of one account's restrictions, as JSON.
 pub const RESTRICTIONS_BODY_BYTES_MAX: usize = 2 << 20;
 /// A page of restrictions includes no further account once it has reached this size.
@@ -90,14 +90,14 @@ pub const ACCOUNTS_NEEDING_ACTION_MAX: usize = 64;
 /// The number of sessions and share links that an account can revoke within eight days. Sign-outs may use at most half
 /// of this limit.
 pub const REVOKED_SESSIONS_MAX: usize = 4_096;
-/// How long a node waits for a peer's part of the cell's summary. The control plane waits twice as long for the whole
-/// summary.
+/// How long a node waits for a peer's part of the status summary that the cell reports to the control plane. The
+/// control plane waits twice as long for the whole summary.
 pub const PEER_SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of a call of the admin API.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extents that a storage report lists individually. The control plane fetches the report every few seconds.
 pub const EXTENTS_LISTED_MAX: usize = 2_048;
-/// How long the sum of the accounts' reservations is cached: counting it reads every account.
+/// How long the total capacity that accounts have reserved is cached. Computing it reads every account.
 pub const RESERVATIONS_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Versions to which lifecycle rules are applied at once.
 pub const LIFECYCLE_ROWS_PER_PAGE: usize = 10_000;

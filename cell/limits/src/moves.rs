@@ -16,18 +16,19 @@ pub const SHARED_SECRETS_MAX: usize = 4_096;
 /// Rows of one page. Applying them delays the writes of other accounts.
 pub const PAGE_ROWS_MAX: usize = 512;
 /// The maximum size of a page's rows and inline bodies, unless it has only one row. The command that imports the page
-/// is larger, because the target adds the original id of each blob.
+/// is larger, because the target cell adds each blob's origin id (the id under which the blob was encrypted).
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 const _: () = assert!(PAGE_BYTES_MAX * 3 <= RAFT_ENTRY_BYTES_MAX);
 /// The maximum size of a page that has a large row of data format 14, such as an object with a manifest. Commands of
 /// that format may be larger.
 pub const LARGE_PAGE_BYTES_MAX: usize = 1_280 << 10;
 const _: () = assert!(LARGE_PAGE_BYTES_MAX * 3 <= bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
-/// The maximum size of an object's record, including the original ids of its blobs. It has a margin because the sizes
-/// of manifests are estimates, and because each part adds a segment, a run and a checksum.
+/// The maximum size of an object's record, including the origin ids of its blobs. It has a margin because the sizes of
+/// manifests are estimates, and because each part adds a segment, a run and a checksum.
 const RECORD_BYTES_MAX: usize = UPLOAD_MANIFEST_BYTES_MAX as usize * 5 / 4 + PART_NUMBER_MAX as usize * 144;
 const _: () = assert!(PAGE_BYTES_MAX * 3 + RECORD_BYTES_MAX <= bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
-/// The space that a row may take in a page beyond its size in the feed: its inline body, later tags, and its bucket.
+/// How much larger a row may be in a page than in its change feed entry. The page adds its inline body, any tags that
+/// were set later, and its bucket.
 pub const ROW_GROWTH_BYTES_MAX: usize = 32 << 10;
 /// A page accepts no further objects or change feed entries once its blobs have this size.
 pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
@@ -35,7 +36,7 @@ pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
 /// shared blobs (packs) already, so they are counted with the object's length, but at least with their own size divided
 /// by this number.
 pub const PAGE_PACK_SIZE_DIVISOR: u64 = 16;
-/// Bytes of the feed that one page covers.
+/// The maximum size of the change feed entries that one page covers.
 pub const PAGE_FEED_BYTES: usize = 2 << 20;
 /// A call adds no further page after this size or time.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -82,7 +83,7 @@ pub const DIGEST_COMMANDS_PER_CALL: usize = 8;
 /// The maximum number of rows, and of chunk bytes, that one call reads when it inspects (verifies) an account's data.
 pub const VERIFY_ROWS_PER_CALL: usize = 256;
 pub const VERIFY_BYTES_PER_CALL: u64 = 16 << 20;
-/// Shared blobs of all accounts that one call of an inspection examines.
+/// The number of shared blobs, from any account, that one such verification call examines.
 pub const VERIFY_SHARED_BLOBS_PER_CALL: usize = 65_536;
 /// How long a transfer waits for a lost chunk to be repaired or found unrecoverable, and how often it reads the chunk
 /// again.
@@ -106,9 +107,10 @@ pub const TAIL_LATENCY_SLOW_STAGES_MIN: u64 = 10;
 /// The interval between checks whether an account's running uploads have finished, before the account is fenced
 /// (blocked) for a move.
 pub const UPLOADS_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Interval between checks for rows of discarded copies, and the pause between two commands that delete some.
-pub const SWEEP_POLL_INTERVAL: Duration = Duration::from_secs(2);
-pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
+/// The interval between checks for leftover rows of discarded account copies, and the pause between two commands that
+/// delete such rows.
+pub const ROW_CLEANUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub const ROW_CLEANUP_PAUSE: Duration = Duration::from_millis(5);
 /// The number of largest accounts that a cell reports.
 pub const LARGEST_ACCOUNTS_MAX: usize = 8;
 

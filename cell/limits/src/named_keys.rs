@@ -38,8 +38,9 @@ pub const PAGE_ENTRIES_RANGE: RangeInclusive<u32> = 1..=1_000;
 pub const PAGE_ENTRIES_DEFAULT: u32 = 100;
 /// The number of keys that one step of the rotation and deletion job reads.
 pub const KEYS_PER_STEP: usize = 100;
-/// Versions that one step reads while it looks for those that are locked and need a key.
-pub const VERSIONS_PER_STEP: usize = 10_000;
+/// The number of object versions that one step reads while it looks for locked ones that still need a key that is
+/// pending deletion.
+pub const OBJECT_VERSIONS_PER_STEP: usize = 10_000;
 /// Pause between two steps of a pass.
 pub const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Pause between two passes over all keys.

@@ -24,10 +24,10 @@ pub const SCAN_FIRST_VERSION_BYTES: usize = 896;
 pub const BATCH_BLOBS_MAX: usize = 64;
 pub const BATCH_USED_BYTES_MAX: u64 = 128 << 20;
 pub const BATCH_RANGES_MAX: usize = 10_000;
-/// Versions that one command relocates.
+/// The number of object versions that one command switches to the replacements of their blobs.
 pub const RELOCATED_VERSIONS_PER_COMMAND: usize = 64;
 // A command must fit into a Raft entry. The last blob can double the number of ranges in a batch, and the packs' tables
-// of contents can double it again.
+// of pieces can double it again.
 const _: () =
     assert!(BATCH_RANGES_MAX * 4 * 16 + RELOCATED_VERSIONS_PER_COMMAND * (KEY_BYTES_MAX + 256) <= RAFT_ENTRY_BYTES_MAX);
 /// Attempts to commit a command, and the pause between them. They outlast an election.

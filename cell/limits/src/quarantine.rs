@@ -6,7 +6,8 @@ use std::time::Duration;
 pub const TRACKED_REQUESTS_MAX: usize = 4_096;
 /// Crashes of nodes that are remembered.
 pub const CRASHES_KEPT_MAX: usize = 16;
-/// Request fingerprints that are remembered for each crash: those of the requests that started last.
+/// The number of requests that are remembered for each crash, each by a fingerprint (hash). The requests that started
+/// last are chosen.
 pub const FINGERPRINTS_PER_CRASH_MAX: usize = 256;
 /// How long a crash is remembered, and how long a request that was in flight during two crashes is rejected.
 pub const QUARANTINE_DURATION: Duration = Duration::from_secs(10 * 60);

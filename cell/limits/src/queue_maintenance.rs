@@ -10,7 +10,7 @@ pub const DUE_QUEUES_PER_ACCOUNT_MAX: usize = 64;
 /// The pause between two commands.
 pub const COMMAND_PAUSE: Duration = Duration::from_millis(5);
 /// Expired messages are deleted this much later, so that one command deletes many. They are not delivered meanwhile.
-pub const SWEEP_DELAY: Duration = Duration::from_secs(1);
+pub const MESSAGE_CLEANUP_DELAY: Duration = Duration::from_secs(1);
 /// How long a loss of messages is reported.
 pub const LOSS_REPORT_DURATION: Duration = Duration::from_secs(3600);
 /// The maximum number of queue problems that a cell lists, in total and per account. Further problems are only counted.

@@ -16,7 +16,8 @@ pub const TOPICS_PER_ACCOUNT_MAX: usize = 100;
 /// Subscriptions of one topic. One command copies a message to all of them.
 pub const SUBSCRIPTIONS_MAX: usize = 32;
 
-/// The bytes of a message's two keys and of RocksDB's overhead. They count against the quota together with its record.
+/// The bytes of the two index row keys of a message, and of RocksDB's overhead. They count against the quota together
+/// with the message's record.
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 80;
 /// An account's messages may use its byte quota divided by this number, and a cell's messages may use its capacity
 /// divided by this number. This is in addition to the space for objects.
@@ -41,7 +42,7 @@ pub const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// connection, and the limit leaves half of the node's connections for S3 requests.
 pub const WAITERS_MAX: usize = 2_048;
 pub const WAITERS_PER_ACCOUNT_MAX: usize = 256;
-/// The interval at which a node checks a queue that has waiters. With many such queues, the interval is
+/// The interval at which a node checks a queue for which requests are waiting. With many such queues, the interval is
 /// [`POLL_INTERVAL_PER_QUEUE`] times their number instead.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);

@@ -45,7 +45,7 @@ pub const MANAGED_POLICY_CHARACTERS_MAX: usize = 10 * 1024;
 /// for users and groups.
 pub const INLINE_POLICIES_CHARACTERS_MAX: usize = 10 * 1024;
 /// Attempts to apply a change of identities when concurrent changes conflict with it.
-pub const IDENTITY_CHANGE_ATTEMPTS: usize = 5;
+pub const ACCOUNT_CONFIG_CHANGE_ATTEMPTS: usize = 5;
 /// Size of a request to IAM or STS.
 pub const IAM_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Bytes and fields of a POST form that precede its file.
@@ -116,9 +116,10 @@ pub const HASH_STEP_BYTES: usize = 256 << 10;
 /// One thread computes MD5 for every this many cores. The other cores are needed to receive, encrypt and store the same
 /// bytes.
 pub const CORES_PER_MD5_THREAD: usize = 2;
-/// Bytes of an object that one read returns.
+/// The size of a slice: the number of bytes of an object that one read returns.
 pub const READ_SLICE_BYTES: u32 = 1 << 20;
-/// The longest cached range that is read on the async runtime: 128 KiB of an object, with its authentication tags.
+/// The longest range in the page cache that is read directly on the async runtime: 128 KiB of an object, with its
+/// authentication tags.
 pub const CACHED_READ_BYTES_MAX: usize = 129 << 10;
 /// Slices of a response body that are read ahead, including the one that the client waits for.
 pub const READ_AHEAD_SLICES: usize = 2;

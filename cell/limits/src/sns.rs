@@ -5,8 +5,8 @@ use std::time::Duration;
 pub const TOPIC_NAME_BYTES_MAX: usize = 256;
 /// The maximum length of a message's subject and of a topic's display name.
 pub const SUBJECT_CHARACTERS_MAX: usize = 100;
-/// The maximum size of an endpoint, a delivery policy or a redrive policy. They are part of the topic's record, which
-/// every publish reads.
+/// The maximum size of a subscription's endpoint, delivery policy or redrive policy. They are part of the topic's
+/// record, which every publish reads.
 pub const ATTRIBUTE_BYTES_MAX: usize = 2_048;
 /// Subscriptions in one page of a listing, as in SNS.
 pub const LISTED_SUBSCRIPTIONS_MAX: usize = 100;

@@ -23,7 +23,7 @@ pub const EXPIRY_COMMANDS_MAX: u64 = 32;
 /// Accounts whose records one step of the job deletes.
 pub const EXPIRY_ACCOUNTS_MAX: usize = 64;
 /// The maximum size of a page of an undo log that is being moved to another cell, unless it has only one record. Values
-/// count twice, because the target adds the original ids of their blobs.
+/// count twice, because the target cell adds the ids under which their blobs were encrypted.
 pub const UNDO_LOG_PAGE_BYTES_MAX: usize = 2 * super::moves::PAGE_BYTES_MAX;
 /// The maximum number of commands that one call from a transfer worker executes to delete leftover undo records from a
 /// copy of an account.
@@ -38,7 +38,8 @@ pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION_INTERVAL.saturati
 /// Records that a point-in-time read follows to find the last tags of a deleted object. With more records, the tags are
 /// unknown.
 pub const TAG_LOOKUP_UNDO_RECORDS_MAX: usize = 128;
-/// Parent folders of a key that a point-in-time read tries as `s3:prefix`.
+/// The number of a key's parent folders that are tried as the value of the condition key `s3:prefix` when a
+/// point-in-time read is authorised.
 pub const PARENT_FOLDERS_TRIED_MAX: usize = 16;
 
 /// The maximum number of index seeks for one page of a listing of deleted objects. The search of one folder gives up

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// How long hourly usage is kept.
 pub const USAGE_RETENTION: Duration = Duration::from_secs(100 * 24 * 3600);
-/// Rows that one command examines to delete old rows, or to count versions.
+/// The number of rows that one command examines to delete expired usage records, or to count noncurrent object
+/// versions.
 pub const SCANNED_ROWS_PER_COMMAND: usize = 1_000;
 /// How often a node reports the requests that it has served. Counts that a node has not reported when it crashes are
 /// lost.
@@ -13,16 +14,17 @@ pub const TRAFFIC_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 pub const FORMAT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Buckets and accounts whose requests a node counts between two reports. Requests of further ones are not counted.
 pub const TRAFFIC_COUNTERS_MAX: usize = 16_384;
-/// Buckets and accounts in one report.
+/// The maximum number of buckets and accounts in one traffic report.
 pub const TRAFFIC_ROWS_PER_COMMAND: usize = 4_096;
-/// Reports that wait for a leader. When there are more, the oldest is lost.
+/// The maximum number of traffic reports that a node keeps while it cannot commit them, for example for lack of a
+/// leader. When there are more, the oldest is lost.
 pub const PENDING_TRAFFIC_REPORTS_MAX: usize = 32;
 /// The pause between two commands of the one-time count of the versions that were written before an upgrade added
 /// version counting.
 pub const VERSION_COUNT_PAUSE: Duration = Duration::from_millis(200);
 /// How often expired hourly usage records are deleted.
 pub const USAGE_EXPIRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Accounts in one response.
+/// The maximum number of accounts in one response to a usage query.
 pub const USAGE_ACCOUNTS_PER_RESPONSE: usize = 100;
 /// Periods in one usage query: the hours of a month, plus one.
 pub const PERIODS_MAX: usize = 745;

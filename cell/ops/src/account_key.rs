@@ -36,12 +36,12 @@ impl NodeContext {
         }
     }
 
-    /// Returns the key of an account, and creates it if there is none. A possibly stale local view is sufficient,
-    /// because the index rejects a write whose data was encrypted with another key.
+    /// Returns the account key, and creates it if there is none. A possibly stale local view is sufficient, because the
+    /// index rejects a write whose data was encrypted with another key.
     ///
     /// # Errors
-    /// Returns [`OpError::AccountKeyUnavailable`] if the key cannot be unwrapped, or the error of the command if the
-    /// key must be created.
+    /// Returns [`OpError::AccountKeyUnavailable`] if the key cannot be unwrapped. If the key must be created, also
+    /// fails if the command that stores it fails.
     pub async fn get_or_create_account_key(
         &self,
         caller: &Caller,
@@ -59,13 +59,14 @@ impl NodeContext {
         }
     }
 
-    /// The id of the account's managed KMS key; `None` if the account has never encrypted anything.
+    /// Returns the id of the account's default KMS key, which the service manages, or `None` if the account has never
+    /// encrypted anything.
     ///
     /// # Errors
     /// Returns [`OpError::AccountKeyUnavailable`] if the account's key cannot be unwrapped.
     pub async fn managed_key_id(&self, account: AccountId) -> Result<Option<NamedKeyId>, OpError> {
         let Some(wrapped_key) = self.index.local_view().account_key(account)? else { return Ok(None) };
-        Ok(Some(super::kms::usage::aws_managed_key(&self.unwrap_key(account, &wrapped_key).await?).key_id))
+        Ok(Some(super::kms::key_use::aws_managed_key(&self.unwrap_key(account, &wrapped_key).await?).key_id))
     }
 
     async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedAccountKey, OpError> {
@@ -95,7 +96,7 @@ impl NodeContext {
 
             let command = Command::EncryptionKey(AccountKeyCommand::Create { account, key });
             let outcome = self.index.execute(
-                RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch },
+                RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_account_and_epoch },
                 command,
                 caller.deadline,
             );
@@ -122,7 +123,7 @@ impl NodeContext {
         }
     }
 
-    /// Returns the key that encrypted an object or an upload in `view`.
+    /// Returns the account key with this id, which has encrypted an object or a multipart upload in `view`.
     pub(super) async fn account_key_by_id(
         &self,
         caller: &Caller,
@@ -141,9 +142,9 @@ impl NodeContext {
     }
 }
 
-/// Awaits work that may wait for Vault. The call releases its share of the concurrency limit meanwhile, so that
-/// accounts whose keys are in memory are served. Boxed, so that this rare future does not enlarge the future of every
-/// call.
+/// Awaits the unwrapping or creation of an account key, which may have to wait for Vault. The request releases its
+/// share of the node's concurrency limit meanwhile, so that accounts whose keys are in memory are served. The future is
+/// boxed, so that this rare case does not enlarge the future of every request.
 fn await_key_operation<'c>(
     caller: &'c Caller,
     work: impl Future<Output = Result<UnwrappedAccountKey, OpError>> + Send + 'c,

@@ -1,7 +1,8 @@
 //! Decides whether a caller may make a call on a bucket or an object. No other module makes that decision.
 //!
-//! The root user of the bucket's owner may do everything that the bucket's policy does not deny. All other callers need
-//! a policy that allows the call: users need an identity policy, and others need the bucket's policy or an ACL.
+//! The root user of the account that owns the bucket may do everything that the bucket's policy does not deny. All
+//! other callers must be allowed explicitly: the account's users by an identity policy, and anyone else by the bucket's
+//! policy or an ACL.
 
 use super::{
     Caller, OpError, acls,
@@ -11,7 +12,7 @@ use super::{
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, ObjectOwnership},
     command::Rejection,
-    encryption::{Encryption, KeyKind, UploadEncryptionHeaders},
+    encryption::{Encryption, EncryptionKeyKind, UploadEncryptionHeaders},
     record::{Bucket, UploadId},
     restrictions::{ConfigItemKind, is_paused_for_bucket},
     version::{ClientVersionId, Tags, VersionAttributes},
@@ -107,7 +108,7 @@ pub fn authorise(
     // DeleteObjects is authorised separately for each object. For the request as a whole, check only that the bucket is
     // accessible to the caller at all.
     if call == Call::DeleteObjects && resource.key.is_none() {
-        reject_if_not_served(view, caller, bucket)?;
+        reject_if_owner_unavailable(view, caller, bucket)?;
         return if is_open_to_caller(&view.bucket_access(bucket.id)?, caller, bucket, resource.bucket) {
             Ok(())
         } else {
@@ -135,7 +136,7 @@ pub fn authorise_action(
     bucket: &Bucket,
     resource: Resource<'_>,
 ) -> Result<(), OpError> {
-    reject_if_not_served(view, caller, bucket)?;
+    reject_if_owner_unavailable(view, caller, bucket)?;
     match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
         AccessVerdict::AllowedByDefault | AccessVerdict::AllowedByAcl => Ok(()),
         // The caller who initiated an upload needs no permission for it. Only an explicit Deny applies.
@@ -172,10 +173,11 @@ pub(super) fn reject_if_explicitly_denied(
 /// Rejects requests from other accounts to a suspended account's bucket. The account's own users are rejected when
 /// their signature is verified.
 ///
-/// Also rejects requests to a bucket of an account that this cell stores only as a copy. The view has checked the epoch
-/// of the account that the request was sent to, but the bucket may belong to another account.
-fn reject_if_not_served(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
-    let routed_account = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
+/// Also rejects requests to a bucket whose owner is fenced for a move, or is stored in this cell only as a copy.
+/// Opening the view has verified only that this cell serves the account to which the request was routed, and the bucket
+/// may belong to another account.
+fn reject_if_owner_unavailable(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
+    let routed_account = caller.routed_account_and_epoch.map_or(caller.account, |(account, _)| account);
     if bucket.owner != routed_account && view.is_fenced_or_copy(bucket.owner)? {
         return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoves));
     }
@@ -364,21 +366,21 @@ struct ResourceAttributes<'f> {
     /// `None` if the object's tags are unknown.
     tags: Option<&'f [(String, String)]>,
     version: Option<ClientVersionId>,
-    /// The encryption of the upload that the call continues.
+    /// The encryption of the multipart upload that the call adds a part to, or completes.
     upload_encryption: Option<&'f Encryption>,
 }
 
 impl ResourceAttributes<'_> {
-    /// Returns the value that the header for `key` had in the request that initiated the upload. The upload's later
-    /// calls do not repeat the header.
+    /// Returns the value of the condition key `key`, if it stands for an encryption header of the request that
+    /// initiated the multipart upload. The upload's later calls do not repeat those headers.
     fn encryption_header_value(&self, key: &Key) -> Option<&str> {
         let Encryption { key_kind: kind, request_headers, .. } = self.upload_encryption?;
         match (key, request_headers, kind) {
-            (Key::Encryption, UploadEncryptionHeaders::AlgorithmOnly, KeyKind::Account) => Some("AES256"),
+            (Key::Encryption, UploadEncryptionHeaders::AlgorithmOnly, EncryptionKeyKind::Account) => Some("AES256"),
             (
                 Key::Encryption,
                 UploadEncryptionHeaders::AlgorithmOnly | UploadEncryptionHeaders::AlgorithmAndKey(_),
-                KeyKind::Named(_),
+                EncryptionKeyKind::Named(_),
             ) => Some("aws:kms"),
             (Key::KmsKeyId, UploadEncryptionHeaders::AlgorithmAndKey(name), _) => Some(name),
             _ => None,
@@ -444,8 +446,8 @@ fn decision_to_result(
     Err(access_denied(Some(Denial { message, explanation })))
 }
 
-/// Like [`decision_to_result`]. If the policies have conditions on the stored object, only callers who may list the
-/// bucket get the exact reason.
+/// Like [`decision_to_result`], for a bucket or object. If the policies have conditions on the stored object, only
+/// callers who may list the bucket get the exact reason for a denial.
 fn bucket_decision_to_result(
     view: &IndexView,
     decision: &Decision,
@@ -479,8 +481,9 @@ fn policies_depend_on_object(
     let requester = &caller.requester;
     let policy =
         access.policy.as_deref().map(|text| requester.policy_cache.bucket_policy(text, resource.bucket)).transpose()?;
-    let any_policy_refers_to =
-        |predicate: fn(&Key) -> bool| requester.caller_policies.any_uses_condition_key(policy.as_deref(), predicate);
+    let any_policy_refers_to = |predicate: fn(&Key) -> bool| {
+        requester.caller_policies.any_policy_uses_condition_key(policy.as_deref(), predicate)
+    };
     Ok(any_policy_refers_to(|key| matches!(key, Key::ExistingObjectTag(_)))
         || (resource.upload_id.is_some() && any_policy_refers_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
 }
@@ -596,7 +599,7 @@ fn selected_version<R: StateReader>(
     Ok(view.object(bucket.id, key)?.map(|past_object| past_object.version().client_version_id()))
 }
 
-/// The caller, with the tags of the bucket if a policy refers to them.
+/// Returns the caller, with the bucket's tags added to its condition values if a policy refers to them.
 fn with_bucket_tags<'c, R: StateReader>(
     view: &IndexView<R>,
     caller: &'c Caller,
@@ -606,7 +609,7 @@ fn with_bucket_tags<'c, R: StateReader>(
     if !caller
         .requester
         .caller_policies
-        .any_uses_condition_key(policy, |key| matches!(key, Key::Tag(TagOwner::Resource | TagOwner::Bucket, _)))
+        .any_policy_uses_condition_key(policy, |key| matches!(key, Key::Tag(TagOwner::Resource | TagOwner::Bucket, _)))
     {
         return Ok(Cow::Borrowed(caller));
     }
@@ -655,7 +658,8 @@ impl ConditionValueSource for RequestValues<'_> {
             Key::ResourceAccount | Key::GlobalResourceAccount => {
                 vec![self.resource_attributes.owner.to_string().into()]
             }
-            // DeleteObjects and copies specify versions outside the query string.
+            // Take the version id from the resource, because DeleteObjects and copies specify it outside the query
+            // string.
             Key::VersionId => {
                 self.resource_attributes.version.map(|version| version_id::format(version).into()).into_iter().collect()
             }
@@ -691,7 +695,7 @@ mod tests {
             account,
             requester: Arc::new(requester),
             request_id,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             deadline,
             admission: None,
             call: None,

@@ -22,8 +22,8 @@ use bulkhead_model::RequestId;
 use bulkhead_s3::Call;
 use tokio::time::Instant;
 
-/// This bit is flipped in the request id when a command is submitted again because its bucket id was stale. With the
-/// same id, the index would return the recorded rejection of the first attempt.
+/// This bit is flipped in the request id when a command is submitted again because its bucket id was stale. If the
+/// request id stayed the same, the index would return the recorded rejection of the first attempt.
 pub(super) const RESUBMITTED_REQUEST_ID_BIT: u128 = 1 << 127;
 
 /// Returns the bucket of `resource`, if the caller may make this call on it.
@@ -42,7 +42,8 @@ pub fn find_authorised<'r>(
     Ok(bucket)
 }
 
-/// A bucket to write into.
+/// A bucket in which the caller is authorised to make a write call, together with the call and the resource that it
+/// changes.
 #[derive(Debug, Clone)]
 pub struct WriteTarget {
     pub bucket: Bucket,
@@ -82,7 +83,7 @@ fn replaces_noncurrent_null_version(view: &IndexView, bucket: &Bucket, key: Opti
     Ok(matches!(view.version(bucket, key, Some(ClientVersionId::Null))?, Some(StoredVersion::Noncurrent(_))))
 }
 
-/// Returns the bucket of `resource` for a write. Its record may be stale.
+/// Authorises a write to `resource`, and returns its bucket. The bucket's record may be stale.
 ///
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
@@ -157,19 +158,19 @@ impl WriteTarget {
 
         let caller = Caller { deadline, ..caller.clone() };
         let view = node.linearizable_view(&caller).await?;
-        let current_bucket = self.find_authorised(&view, &caller)?;
+        let reloaded_bucket = self.find_authorised(&view, &caller)?;
 
         // The bucket was recreated. Do not write to it if it now belongs to another account, or if the caller may now
         // only create objects in it.
-        if current_bucket.owner != self.bucket.owner
-            || may_only_create(&view, &caller, self.call, &current_bucket, self.resource())?
+        if reloaded_bucket.owner != self.bucket.owner
+            || may_only_create(&view, &caller, self.call, &reloaded_bucket, self.resource())?
         {
             return first_result;
         }
         node.execute(
             &caller,
             RequestId(request_id.0 ^ RESUBMITTED_REQUEST_ID_BIT),
-            build_command(current_bucket.id),
+            build_command(reloaded_bucket.id),
             deadline,
         )
         .await
@@ -194,7 +195,8 @@ impl WriteTarget {
         WriteCondition { if_none_match, if_match: requested.if_match.clone() }
     }
 
-    /// Translates the error of a command that used [`Self::effective_condition`].
+    /// Translates the error of a command that used [`Self::effective_condition`]. If the caller may only create
+    /// objects, a failed precondition becomes `AccessDenied`.
     pub fn translate_condition_error(&self, error: OpError) -> OpError {
         match error {
             OpError::Rejected(Rejection::PreconditionFailed) if self.may_only_create => OpError::AccessDenied(None),
@@ -206,7 +208,7 @@ impl WriteTarget {
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] or [`OpError::AclsDisabled`].
-    pub async fn check_attributes(
+    pub async fn authorise_version_attributes(
         &self,
         node: &NodeContext,
         caller: &Caller,
@@ -258,7 +260,7 @@ impl WriteTarget {
         if check(&node.index.local_view()).is_ok() { Ok(()) } else { check(&node.linearizable_view(caller).await?) }
     }
 
-    /// Returns the bucket of the same name in `view`.
+    /// Looks up this target's bucket by name in `view`, and authorises the call again.
     ///
     /// # Errors
     /// Fails in the same cases as [`authorise_write`].

@@ -3,10 +3,10 @@
 use super::{Caller, NodeContext, OpError, bucket};
 use bulkhead_cell_index::{
     access::{BucketAccess, CorsRules},
+    access_logging::LoggingConfig,
     encryption::BucketEncryption,
     keys,
     lifecycle::Lifecycle,
-    logging::LoggingConfig,
     notification::NotificationRules,
     replication::ReplicationConfig,
     version::{BucketMode, Tags},

@@ -9,7 +9,7 @@ use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 use tokio::time::Instant;
 
-/// The policies of a caller, and its attributes that policies can test.
+/// The policies of a caller, and those attributes of the caller that policy conditions can test.
 #[derive(Debug, Clone, Default)]
 pub struct CallerPolicies {
     /// The policies of a user and its groups, or of a role.
@@ -26,7 +26,11 @@ pub struct CallerPolicies {
 impl CallerPolicies {
     /// Returns whether one of these policies, or the resource's policy, refers to a condition key that `predicate`
     /// accepts.
-    pub(super) fn any_uses_condition_key(&self, resource_policy: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
+    pub(super) fn any_policy_uses_condition_key(
+        &self,
+        resource_policy: Option<&Policy>,
+        predicate: fn(&Key) -> bool,
+    ) -> bool {
         self.identity_policies
             .iter()
             .chain(&self.session_policy)
@@ -110,8 +114,8 @@ pub struct Caller {
     /// Makes writes idempotent: a retry under the same id gets the recorded outcome.
     pub request_id: RequestId,
     /// The account and its epoch according to the router. The call fails with `AccountMoved` if the account has a
-    /// different epoch in this cell.
-    pub routed_epoch: Option<(AccountId, Epoch)>,
+    /// different epoch in this cell. `None` if the call was not routed.
+    pub routed_account_and_epoch: Option<(AccountId, Epoch)>,
     /// Deadline for reads and writes of the index. After a streamed body the commit gets a new one
     /// ([`bulkhead_cell_limits::COMMIT_TIMEOUT`]), because the client decides how long the body takes.
     pub deadline: Instant,
@@ -126,7 +130,7 @@ impl Caller {
             account,
             requester: Arc::new(requester),
             request_id,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             deadline,
             admission: None,
             call: None,

@@ -1,8 +1,8 @@
 //! Changes a setting of a bucket: PutBucketVersioning and similar calls.
 
 use super::{
-    Caller, NodeContext, OpError, bucket, context::unexpected_response_error, logging, notifications, replication,
-    upgrade,
+    Caller, NodeContext, OpError, access_logging, bucket, context::unexpected_response_error, notifications,
+    replication, upgrade,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse},
@@ -27,18 +27,18 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         target.check_acl(node, caller, grants).await?;
     }
     if let BucketChange::Logging(Some(logging)) = &change {
-        logging::check_target(node, caller, target.bucket.owner, &bucket, logging).await?;
+        access_logging::check_target_bucket(node, caller, target.bucket.owner, &bucket, logging).await?;
     }
     if !replication::should_apply_bucket_change(node, caller, &bucket, &change).await? {
         return Ok(());
     }
 
     if matches!(change, BucketChange::Encryption { .. }) {
-        upgrade::require_format(node, caller, change.required_format(), "Server-side encryption").await?;
+        upgrade::require_data_format(node, caller, change.required_format(), "Server-side encryption").await?;
     } else if matches!(change, BucketChange::Deduplication { .. }) {
-        upgrade::require_format(node, caller, change.required_format(), "Deduplication").await?;
+        upgrade::require_data_format(node, caller, change.required_format(), "Deduplication").await?;
     } else if change.required_format() >= V14 {
-        upgrade::require_format(node, caller, change.required_format(), "This bucket configuration").await?;
+        upgrade::require_data_format(node, caller, change.required_format(), "This bucket configuration").await?;
     }
 
     if let BucketChange::Notifications { rules, sends_test_event } = &change {

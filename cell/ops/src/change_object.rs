@@ -38,7 +38,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         target.check_acl(node, caller, grants).await?;
     }
     if change == ObjectChange::RestoreObject {
-        upgrade::require_format(node, caller, V14, "RestoreObject").await?;
+        upgrade::require_data_format(node, caller, V14, "RestoreObject").await?;
     }
 
     let build_command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };

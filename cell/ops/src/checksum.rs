@@ -62,7 +62,7 @@ pub fn supports_kind(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::hasher::ChecksumHasher;
+    use bulkhead_cell_index::checksum_hasher::ChecksumHasher;
 
     /// Check values from the catalogue of CRC algorithms, the FIPS and RFC that define the hashes, and xxHash's
     /// documentation.

@@ -5,9 +5,9 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::{self, WriteTarget},
     context::unexpected_response_error,
-    data_keys::{RequestedEncryption, ResponseEncryption, check_customer_key, check_matches_upload},
+    data_keys::{RequestedEncryption, ResponseEncryption, check_customer_key, check_encryption_matches_upload},
     error::DigestKind,
-    read::Expiry,
+    read::LifecycleExpiry,
     uploads,
 };
 use bulkhead_cell_index::{
@@ -27,12 +27,13 @@ pub struct Request {
     /// The parts in the order in which the client listed them.
     pub parts: Vec<RequestedPart>,
     pub condition: WriteCondition,
-    /// The client's checksum of the whole object: raw bytes, without the `-<parts>` of a composite one.
+    /// The client's checksum of the whole object, as raw bytes. The `-<part count>` suffix of a composite checksum is
+    /// not included.
     pub checksum: Option<(ChecksumAlgorithm, Vec<u8>)>,
     /// The value of `x-amz-checksum-type`. If present, it must match the upload's checksum type.
     pub checksum_kind: Option<ChecksumKind>,
     /// The object's size according to the client, from `x-amz-mp-object-size`.
-    pub expected_len: Option<u64>,
+    pub declared_len: Option<u64>,
     pub encryption: RequestedEncryption,
 }
 
@@ -52,7 +53,7 @@ pub struct Response {
     pub checksum: Option<Checksum>,
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
-    pub expiry: Option<Expiry>,
+    pub expiry: Option<LifecycleExpiry>,
     pub encryption: Option<ResponseEncryption>,
 }
 
@@ -71,7 +72,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         Ok(upload) => {
             let view = node.index.local_view();
             let stored_encryption = upload.encryption.as_ref();
-            check_matches_upload(&request.encryption, stored_encryption)?;
+            check_encryption_matches_upload(&request.encryption, stored_encryption)?;
 
             // As in S3, the customer's key (SSE-C) is required here only if the upload has checksums. Some clients,
             // such as rclone, do not send it with this call.
@@ -106,7 +107,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             condition: target.effective_condition(&request.condition),
             listed_parts: checked_parts.listed_parts.clone(),
             declared_checksum: checked_parts.checksum.clone(),
-            declared_len: request.expected_len,
+            declared_len: request.declared_len,
         })
     };
 
@@ -120,7 +121,8 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             let filter_input = FilterInput { key: &request.key, len, tags: &checked_parts.tags };
             let view = node.index.local_view();
             let now = node.env.clock.wall_time();
-            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, node.day_length.day_length())?;
+            let expiry =
+                LifecycleExpiry::for_object(&view, &target.bucket, &filter_input, now, node.day_length.day_length())?;
             let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })
         }
@@ -154,7 +156,7 @@ async fn find_completed_object(
         };
         object.etag == expected_etag
             && object.modified_at.plus(CLOCK_SKEW_MAX) >= request.upload_id.initiated_at()
-            && request.expected_len.is_none_or(|len| len == object.len)
+            && request.declared_len.is_none_or(|len| len == object.len)
             && request.checksum.as_ref().is_none_or(matches_checksum)
     };
 
@@ -252,7 +254,7 @@ mod tests {
             condition: WriteCondition::default(),
             checksum: None,
             checksum_kind: None,
-            expected_len: None,
+            declared_len: None,
             encryption: RequestedEncryption::default(),
         }
     }

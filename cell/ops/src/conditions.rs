@@ -17,7 +17,7 @@ pub struct ReadConditions {
     pub if_range: Option<IfRange>,
 }
 
-/// `If-Range`: unless the object still matches, all of it is sent instead of the range.
+/// The `If-Range` condition. If the object no longer matches it, the whole object is sent instead of the range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IfRange {
     Etag(EtagMatch),
@@ -135,7 +135,7 @@ mod tests {
         use ReadCondition::{IfMatch, IfModifiedSince, IfNoneMatch, IfUnmodifiedSince};
         let any = || Some(EtagMatch::Any);
 
-        // If-Match, If-None-Match, If-Modified-Since, If-Unmodified-Since
+        // The first four columns are If-Match, If-None-Match, If-Modified-Since and If-Unmodified-Since.
         for (if_match, if_none_match, if_modified_since, if_unmodified_since, expected) in [
             (None, None, None, None, Proceed),
             (same_etag(), None, None, None, Proceed),

@@ -1,11 +1,11 @@
-//! The parts of a node that the calls use, and the helpers with which a call submits a command and takes a view of the
-//! index.
+//! The components of a node that API calls use, and the helpers with which a call submits a command and obtains a view
+//! of the index.
 
 use super::{
-    Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT, budget::MemoryBudgets,
-    control_plane_client::ControlPlaneClient, encryption::Keyring, faults::FaultInjector, grantees::CanonicalIdCache,
-    initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool, outcomes::RequestOutcomes,
-    queues::LongPollWaiters, streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy,
+    Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT, control_plane_client::ControlPlaneClient, encryption::Keyring,
+    faults::FaultInjector, grantees::CanonicalIdCache, journal::Journals, md5_pool::Md5Pool,
+    memory_budget::MemoryBudgets, queues::LongPollWaiters, request_counts::RecentRequestCounts,
+    streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy, upload_initiator::InitiatorTagger,
 };
 use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
@@ -13,10 +13,10 @@ use bulkhead_cell_index::{
     access_key_uses::AccessKeyUseBuffer,
     cell_key::CellKey,
     command::{Command, CommandResponse, Rejection},
-    day::DayLengthSource,
+    day_length::DayLengthSource,
     format::{MOVES_MIN_FORMAT, V14},
     index::{IndexHandle, RequestMetadata},
-    keys::recorded_outcomes,
+    keys::shared_family,
     move_state::UNSERVED_EPOCH,
     record::UploadId,
     traffic::TrafficRecorder,
@@ -63,17 +63,18 @@ pub struct NodeContext {
     pub access_key_uses: AccessKeyUseBuffer,
     /// Counts the requests that were served.
     pub traffic: TrafficRecorder,
-    pub request_outcomes: RequestOutcomes,
-    /// `None` on a simulated node, which has no files.
+    pub recent_request_counts: RecentRequestCounts,
+    /// The node's journals of requests, for auditing and access logs. `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
     pub cell_key: CellKey,
-    /// Computes the tag in an upload id that identifies the upload's initiator, for multipart uploads that were started
-    /// before the cell supported account moves. Newer uploads use a per-account tagger.
+    /// Computes the tag in an upload id that identifies the upload's initiator, using the cell key. It applies to
+    /// multipart uploads that were started before the cell supported account moves. Newer uploads use the account's
+    /// secret instead.
     pub legacy_initiator_tagger: InitiatorTagger,
     pub streamed_uploads: StreamedUploads,
     pub long_poll_waiters: LongPollWaiters,
     /// Maps the canonical ids in ACLs to accounts.
-    pub canonical_ids: CanonicalIdCache,
+    pub canonical_id_cache: CanonicalIdCache,
 }
 
 impl NodeContext {
@@ -111,13 +112,13 @@ impl NodeContext {
             settings: LiveSettings::default(),
             access_key_uses: AccessKeyUseBuffer::default(),
             traffic: TrafficRecorder::default(),
-            request_outcomes: RequestOutcomes::default(),
+            recent_request_counts: RecentRequestCounts::default(),
             journals: None,
             cell_key: CellKey::new([0; 32]),
             legacy_initiator_tagger: InitiatorTagger::default(),
             streamed_uploads: StreamedUploads::default(),
             long_poll_waiters: LongPollWaiters::default(),
-            canonical_ids: CanonicalIdCache::default(),
+            canonical_id_cache: CanonicalIdCache::default(),
         }
     }
 
@@ -164,7 +165,7 @@ impl NodeContext {
         self.index.replica().format_version() >= MOVES_MIN_FORMAT
     }
 
-    /// A new id for an upload that `caller` initiates in a bucket of `owner`.
+    /// Returns a new id for a multipart upload that `caller` initiates in a bucket of `owner`.
     pub(super) fn new_upload_id(
         &self,
         owner: AccountId,
@@ -175,11 +176,11 @@ impl NodeContext {
         } else {
             &self.legacy_initiator_tagger
         };
-        Ok(initiator_tagger.tag(self.index.generate_upload_id(), caller))
+        Ok(initiator_tagger.add_tag(self.index.generate_upload_id(), caller))
     }
 
     /// Whether `caller` initiated an upload in a bucket of `owner`.
-    pub(super) fn is_initiator(
+    pub(super) fn is_upload_initiator(
         &self,
         owner: AccountId,
         upload_id: UploadId,
@@ -221,18 +222,24 @@ impl NodeContext {
         command: Command,
         deadline: Instant,
     ) -> Result<CommandResponse, OpError> {
-        let metadata = RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_epoch };
+        let request_metadata =
+            RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_account_and_epoch };
         // Attach the details of the request for event notifications even if the bucket seems to have no notification
         // rules, since the node's local view of the rules may be stale.
-        let needs_event_cause = command.can_produce_events() && self.index.replica().format_version() >= V14;
-        let event_cause = if needs_event_cause { super::notifications::event_cause(caller) } else { None };
-        let rejection = match self.index.execute_with_request_details(metadata, event_cause, command, deadline).await? {
+        let needs_request_details = command.can_produce_events() && self.index.replica().format_version() >= V14;
+        let request_details =
+            if needs_request_details { super::notifications::request_details_for_events(caller) } else { None };
+        let rejection = match self
+            .index
+            .execute_with_request_details(request_metadata, request_details, command, deadline)
+            .await?
+        {
             Ok(response) => return Ok(response),
             Err(rejection) => rejection,
         };
 
         if let Rejection::UploadEpochClosed { blob } = &rejection {
-            self.index.on_epoch_closed(blob.epoch);
+            self.index.on_upload_epoch_closed(blob.epoch);
         }
         Err(rejection.into())
     }
@@ -240,7 +247,7 @@ impl NodeContext {
     /// A linearizable view of the index. Fails with `AccountMoved` if the account's epoch is not the one that the
     /// router sent.
     pub(super) async fn linearizable_view(&self, caller: &Caller) -> Result<IndexView, OpError> {
-        if let Some(routed_epoch) = caller.routed_epoch {
+        if let Some(routed_epoch) = caller.routed_account_and_epoch {
             return self.view_at_routed_epoch(routed_epoch, caller.request_id, caller.deadline).await;
         }
         let view = self.index.linearizable_view(caller.deadline).await?;
@@ -270,7 +277,7 @@ impl NodeContext {
             return Ok(view);
         }
 
-        match (recorded_outcomes::by_request(request_id).get(view.reader())?, account_record) {
+        match (shared_family::outcome_by_request(request_id).get(view.reader())?, account_record) {
             (None, _) => Err(Rejection::AccountMoved { current_epoch }.into()),
             (Some(_), Some(_)) => Ok(view),
             (Some(_), None) => {
@@ -280,13 +287,14 @@ impl NodeContext {
     }
 }
 
-/// The recorded outcome of this request id, if it was executed before. A retry must get that outcome, not an error
-/// caused by the first attempt's effect.
+/// Returns the recorded outcome of the caller's request, if it was executed before. A retry must get that outcome, not
+/// an error caused by the first attempt's effect. If the command was resubmitted because of a stale bucket id, the
+/// outcome of the second submission is returned.
 pub(super) fn recorded_outcome(
     view: &IndexView,
     caller: &Caller,
 ) -> Result<Option<Result<CommandResponse, Rejection>>, OpError> {
-    let read_outcome_record = |request_id| recorded_outcomes::by_request(request_id).get(view.reader());
+    let read_outcome_record = |request_id| shared_family::outcome_by_request(request_id).get(view.reader());
     let first_outcome = read_outcome_record(caller.request_id)?.map(|record| record.outcome);
     let resubmitted_record = match &first_outcome {
         Some(Err(Rejection::NoSuchBucket)) => {

@@ -7,7 +7,7 @@ use super::{
     context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, CustomerKey, ObjectLocation, RequestedEncryption, ResponseEncryption},
     put_object::{self, NewObject},
-    read::{self, Expiry},
+    read::{self, LifecycleExpiry},
     retention,
     staged_data::{CopySource, ObjectWriter},
     upgrade, validate,
@@ -63,7 +63,7 @@ pub struct Request {
     /// Whether the request specifies a storage class, which makes it legal to copy an object onto itself.
     pub has_storage_class: bool,
     /// The checksum algorithm of the new object. `None` selects the source's algorithm.
-    pub checksum: Option<ChecksumAlgorithm>,
+    pub checksum_algorithm: Option<ChecksumAlgorithm>,
     /// Write condition on the destination.
     pub condition: WriteCondition,
     /// The new object's tags; `None` copies those of the source.
@@ -71,7 +71,7 @@ pub struct Request {
     /// The retention, legal hold and ACL of the new object, which are never copied from the source. Any tags in this
     /// value are ignored in favour of `tags`.
     pub locks_and_acl: VersionAttributes,
-    /// The encryption of the new object. The source's is never copied.
+    /// The encryption of the new object. The source's encryption settings are never copied.
     pub encryption: RequestedEncryption,
 }
 
@@ -83,7 +83,7 @@ pub struct Response {
     pub version: Option<VersionId>,
     /// The version that was copied, if its bucket has versioning.
     pub source_version: Option<ClientVersionId>,
-    pub expiry: Option<Expiry>,
+    pub expiry: Option<LifecycleExpiry>,
     pub encryption: Option<ResponseEncryption>,
 }
 
@@ -100,7 +100,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         metadata_directive: directive,
         headers,
         has_storage_class,
-        checksum,
+        checksum_algorithm: checksum,
         condition,
         tags,
         locks_and_acl,
@@ -109,7 +109,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let is_self_copy = source.bucket == bucket && source.key == key;
     let changes_object = directive == MetadataDirective::Replace
@@ -156,14 +156,14 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     if tags.is_none() {
-        record_copy_of_stale_tags(node, caller, &view, &source, &target).await?;
+        record_copy_if_tags_may_be_stale(node, caller, &view, &source, &target).await?;
     } else if is_self_copy {
         record_tag_replacement(node, caller, &view, &target).await?;
     }
 
     let attributes =
         VersionAttributes { tags: tags.unwrap_or_else(|| object.attributes.tags.clone()), ..locks_and_acl };
-    target.check_attributes(node, caller, &attributes).await?;
+    target.authorise_version_attributes(node, caller, &attributes).await?;
     let len = object.len;
     let selected_key = data_keys::select_key_for_write(node, caller, &target, &encryption, true).await?;
     let object_writer = ObjectWriter {
@@ -171,16 +171,16 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         caller,
         target: &target,
         data_key: selected_key.key.as_ref(),
-        part_number_and_manifest_bytes: None,
+        part_number_and_used_manifest_bytes: None,
     };
-    let stored_body = object_writer.copy(view, copy_source, 0..len, algorithm).await?;
+    let staged_data = object_writer.copy(view, copy_source, 0..len, algorithm).await?;
 
     let put_object::Response { etag, modified_at, checksum, version, expiry, encryption, .. } =
         put_object::commit_object(
             node,
             caller,
             &target,
-            stored_body,
+            staged_data,
             NewObject { key, headers, condition, attributes, selected_key },
         )
         .await?;
@@ -190,7 +190,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
 /// Records a copy between two buckets if the source's tags may be outdated, which can happen after a recovery from data
 /// loss. The record prevents the copied tags from granting access through the destination bucket's policy.
-pub(super) async fn record_copy_of_stale_tags(
+pub(super) async fn record_copy_if_tags_may_be_stale(
     node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
@@ -269,7 +269,8 @@ pub(super) async fn open_source(
     let location_and_encryption =
         (ObjectLocation { owner: bucket.owner, bucket: &source.bucket, key: &source.key }, object.encryption.as_ref());
     let data_key =
-        data_keys::load_object_key(node, caller, view, location_and_encryption, source.customer_key.as_ref()).await?;
+        data_keys::load_object_data_key(node, caller, view, location_and_encryption, source.customer_key.as_ref())
+            .await?;
 
     match conditions::evaluate(&source.conditions, &object.etag, object.modified_at, node.env.clock.wall_time()) {
         ConditionResult::Proceed => Ok((CopySource { bucket, object, data_key }, version)),

@@ -25,7 +25,7 @@ use bulkhead_s3::Call;
 use bulkhead_transfer::AccountPresence;
 
 /// The claim id for a bucket whose name was not claimed at the control plane. Real claim ids begin at 1.
-pub const UNCLAIMED: ClaimId = ClaimId(0);
+pub const NO_CLAIM: ClaimId = ClaimId(0);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
@@ -64,7 +64,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     if owner.is_reserved_for_testing() {
-        let command = Command::CreateBucket { name, owner, claim: UNCLAIMED, location, changes };
+        let command = Command::CreateBucket { name, owner, claim: NO_CLAIM, location, changes };
         return match node.execute(caller, request_id, command, caller.deadline).await? {
             CommandResponse::BucketCreated { .. } => Ok(()),
             other => Err(unexpected_response_error(&other)),
@@ -120,8 +120,8 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
 /// Checks whether the new bucket may replace another account's bucket of the same name in this cell. That is allowed
 /// only if the other account is served elsewhere and this cell holds just a copy of it, or if that account is no longer
-/// in this cell. An account that was fenced here by a failover may have object versions that no other cell has, so its
-/// bucket must be kept.
+/// in this cell. If the other account is fenced here (this cell stopped serving it, for example in a failover), it may
+/// have object versions that no other cell has, so its bucket must be kept.
 async fn check_may_replace_bucket(node: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
     // Check the local state first, to avoid a linearizable read. It may be stale, but any conflicting bucket is old
     // enough to appear in it.
@@ -157,8 +157,8 @@ fn check_acl(changes: &[BucketChange]) -> Result<(), OpError> {
     Ok(())
 }
 
-/// Whether to release the name after this rejection. The name is not released if the bucket exists, the account has
-/// moved to another cell, or the claim is already fenced.
+/// Whether to release the claimed name after this rejection. The name is not released if the caller already owns the
+/// bucket, the account has moved to another cell, or the claim is already fenced.
 fn should_release_name(rejection: &Rejection) -> bool {
     !matches!(rejection, Rejection::BucketAlreadyOwnedByYou | Rejection::AccountMoved { .. } | Rejection::ClaimFenced)
 }
@@ -172,7 +172,7 @@ async fn release_unused_name(node: &NodeContext, caller: &Caller, name: &str, cl
     match node
         .index
         .execute(
-            RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch },
+            RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_account_and_epoch },
             resolve_command,
             caller.deadline,
         )

@@ -4,7 +4,7 @@ use super::{
     Caller, NodeContext, OpError, bucket, checksum,
     context::unexpected_response_error,
     data_keys::{self, RequestedEncryption, ResponseEncryption},
-    read::Expiry,
+    read::LifecycleExpiry,
     retention, upgrade, validate,
 };
 use bulkhead_cell_index::{
@@ -33,7 +33,7 @@ pub struct Response {
     pub upload_id: UploadId,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// When a lifecycle rule will abort the upload.
-    pub expiry: Option<Expiry>,
+    pub expiry: Option<LifecycleExpiry>,
     pub encryption: Option<ResponseEncryption>,
 }
 
@@ -52,11 +52,11 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let checksum = resolve_checksum_type(algorithm, kind)?;
     let target = bucket::authorise_write(node, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
-    target.check_attributes(node, caller, &attributes).await?;
+    target.authorise_version_attributes(node, caller, &attributes).await?;
     retention::check_date_in_future(node, caller, attributes.retention).await?;
 
     let selected_key = data_keys::select_key_for_write(node, caller, &target, &requested_encryption, true).await?;
@@ -81,7 +81,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             let expiry = lifecycle.as_ref().and_then(|lifecycle| {
                 lifecycle.upload_expiry(&key, upload_id.initiated_at(), node.day_length.day_length())
             });
-            let expiry = expiry.map(|(expires_at, rule)| Expiry { expires_at, rule_id: rule.id.clone() });
+            let expiry = expiry.map(|(expires_at, rule)| LifecycleExpiry { expires_at, rule_id: rule.id.clone() });
             let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption.as_ref());
             Ok(Response { upload_id, checksum, expiry, encryption })
         }

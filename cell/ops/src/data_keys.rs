@@ -7,11 +7,12 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::WriteTarget,
     encryption::{Secret, UnwrappedAccountKey, blocks::BlobCipher},
-    kms::usage::{self, KeyPurpose, KeyUseContext, MANAGED_KEY_ALIAS},
+    kms::key_use::{self, KeyPurpose, KeyUseContext, MANAGED_KEY_ALIAS},
 };
 use bulkhead_cell_index::{
     encryption::{
-        BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyRef, UploadEncryptionHeaders,
+        BucketEncryption, DefaultKey, Encryption, EncryptionContext, EncryptionKeyKind, NamedKeyRef,
+        UploadEncryptionHeaders,
     },
     record::{BlobId, Etag},
     view::IndexView,
@@ -87,13 +88,13 @@ impl ResponseEncryption {
     /// Returns `None` for an object that is not encrypted.
     pub(super) fn from_stored(node: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
         Some(match &encryption?.key_kind {
-            KeyKind::Account => Self::SseS3,
-            KeyKind::Named(key_ref) => Self::SseKms {
+            EncryptionKeyKind::Account => Self::SseS3,
+            EncryptionKeyKind::Named(key_ref) => Self::SseKms {
                 arn: key_ref.key_id.arn(&node.arn_region(owner), owner),
                 context: key_ref.context.clone(),
                 uses_bucket_key: key_ref.uses_bucket_key,
             },
-            KeyKind::Customer { .. } => Self::SseC,
+            EncryptionKeyKind::Customer { .. } => Self::SseC,
         })
     }
 }
@@ -109,12 +110,12 @@ pub struct DataKey {
 impl DataKey {
     /// Returns the data key for SSE-S3.
     pub(super) fn from_account_key(key: UnwrappedAccountKey) -> Self {
-        Self { encryption: Encryption::new(key.id, KeyKind::Account), secret: key.secret }
+        Self { encryption: Encryption::new(key.id, EncryptionKeyKind::Account), secret: key.secret }
     }
 
     fn from_customer_key(account_key: &UnwrappedAccountKey, key: &CustomerKey) -> Self {
         let secret = account_key.secret.derive("customer key", &key.0);
-        let kind = KeyKind::Customer { key_check_value: secret.derive_bytes("check", &[]) };
+        let kind = EncryptionKeyKind::Customer { key_check_value: secret.derive_bytes("check", &[]) };
         Self { encryption: Encryption::new(account_key.id, kind), secret }
     }
 
@@ -135,8 +136,8 @@ impl DataKey {
     /// must not reveal the content of an object whose key the caller lacks.
     pub(super) fn etag(&self, md5_etag: Etag) -> Etag {
         match self.encryption.key_kind {
-            KeyKind::Account => md5_etag,
-            KeyKind::Named(_) | KeyKind::Customer { .. } => {
+            EncryptionKeyKind::Account => md5_etag,
+            EncryptionKeyKind::Named(_) | EncryptionKeyKind::Customer { .. } => {
                 Etag { md5: self.secret.derive_bytes("etag", &md5_etag.md5), ..md5_etag }
             }
         }
@@ -160,7 +161,7 @@ impl ObjectLocation<'_> {
     }
 }
 
-/// The key for a new object.
+/// The encryption key that was selected for a new object.
 pub(super) struct SelectedKey {
     /// `None` until all nodes of the cell can read encrypted objects.
     pub key: Option<DataKey>,
@@ -173,7 +174,7 @@ pub(super) struct SelectedKey {
 ///
 /// If the request specifies no encryption and this node sees no default KMS key for the bucket, SSE-S3 is selected
 /// without a round trip to the leader. The commit fails if that information was stale. A call that is costly to retry
-/// should set `must_read_current_default` to read the bucket's current settings instead.
+/// should set `must_reload_default_encryption` to read the bucket's current settings instead.
 ///
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`], [`OpError::Kms`], [`OpError::AccessDenied`] or
@@ -183,17 +184,17 @@ pub(super) async fn select_key_for_write(
     caller: &Caller,
     target: &WriteTarget,
     requested: &RequestedEncryption,
-    must_read_current_default: bool,
+    must_reload_default_encryption: bool,
 ) -> Result<SelectedKey, OpError> {
     // As in S3, access logs use SSE-S3 regardless of the bucket's default.
     let is_access_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
-    let uses_account_key = match requested.method {
+    let uses_sse_s3 = match requested.method {
         Some(EncryptionMethod::SseS3) => true,
-        None => is_access_log || !(target.bucket.encryption.has_default_kms_key() || must_read_current_default),
+        None => is_access_log || !(target.bucket.encryption.has_default_kms_key() || must_reload_default_encryption),
         Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) => false,
     };
 
-    if uses_account_key && node.supports_encryption() {
+    if uses_sse_s3 && node.supports_encryption() {
         let key = DataKey::from_account_key(node.get_or_create_account_key(caller, target.bucket.owner).await?);
         return Ok(SelectedKey {
             key: Some(key),
@@ -254,10 +255,10 @@ pub(super) fn data_key_from_named_key(
 
     let key_use_context =
         key_use_context(node, caller, view, account_key, context_with_arn(&context, location, uses_bucket_key))?;
-    let key_version = usage::key_for_encryption(&key_use_context, key_name, purpose)?;
-    let secret = bind_to_context(&key_version.secret, &context);
+    let key_version = key_use::key_for_encryption(&key_use_context, key_name, purpose)?;
+    let secret = derive_secret_for_context(&key_version.secret, &context);
     let key_ref = NamedKeyRef { key_id: key_version.key_id, version: key_version.version, context, uses_bucket_key };
-    Ok(DataKey { encryption: Encryption::new(account_key.id, KeyKind::Named(Box::new(key_ref))), secret })
+    Ok(DataKey { encryption: Encryption::new(account_key.id, EncryptionKeyKind::Named(Box::new(key_ref))), secret })
 }
 
 /// Returns the secret of a stored object without checking policies, for internal work such as a backup or a restore.
@@ -265,23 +266,23 @@ pub(super) fn data_key_from_named_key(
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn secret_bypassing_policies(
+pub fn object_secret_for_internal_use(
     view: &IndexView,
     account_key: &UnwrappedAccountKey,
-    kind: &KeyKind,
+    kind: &EncryptionKeyKind,
 ) -> Result<Option<Secret>, OpError> {
     let key_ref = match kind {
-        KeyKind::Account => return Ok(Some(account_key.secret.clone())),
-        KeyKind::Customer { .. } => return Ok(None),
-        KeyKind::Named(key_ref) => key_ref,
+        EncryptionKeyKind::Account => return Ok(Some(account_key.secret.clone())),
+        EncryptionKeyKind::Customer { .. } => return Ok(None),
+        EncryptionKeyKind::Named(key_ref) => key_ref,
     };
 
-    let managed_key = usage::aws_managed_key(account_key);
+    let managed_key = key_use::aws_managed_key(account_key);
     let secret = match view.named_key(account_key.account, key_ref.key_id)? {
         Some(key) => account_key.unwrap_named_key_version(&key, key_ref.version).ok(),
         None => (managed_key.key_id == key_ref.key_id).then_some(managed_key.secret),
     };
-    Ok(secret.map(|secret| bind_to_context(&secret, &key_ref.context)))
+    Ok(secret.map(|secret| derive_secret_for_context(&secret, &key_ref.context)))
 }
 
 /// Returns a key with which to re-encrypt an object whose secret this cell lacks. The object was encrypted under
@@ -293,11 +294,13 @@ pub fn secret_bypassing_policies(
 pub fn reencryption_key(
     view: &IndexView,
     (deposed_account_key, current_account_key): (&UnwrappedAccountKey, &UnwrappedAccountKey),
-    kind: &KeyKind,
+    kind: &EncryptionKeyKind,
 ) -> Result<DataKey, OpError> {
-    let KeyKind::Named(key_ref) = kind else { return Ok(DataKey::from_account_key(current_account_key.clone())) };
-    let key_id = if key_ref.key_id == usage::aws_managed_key(deposed_account_key).key_id {
-        usage::aws_managed_key(current_account_key).key_id
+    let EncryptionKeyKind::Named(key_ref) = kind else {
+        return Ok(DataKey::from_account_key(current_account_key.clone()));
+    };
+    let key_id = if key_ref.key_id == key_use::aws_managed_key(deposed_account_key).key_id {
+        key_use::aws_managed_key(current_account_key).key_id
     } else {
         key_ref.key_id
     };
@@ -305,8 +308,8 @@ pub fn reencryption_key(
     let version_count =
         view.named_key(current_account_key.account, key_id)?.map_or(1, |named_key| named_key.wrapped_versions.len());
     let version = u32::try_from(version_count.saturating_sub(1)).unwrap_or(u32::MAX);
-    let kind = KeyKind::Named(Box::new(NamedKeyRef { key_id, version, ..NamedKeyRef::clone(key_ref) }));
-    Ok(match secret_bypassing_policies(view, current_account_key, &kind)? {
+    let kind = EncryptionKeyKind::Named(Box::new(NamedKeyRef { key_id, version, ..NamedKeyRef::clone(key_ref) }));
+    Ok(match object_secret_for_internal_use(view, current_account_key, &kind)? {
         Some(secret) => DataKey { encryption: Encryption::new(current_account_key.id, kind), secret },
         None => DataKey::from_account_key(current_account_key.clone()),
     })
@@ -327,7 +330,7 @@ fn effective_method(requested: &RequestedEncryption, bucket_encryption: &BucketE
 ///
 /// # Errors
 /// Fails like [`check_customer_key`], or with [`OpError::Kms`] or [`OpError::AccessDenied`].
-pub(super) async fn load_object_key(
+pub(super) async fn load_object_data_key(
     node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
@@ -338,7 +341,7 @@ pub(super) async fn load_object_key(
     let Some(encryption) = encryption else { return Ok(None) };
     let account_key = node.account_key_by_id(caller, view, location.owner, encryption.account_key_id).await?;
     let secret = match (&encryption.key_kind, customer_secret) {
-        (KeyKind::Named(key_ref), _) => {
+        (EncryptionKeyKind::Named(key_ref), _) => {
             let key_use_context = key_use_context(
                 node,
                 caller,
@@ -347,13 +350,13 @@ pub(super) async fn load_object_key(
                 context_with_arn(&key_ref.context, location, key_ref.uses_bucket_key),
             )?;
 
-            bind_to_context(
-                &usage::secret_for_decryption(&key_use_context, key_ref.key_id, key_ref.version)?,
+            derive_secret_for_context(
+                &key_use::secret_for_decryption(&key_use_context, key_ref.key_id, key_ref.version)?,
                 &key_ref.context,
             )
         }
-        (KeyKind::Account | KeyKind::Customer { .. }, Some(customer_secret)) => customer_secret,
-        (KeyKind::Account | KeyKind::Customer { .. }, None) => account_key.secret,
+        (EncryptionKeyKind::Account | EncryptionKeyKind::Customer { .. }, Some(customer_secret)) => customer_secret,
+        (EncryptionKeyKind::Account | EncryptionKeyKind::Customer { .. }, None) => account_key.secret,
     };
 
     Ok(Some(DataKey { encryption: encryption.clone(), secret }))
@@ -371,11 +374,12 @@ pub(super) async fn check_customer_key(
     (owner, encryption): (AccountId, Option<&Encryption>),
     customer_key: Option<&CustomerKey>,
 ) -> Result<Option<Secret>, OpError> {
-    let customer_encryption = encryption.filter(|encryption| matches!(encryption.key_kind, KeyKind::Customer { .. }));
+    let customer_encryption =
+        encryption.filter(|encryption| matches!(encryption.key_kind, EncryptionKeyKind::Customer { .. }));
     let (encryption, customer_key) = match (customer_encryption, customer_key) {
         (None, None) => return Ok(None),
-        (None, Some(_)) => return Err(OpError::InvalidRequest(NOT_APPLICABLE_MESSAGE)),
-        (Some(_), None) => return Err(OpError::InvalidRequest(KEY_MISSING_MESSAGE)),
+        (None, Some(_)) => return Err(OpError::InvalidRequest(UNEXPECTED_CUSTOMER_KEY_MESSAGE)),
+        (Some(_), None) => return Err(OpError::InvalidRequest(MISSING_CUSTOMER_KEY_MESSAGE)),
         (Some(encryption), Some(customer_key)) => (encryption, customer_key),
     };
 
@@ -386,27 +390,28 @@ pub(super) async fn check_customer_key(
     if key.encryption.key_kind == encryption.key_kind {
         Ok(Some(key.secret))
     } else {
-        Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
+        Err(OpError::InvalidRequest(ENCRYPTION_MISMATCH_MESSAGE))
     }
 }
 
-const NOT_APPLICABLE_MESSAGE: &str = "The encryption parameters are not applicable to this object.";
-const KEY_MISSING_MESSAGE: &str = "The object was stored using a form of Server Side Encryption. The correct \
+const UNEXPECTED_CUSTOMER_KEY_MESSAGE: &str = "The encryption parameters are not applicable to this object.";
+const MISSING_CUSTOMER_KEY_MESSAGE: &str = "The object was stored using a form of Server Side Encryption. The correct \
     parameters must be provided to retrieve the object.";
-const WRONG_KEY_MESSAGE: &str = "The provided encryption parameters did not match the ones used originally.";
+const ENCRYPTION_MISMATCH_MESSAGE: &str = "The provided encryption parameters did not match the ones used originally.";
 
 /// Checks the encryption parameters of a later call in a multipart upload. Only a customer key has to be repeated, and
 /// the call cannot change the encryption.
 ///
 /// # Errors
 /// Returns [`OpError::InvalidRequest`] if the call specifies a different method than the upload uses.
-pub(super) fn check_matches_upload(
+pub(super) fn check_encryption_matches_upload(
     requested: &RequestedEncryption,
     upload_encryption: Option<&Encryption>,
 ) -> Result<(), OpError> {
     match (&requested.method, upload_encryption.map(|upload| &upload.key_kind)) {
-        (None | Some(EncryptionMethod::SseC(_)), _) | (Some(EncryptionMethod::SseS3), Some(KeyKind::Account)) => Ok(()),
-        (Some(EncryptionMethod::SseKms { key, context }), Some(KeyKind::Named(key_ref)))
+        (None | Some(EncryptionMethod::SseC(_)), _)
+        | (Some(EncryptionMethod::SseS3), Some(EncryptionKeyKind::Account)) => Ok(()),
+        (Some(EncryptionMethod::SseKms { key, context }), Some(EncryptionKeyKind::Named(key_ref)))
             if (context.is_empty() || *context == key_ref.context)
                 && key.as_ref().is_none_or(|key| {
                     key.ends_with(&key_ref.key_id.to_string())
@@ -417,7 +422,7 @@ pub(super) fn check_matches_upload(
             Ok(())
         }
         (Some(EncryptionMethod::SseS3 | EncryptionMethod::SseKms { .. }), _) => {
-            Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
+            Err(OpError::InvalidRequest(ENCRYPTION_MISMATCH_MESSAGE))
         }
     }
 }
@@ -457,6 +462,6 @@ fn context_with_arn(
 
 /// Derives a secret that depends on the client's encryption context, so that decryption requires the same context. The
 /// ARN is not added to the context, so that an object can be copied to another name without being re-encrypted.
-fn bind_to_context(secret: &Secret, context: &EncryptionContext) -> Secret {
+fn derive_secret_for_context(secret: &Secret, context: &EncryptionContext) -> Secret {
     secret.derive("context", &postcard::to_stdvec(context).expect("an encryption context is serializable"))
 }

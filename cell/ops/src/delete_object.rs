@@ -18,6 +18,6 @@ pub struct Request {
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<DeleteResult, OpError> {
     let Request { bucket, object, bypass_governance } = request;
     let request = delete_objects::Request { bucket, objects: vec![object], bypass_governance };
-    let outcomes = delete_objects::delete(node, caller, request).await?;
+    let outcomes = delete_objects::delete_authorised_objects(node, caller, request).await?;
     outcomes.into_iter().next().unwrap_or(Ok(DeleteResult::default()))
 }

@@ -44,11 +44,11 @@ pub async fn run(
     if request.objects.is_empty() || request.objects.len() > DELETE_KEYS_MAX {
         return Err(OpError::MalformedXml("the list must have 1 to 1,000 objects"));
     }
-    delete(node, caller, request).await
+    delete_authorised_objects(node, caller, request).await
 }
 
 /// Deletes the objects that the caller may delete. The others get [`OpError::AccessDenied`].
-pub(super) async fn delete(
+pub(super) async fn delete_authorised_objects(
     node: &NodeContext,
     caller: &Caller,
     request: Request,

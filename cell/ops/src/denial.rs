@@ -85,8 +85,8 @@ pub(crate) fn explain(
         {
             describe_statement(false, statement_ref, policy_sources, resource_policy_holder).to_string()
         }
-        // A statement that is not among the caller's policies belongs to the session policy. This happens for a
-        // federated user that the root user created, whose session policy also serves as its identity policy.
+        // A statement that is not among the caller's policies belongs to the session policy. This happens when the root
+        // user creates a federated user, because that session's policy also serves as its identity policy.
         DecisionReason::Statement(_) | DecisionReason::DeniedBySession => {
             "a statement of the session policy denies it".into()
         }
@@ -115,7 +115,8 @@ pub(crate) fn explain_assume_role_denial(caller: &Caller, action: &str) -> Optio
     })
 }
 
-/// Returns the error that is used both for a missing object and for an object that policies deny because of its tags.
+/// Returns the error that is used both for a missing object and for an object to which policies deny access because of
+/// its tags, so that the caller cannot tell the two cases apart.
 pub(crate) fn hidden_object_error() -> OpError {
     OpError::AccessDenied(Some(Denial {
         message: "Access Denied".into(),

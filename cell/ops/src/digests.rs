@@ -1,5 +1,5 @@
-//! Hashes a body as it arrives: always with MD5 (for the ETag), and with any other algorithms that the client requests.
-//! Compares the results when the body is complete.
+//! Hashes a request body as it arrives: always with MD5 (for the ETag), and with any other algorithms that the client
+//! requests. When the body is complete, the results are compared with the digests that the client declared.
 
 use super::{
     OpError,
@@ -8,7 +8,7 @@ use super::{
     md5_pool::Md5Pool,
 };
 use bulkhead_cell_index::{
-    hasher::ChecksumHasher,
+    checksum_hasher::ChecksumHasher,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag},
 };
 use bulkhead_cell_limits::HASH_STEP_BYTES;
@@ -31,7 +31,7 @@ pub struct BodyDigests {
 /// The running hashes of one body. Large buffers are hashed in the background, because MD5 takes more than a
 /// millisecond per megabyte and would block the async thread.
 pub struct BodyHasher<'a> {
-    pool: &'a Md5Pool,
+    md5_pool: &'a Md5Pool,
     state: State,
     /// The requested checksum, if it is a CRC. A CRC is about as fast as copying the bytes, so it is computed on the
     /// calling thread.
@@ -43,8 +43,8 @@ enum State {
     Busy(oneshot::Receiver<Md5>, Option<JoinHandle<Box<ExtraHashers>>>),
 }
 
-/// The requested hashes other than MD5 and CRCs. Some are slow, so they run outside the MD5 thread pool, where they
-/// would delay other bodies.
+/// The requested hashes other than MD5 and CRCs. They do not run in the MD5 thread pool, because some are slow and
+/// would delay other bodies there.
 struct ExtraHashers {
     sha256: Option<sha2::Sha256>,
     checksum: Option<(ChecksumAlgorithm, ChecksumHasher)>,
@@ -75,12 +75,12 @@ impl ExtraHashers {
 
 impl<'a> BodyHasher<'a> {
     /// Starts MD5, the checksum `algorithm` and, if `needs_sha256` is set, SHA-256.
-    pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, needs_sha256: bool) -> Self {
+    pub fn new(md5_pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, needs_sha256: bool) -> Self {
         let mut checksum = algorithm.map(|algorithm| (algorithm, ChecksumHasher::new(algorithm)));
         let crc = checksum.take_if(|(_, hasher)| matches!(hasher, ChecksumHasher::Crc(..))).map(Box::new);
         let extra_hashers = (needs_sha256 || checksum.is_some())
             .then(|| Box::new(ExtraHashers { sha256: needs_sha256.then(sha2::Sha256::new), checksum }));
-        Self { pool, state: State::Idle(Md5::default(), extra_hashers), crc }
+        Self { md5_pool, state: State::Idle(Md5::default(), extra_hashers), crc }
     }
 
     /// Adds bytes after waiting for the previous bytes to be hashed.
@@ -88,20 +88,20 @@ impl<'a> BodyHasher<'a> {
     /// # Errors
     /// Fails if the process is shutting down.
     pub async fn update(self, bytes: Bytes) -> Result<Self, OpError> {
-        let Self { pool, state, mut crc } = self;
+        let Self { md5_pool, state, mut crc } = self;
         if let Some((_, hasher)) = crc.as_deref_mut() {
             hasher.update(&bytes);
         }
 
         let (mut md5, mut extra_hashers) = state.wait_until_idle().await?;
-        if bytes.len() <= pool.unpooled_bytes_max {
+        if bytes.len() <= md5_pool.unpooled_bytes_max {
             md5.update(&bytes);
             extra_hashers.iter_mut().for_each(|extra_hashers| extra_hashers.update(&bytes));
-            return Ok(Self { pool, state: State::Idle(md5, extra_hashers), crc });
+            return Ok(Self { md5_pool, state: State::Idle(md5, extra_hashers), crc });
         }
 
         let extra_hashers = extra_hashers.map(|extra_hashers| extra_hashers.update_in_background(bytes.clone()));
-        Ok(Self { pool, state: State::Busy(pool.submit_update(md5, bytes), extra_hashers), crc })
+        Ok(Self { md5_pool, state: State::Busy(md5_pool.submit_update(md5, bytes), extra_hashers), crc })
     }
 
     /// Returns the hashes of all added bytes.

@@ -1,12 +1,13 @@
 //! Streams a response body as a series of slices (byte ranges of an object) whose checksums have been verified, with
 //! bounded read-ahead.
 //!
-//! Each read counts against the node's concurrency limit until it finishes. Reads therefore run in separate tasks:
-//! inside the stream they would make progress only while the client reads, so a stalled client would use up the limit.
-//! The first slice is read before the response starts, so an unreadable object produces an error response. A later
-//! failure aborts the connection, which is the only remaining way to notify the client.
+//! Fetching a slice from storage counts against the node's concurrency limit until it finishes. Slices are therefore
+//! fetched in separate tasks: inside the stream they would make progress only while the client consumes data, so a
+//! stalled client would use up the limit. The first slice is fetched before the response starts, so an unreadable
+//! object produces an error response. A later failure aborts the connection, which is the only remaining way to notify
+//! the client.
 
-use super::{OpError, budget::MemoryBudget};
+use super::{OpError, memory_budget::MemoryBudget};
 use bulkhead_service::env::Tasks;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -130,10 +131,10 @@ mod tests {
 
         let budget = MemoryBudget::new(1_000);
         let mut body = open(slices(20), budget.clone(), &Tasks::default(), fetch).await.expect("readable");
-        for read_count in 1..=20 {
+        for received_count in 1..=20 {
             let slice = body.next().await.expect("twenty slices").expect("readable");
-            assert_eq!(u32::from(slice[0]), read_count - 1);
-            assert!(fetch_count.load(Ordering::SeqCst) <= read_count + READ_AHEAD_SLICES as u32);
+            assert_eq!(u32::from(slice[0]), received_count - 1);
+            assert!(fetch_count.load(Ordering::SeqCst) <= received_count + READ_AHEAD_SLICES as u32);
         }
 
         assert!(body.next().await.is_none());
@@ -144,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn slice_holds_memory_until_all_its_buffers_are_dropped() {
         let buffers = vec![Bytes::from("ab"), Bytes::from("c")];
-        let budget = MemoryBudget::without_reserve(100);
+        let budget = MemoryBudget::without_small_body_reserve(100);
         let reads = std::iter::once((3, ready(Ok(buffers.clone()))));
         let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
         let mut received_buffers: Vec<Bytes> = body.try_collect().await.expect("readable");
@@ -183,7 +184,7 @@ mod tests {
         };
 
         for _ in 0..20 {
-            let budget = MemoryBudget::without_reserve(READ_AHEAD_SLICES as u64 * 10);
+            let budget = MemoryBudget::without_small_body_reserve(READ_AHEAD_SLICES as u64 * 10);
             let mut body = open(slices(200), budget, &Tasks::default(), fetch).await.expect("readable");
             let mut previous_slice = None;
             while let Some(slice) = body.next().await {
@@ -226,7 +227,7 @@ mod tests {
 
         timeout(Duration::from_secs(10), wait_for_release)
             .await
-            .expect("reads that run ahead release their admission permits even though the client is not reading");
+            .expect("slices that are fetched ahead release their admission permits even though the client is stalled");
         drop(body);
     }
 

@@ -5,9 +5,9 @@
 
 use super::{
     Caller, NodeContext, OpError, Requester,
+    blob_io::{self, ObjectData, StoredBody},
     body::{Body, DeclaredDigests},
     data_keys::DataKey,
-    store::{self, ObjectData, StoredBody},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
@@ -43,13 +43,13 @@ pub async fn run(
         Layout::Inline(blob) => {
             let body = view.inline_body(*blob)?;
             drop(view);
-            let stored_body = store_inline(node, &caller, &data_key, body).await?;
+            let stored_body = encrypt_inline_body(node, &caller, &data_key, body).await?;
             let layout = stored_body.layout();
             (vec![stored_body], layout)
         }
         Layout::Segments(segments) => {
             drop(view);
-            let stored_bodies = store_segments(node, bucket.owner, &data_key, segments).await?;
+            let stored_bodies = encrypt_segments(node, bucket.owner, &data_key, segments).await?;
             let layout = Layout::Segments(stored_bodies.iter().map(StoredBody::segment).collect());
             (stored_bodies, layout)
         }
@@ -72,7 +72,7 @@ pub async fn run(
     }
 }
 
-async fn store_inline(
+async fn encrypt_inline_body(
     node: &NodeContext,
     caller: &Caller,
     key: &DataKey,
@@ -81,16 +81,16 @@ async fn store_inline(
     let len = u32::try_from(plaintext.len()).unwrap_or(u32::MAX);
     let chunking = ChunkingPolicy { inline_bytes_max: Some(len), ..node.chunking };
     let stored_body =
-        store::store_body(node, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
+        blob_io::store_body(node, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
             .await?;
     let encrypted = stored_body.body.inline_data.clone().unwrap_or_default();
-    require_copy_matches(store::decrypt_inline(key, stored_body.lease.blob(), len.into(), encrypted)? == plaintext)?;
+    require_copy_matches(blob_io::decrypt_inline(key, stored_body.lease.blob(), len.into(), encrypted)? == plaintext)?;
     Ok(stored_body)
 }
 
-/// Encrypts each segment into a separate new blob. The segments cannot be merged, because a blob cannot be larger than
-/// the maximum size of an upload part.
-async fn store_segments(
+/// Encrypts each segment (each blob of the object) into a separate new blob. The segments cannot be merged, because a
+/// blob cannot be larger than the maximum size of an upload part.
+async fn encrypt_segments(
     node: &NodeContext,
     owner: AccountId,
     key: &DataKey,
@@ -104,12 +104,12 @@ async fn store_segments(
         let read = |segment, key| {
             let object_data =
                 ObjectData { layout: Layout::Segments(vec![segment]), manifest: None, len, data_key: key };
-            store::read_for_copy(node, &caller, node.index.local_view(), object_data, 0..len)
+            blob_io::read_for_copy(node, &caller, node.index.local_view(), object_data, 0..len)
         };
 
         let body =
             Body { stream: read(*segment, None).await?, len: Some(len), declared_digests: DeclaredDigests::default() };
-        let stored_body = store::store_body(node, &caller, owner, chunking, Some(key), body).await?;
+        let stored_body = blob_io::store_body(node, &caller, owner, chunking, Some(key), body).await?;
         let read_back = read(stored_body.segment(), Some(key.clone())).await?;
         let md5 = read_back.try_fold(Md5::new(), async |md5, bytes| Ok(md5.chain_update(bytes))).await?.finalize();
         require_copy_matches(md5[..] == stored_body.body.etag.md5)?;

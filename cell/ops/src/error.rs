@@ -32,7 +32,7 @@ pub enum OpError {
     /// A KMS key cannot be used.
     #[error(transparent)]
     Kms(KmsError),
-    /// A client error, with its SQS or SNS error code.
+    /// A call on a queue or topic was invalid. `code` is the SQS or SNS error code.
     #[error("{message}")]
     Messaging { code: &'static str, message: String },
     /// Vault cannot unwrap the account's key. The call was not executed. The router must not try another node, which
@@ -78,7 +78,8 @@ pub enum OpError {
     /// The request is well-formed, but its combination of parameters is not allowed.
     #[error("{0}")]
     InvalidRequest(&'static str),
-    /// The bucket name is a point-in-time alias for a time that the undo log does not cover.
+    /// The bucket name is a point-in-time alias (a name that includes a past time), and the undo log does not cover
+    /// that time.
     #[error("{0}")]
     PointInTimeUnavailable(String),
     /// A list in the request is empty or longer than the schema allows.
@@ -99,7 +100,7 @@ pub enum OpError {
     /// overload all of them.
     #[error("overloaded: {0}")]
     Overloaded(Reason),
-    /// Too few nodes have more free disk space than the reserved minimum. The call was not executed; reads and deletes
+    /// Too few nodes have free disk space beyond the reserved minimum. The call was not executed; reads and deletes
     /// still work.
     #[error("the cell's disks are full")]
     DiskFull,

@@ -1,10 +1,10 @@
 //! The fuzz targets of this crate. Each is defined next to the parsers that it tests.
 
-use crate::{identities, issuers};
+use crate::{identities, identity_tokens};
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 4] = [
     ("queue_values", crate::sqs::fuzz),
-    ("session_tags", issuers::fuzz),
+    ("session_tags", identity_tokens::fuzz),
     ("session_tokens", identities::sessions::fuzz),
     ("sns_attributes", crate::sns::fuzz),
 ];

@@ -26,7 +26,7 @@ pub struct Request {
     pub period_hours: u32,
     /// The number of periods to return, ending with the current one. With 0, the response has no history.
     pub period_count: u32,
-    /// The first bucket of the page.
+    /// The id of the bucket at which the page of the history begins.
     pub first_bucket: BucketId,
     pub max_buckets: usize,
 }

@@ -46,7 +46,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let grants = match &object {
         None => access.acl_grants,
         Some((key, version)) => match read::find_version(&view, &bucket, key, *version) {
-            Ok(stored_object) => stored_object.object.attributes.acl,
+            Ok(object_version) => object_version.object.attributes.acl,
             // A delete marker has no ACL. Always report it as if the request had specified the marker's version id,
             // even if the request was for the current version.
             Err(OpError::Rejected(Rejection::IsDeleteMarker { version, .. })) => {

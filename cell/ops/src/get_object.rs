@@ -6,6 +6,7 @@
 use super::{
     Caller, NodeContext, OpError,
     authorise::mask_not_found,
+    blob_io::{self, ObjectData},
     bucket,
     conditions::ReadConditions,
     data_keys::{self, CustomerKey, ObjectLocation},
@@ -13,7 +14,6 @@ use super::{
     point_in_time,
     range::RangeSpec,
     read::{self, ObjectMetadata, ReadSelection},
-    store::{self, ObjectData},
 };
 use bulkhead_cell_index::version::ClientVersionId;
 use bulkhead_s3::Call;
@@ -55,22 +55,22 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         Some((&key, version)),
     )?;
     let bucket_record = bucket::find_authorised(&view, caller, Call::GetObject, (&bucket, &key, version))?;
-    let stored_object = read::find_version(&view, &bucket_record, &key, version)
+    let object_version = read::find_version(&view, &bucket_record, &key, version)
         .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     let location_and_encryption = (
         ObjectLocation { owner: bucket_record.owner, bucket: &bucket, key: &key },
-        stored_object.object.encryption.as_ref(),
+        object_version.object.encryption.as_ref(),
     );
 
     let data_key =
-        data_keys::load_object_key(node, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
+        data_keys::load_object_data_key(node, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
     let ReadSelection { mut metadata, partial_range: range, byte_range } =
-        read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
-    metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
+        read::select_bytes(&object_version.object, &conditions, range, part_number, node.env.clock.wall_time())?;
+    metadata.fill_from_bucket(node, &view, &bucket_record, &object_version)?;
     metadata.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
 
     let len = byte_range.end - byte_range.start;
-    let body =
-        store::read(node, caller, &view, ObjectData::from_object(stored_object.object, data_key), byte_range).await?;
+    let body = blob_io::read(node, caller, &view, ObjectData::from_object(object_version.object, data_key), byte_range)
+        .await?;
     Ok(Response { metadata, range, len, body })
 }

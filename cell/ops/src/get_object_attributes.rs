@@ -42,15 +42,15 @@ pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> R
     let bucket = bucket::find_authorised(&view, caller, Call::GetObjectAttributes, resource)?;
     authorise(&view, caller, Call::GetObject, &bucket, resource.into())?;
 
-    let stored_object = read::find_version(&view, &bucket, &request.key, request.version)
+    let object_version = read::find_version(&view, &bucket, &request.key, request.version)
         .map_err(|error| mask_not_found(&view, caller, &bucket, &request.bucket, error))?;
-    let owner_and_encryption = (bucket.owner, stored_object.object.encryption.as_ref());
+    let owner_and_encryption = (bucket.owner, object_version.object.encryption.as_ref());
     check_customer_key(node, caller, &view, owner_and_encryption, request.customer_key.as_ref()).await?;
 
-    let mut metadata = ObjectMetadata::from(&stored_object.object);
-    metadata.fill_from_bucket(node, &view, &bucket, &stored_object)?;
+    let mut metadata = ObjectMetadata::from(&object_version.object);
+    metadata.fill_from_bucket(node, &view, &bucket, &object_version)?;
     let mut parts: Vec<_> =
-        stored_object.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();
+        object_version.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();
     let max = request.max_parts.min(LIST_KEYS_MAX);
     let has_more = parts.len() > max;
     parts.truncate(max);

@@ -51,7 +51,7 @@ pub(super) async fn display_names(node: &NodeContext, grants: &Grants) -> Result
     });
 
     let ids: Vec<String> = ids.collect();
-    let cache = &node.canonical_ids;
+    let cache = &node.canonical_id_cache;
     if ids.iter().any(|id| cache.find(id).is_none()) && cache.try_start_scan(node.env.clock.now()) {
         let view = node.index.local_view();
         let accounts = run_blocking(node, move || Ok(inventory::accounts_by_canonical_id(view.reader())?)).await?;

@@ -49,16 +49,16 @@ pub async fn run_for_call(
         Some((&key, version)),
     )?;
     let bucket_record = bucket::find_authorised(&view, caller, call, (&bucket, &key, version))?;
-    let stored_object = read::find_version(&view, &bucket_record, &key, version)
+    let object_version = read::find_version(&view, &bucket_record, &key, version)
         .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     if call == Call::HeadObject {
-        let owner_and_encryption = (bucket_record.owner, stored_object.object.encryption.as_ref());
+        let owner_and_encryption = (bucket_record.owner, object_version.object.encryption.as_ref());
         check_customer_key(node, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
     }
 
     let ReadSelection { mut metadata, partial_range: range, byte_range } =
-        read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
-    metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
+        read::select_bytes(&object_version.object, &conditions, range, part_number, node.env.clock.wall_time())?;
+    metadata.fill_from_bucket(node, &view, &bucket_record, &object_version)?;
 
     // Only HeadObject needs its attributes filtered. Every other call reads one specific attribute and has already been
     // authorised for it.

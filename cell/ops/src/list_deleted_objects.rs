@@ -10,7 +10,7 @@ use super::{
 use bulkhead_cell_index::{
     list::{
         ListQuery,
-        deleted::{DeletedObject, list_deleted},
+        deleted_objects::{DeletedObject, list_deleted},
     },
     point_in_time::PointInTimeBucket,
     undo,
@@ -24,12 +24,12 @@ pub struct Response {
     /// `None` if the account has no undo log.
     pub readable_period: Option<ReadablePeriod>,
     pub objects: Vec<Entry>,
-    pub prefixes: Vec<String>,
+    pub common_prefixes: Vec<String>,
     /// [`Request::start_after`] for the next page; `None` if this is the last.
     pub next_marker: Option<String>,
 }
 
-/// The period that point-in-time aliases can read. Both bounds are inclusive.
+/// The period of past times at which a bucket can be read through a point-in-time alias. Both bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadablePeriod {
     pub days: u16,
@@ -43,11 +43,11 @@ pub struct Entry {
     pub deleted_at: Timestamp,
     /// The last time at which the object existed. `point_in_time_alias` refers to this time.
     pub last_readable_at: Timestamp,
-    /// A point-in-time alias of the bucket that contains the object.
+    /// A point-in-time alias under which the bucket still contains the object.
     pub point_in_time_alias: String,
 }
 
-/// Requires the same permissions as listing a point-in-time alias.
+/// Lists the deleted objects. Requires the same permissions as listing a point-in-time alias.
 ///
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
@@ -87,7 +87,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         Ok(Response {
             readable_period: Some(readable_period),
             objects,
-            prefixes: page.common_prefixes,
+            common_prefixes: page.common_prefixes,
             next_marker: page.next_marker,
         })
     })

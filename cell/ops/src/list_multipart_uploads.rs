@@ -13,9 +13,9 @@ use bulkhead_s3::Call;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
-    /// Empty for all keys.
+    /// Only keys that begin with this prefix are listed. An empty prefix selects all keys.
     pub prefix: String,
-    /// Never `Some("")`.
+    /// The delimiter that groups keys into common prefixes. It is never an empty string.
     pub delimiter: Option<String>,
     /// `key-marker` and `upload-id-marker`. The listing starts after that upload or, without an id, after all uploads
     /// of the key.
@@ -27,7 +27,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub uploads: Vec<Entry>,
-    pub prefixes: Vec<String>,
+    pub common_prefixes: Vec<String>,
     /// The marker for the next page: the key and id of this page's last upload, or its last common prefix without an
     /// id.
     pub next_marker: Option<(String, Option<UploadId>)>,
@@ -63,7 +63,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let UploadsPage { uploads, common_prefixes, next_marker, visited_entries } = page.await?;
     metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
     let next_marker = next_marker.map(|UploadPageMarker { key, upload_id }| (key, upload_id));
-    Ok(Response { uploads: uploads.into_iter().map(to_entry).collect(), prefixes: common_prefixes, next_marker, owner })
+    Ok(Response { uploads: uploads.into_iter().map(to_entry).collect(), common_prefixes, next_marker, owner })
 }
 
 fn to_entry(ListedUpload { key, upload_id, record }: ListedUpload) -> Entry {

@@ -13,9 +13,9 @@ use bulkhead_s3::Call;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
-    /// Empty for all keys.
+    /// Only keys that begin with this prefix are listed. An empty prefix selects all keys.
     pub prefix: String,
-    /// Never `Some("")`.
+    /// The delimiter that groups keys into common prefixes. It is never an empty string.
     pub delimiter: Option<String>,
     /// The listing starts after this key, which comes from `marker`, `start-after`, or [`Response::next_marker`] of the
     /// previous page. If the value is a common prefix, all keys that begin with it are skipped.

@@ -73,8 +73,8 @@ impl Md5Pool {
 
     fn run_worker(&self, mut lanes: Vec<Job>, mut step: impl FnMut(&mut Vec<Job>)) {
         while self.refill_lanes(&mut lanes) {
-            // If a step panics, drop its jobs, which fails their uploads. The thread must continue, because no other
-            // thread would serve the waiting jobs.
+            // If hashing panics, drop the jobs in the lanes, which fails their uploads. The thread must continue,
+            // because no other thread would serve the waiting jobs.
             if catch_unwind(AssertUnwindSafe(|| step(&mut lanes))).is_err() {
                 lanes.clear();
             }
@@ -106,7 +106,7 @@ fn hash_step(lanes: &mut Vec<Job>) {
     }
 
     for Job { md5, remaining_bytes, result_sender } in lanes.extract_if(.., |job| job.remaining_bytes.is_empty()) {
-        // Return the memory to the budget before the upload continues.
+        // Drop the buffer first, so that its memory returns to the node's budget before the upload continues.
         drop(remaining_bytes);
         // Ignore a send error, which only means that the upload was cancelled.
         drop(result_sender.send(md5));

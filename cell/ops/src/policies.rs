@@ -1,4 +1,5 @@
-//! A cache of recently parsed policies, keyed by their text, so that requests do not have to parse them again.
+//! Caches recently parsed policies by their text, so that requests do not have to parse them again. Also checks that
+//! all nodes of the cell can parse a new policy.
 
 use super::OpError;
 use bulkhead_cell_limits::PARSED_POLICY_BYTES_MAX;
@@ -17,7 +18,7 @@ pub struct PolicyCache(Arc<Mutex<CacheState>>);
 ///
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`].
-pub fn check_supported_by_format(policy: &Policy, data_format: u8) -> Result<(), OpError> {
+pub fn check_supported_by_data_format(policy: &Policy, data_format: u8) -> Result<(), OpError> {
     if policy.uses_kms() && data_format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
         return Err(OpError::UpgradeRequired("A policy that refers to KMS"));
     }
@@ -117,7 +118,7 @@ mod tests {
             let text = format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
             let policy = Policy::for_identity(&text).expect("valid");
             assert_eq!(
-                [13, 14].map(|format| check_supported_by_format(&policy, format).is_ok()),
+                [13, 14].map(|format| check_supported_by_data_format(&policy, format).is_ok()),
                 [is_readable_before_v14, true],
                 "{action}"
             );

@@ -6,7 +6,7 @@ use super::{
     bucket::{self, WriteTarget},
     context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, RequestedEncryption, ResponseEncryption, SelectedKey},
-    read::Expiry,
+    read::LifecycleExpiry,
     retention,
     staged_data::{ObjectWriter, SharedData, StagedData},
     upgrade,
@@ -52,7 +52,7 @@ pub struct Response {
     pub checksum: Option<Checksum>,
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
-    pub expiry: Option<Expiry>,
+    pub expiry: Option<LifecycleExpiry>,
     pub encryption: Option<ResponseEncryption>,
 }
 
@@ -62,10 +62,10 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let Request { bucket, key, headers, condition, attributes, encryption, body } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let target = bucket::authorise_write(node, caller, Call::PutObject, (&bucket, &key)).await?;
-    target.check_attributes(node, caller, &attributes).await?;
+    target.authorise_version_attributes(node, caller, &attributes).await?;
     retention::check_date_in_future(node, caller, attributes.retention).await?;
 
     let is_large_body = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
@@ -79,7 +79,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         caller,
         target: &target,
         data_key: selected_key.key.as_ref(),
-        part_number_and_manifest_bytes: None,
+        part_number_and_used_manifest_bytes: None,
     }
     .store(body)
     .await?;
@@ -87,7 +87,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     commit_object(node, caller, &target, staged_data, new_object).await
 }
 
-/// The metadata of a new object.
+/// The metadata of a new object, and the condition under which it is written.
 pub(super) struct NewObject {
     pub key: String,
     pub headers: ContentHeaders,
@@ -136,12 +136,12 @@ pub(super) async fn commit_object(
         caller,
         target,
         data_key: new_object.selected_key.key.as_ref(),
-        part_number_and_manifest_bytes: None,
+        part_number_and_used_manifest_bytes: None,
     };
     match writer.commit(staged_data, build_command).await?.split_version() {
         (CommandResponse::ObjectPut { etag, modified_at }, version) => {
             let lifecycle_filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
-            let expiry = Expiry::for_object(
+            let expiry = LifecycleExpiry::for_object(
                 &node.index.local_view(),
                 &target.bucket,
                 &lifecycle_filter_input,

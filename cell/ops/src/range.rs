@@ -31,7 +31,7 @@ pub fn resolve(spec: RangeSpec, len: u64) -> Result<Range<u64>, OpError> {
     if range.start < range.end { Ok(range) } else { Err(OpError::InvalidRange { len }) }
 }
 
-/// Part of one chunk.
+/// A byte range within one chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkSlice {
     pub blob: BlobId,

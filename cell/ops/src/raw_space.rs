@@ -2,8 +2,8 @@
 //! copies, and is erasure-coded later in the background.
 //!
 //! The check uses this node's index, which counts only committed blobs, so an upload repeats the check for each chunk.
-//! Concurrent uploads can still exceed the budget together. The chunk store then rejects them when only the space
-//! reserved for erasure-coded shards is left.
+//! Concurrent uploads can still exceed the cell's raw space budget together. The chunk store then rejects them when
+//! only the space reserved for erasure-coded shards is left.
 
 use super::{Caller, NodeContext, OpError, context::recorded_outcome};
 use bulkhead_cell_index::command::{CapacityDimension, Rejection};
@@ -15,11 +15,11 @@ impl NodeContext {
     /// # Errors
     /// Fails with [`Reason::CodingBehind`] (erasure coding is lagging) if background erasure coding can free the space,
     /// and otherwise with [`Rejection::CellFull`].
-    pub fn check_raw_space(&self, kind: WriteKind, len: u64) -> Result<(), OpError> {
+    pub fn check_raw_space(&self, write_kind: WriteKind, len: u64) -> Result<(), OpError> {
         let Some(budget) = self.raw_space_budget.filter(|_| len > 0) else { return Ok(()) };
         let view = self.index.local_view();
         let usage = view.raw_usage()?;
-        if budget.has_room_for(usage, kind, len) {
+        if budget.has_room_for(usage, write_kind, len) {
             return Ok(());
         }
 
@@ -27,7 +27,7 @@ impl NodeContext {
         let max = self.capacity.bytes;
         // Report a full cell only if the write would not fit even after erasure coding has caught up. Otherwise return
         // a retryable error, even above the cell's capacity, because a full cell still accepts overwrites.
-        if used.saturating_add(len) > max && !budget.has_room_for(usage.after_erasure_coding(), kind, len) {
+        if used.saturating_add(len) > max && !budget.has_room_for(usage.after_erasure_coding(), write_kind, len) {
             return Err(Rejection::CellFull { dimension: CapacityDimension::Bytes, used, max }.into());
         }
         Err(OpError::Overloaded(Reason::CodingBehind))
@@ -38,10 +38,10 @@ impl NodeContext {
     pub(super) fn check_raw_space_for_request(
         &self,
         caller: &Caller,
-        kind: WriteKind,
+        write_kind: WriteKind,
         len: u64,
     ) -> Result<(), OpError> {
-        let Err(error) = self.check_raw_space(kind, len) else { return Ok(()) };
+        let Err(error) = self.check_raw_space(write_kind, len) else { return Ok(()) };
         let is_exempt =
             caller.account == AccountId::PROBE || recorded_outcome(&self.index.local_view(), caller)?.is_some();
         if is_exempt { Ok(()) } else { Err(error) }

@@ -3,6 +3,7 @@
 
 use super::{
     Caller, NodeContext, OpError, Requester,
+    access_logging::service_condition_values,
     authorise::{authorise_action, authorise_assume_role, authorise_in_account, reject_if_explicitly_denied},
     caller::CallerPolicies,
     data_keys::{self, DataKey, ObjectLocation},
@@ -10,14 +11,13 @@ use super::{
         self,
         attributes::{CallerAttributes, UnknownAttributes},
     },
-    kms::usage::KeyPurpose,
-    logging::service_condition_values,
+    kms::key_use::KeyPurpose,
     policies::PolicyCache,
     replication_object_lock,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Rejection},
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     format::REPLICATION_MIN_FORMAT,
     identity::IdentityKind,
     keys,
@@ -28,7 +28,7 @@ use bulkhead_cell_index::{
     version_lookup::StoredVersion,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, RequestId, api::control_plane::CheckDestination};
+use bulkhead_model::{AccountId, RequestId, api::control_plane::CheckReplicationDestination};
 use bulkhead_policy::{ConditionValueList, Identity, Key, REPLICATION_PRINCIPAL, TagOwner};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -48,7 +48,9 @@ pub(super) async fn should_apply_bucket_change(
     let config = match change {
         BucketChange::Replication(config) => config.as_ref(),
         BucketChange::Versioning { enabled: false } => None,
-        BucketChange::ObjectLock { .. } => return check_enabling_object_lock(node, caller, name).await.map(|()| true),
+        BucketChange::ObjectLock { .. } => {
+            return check_may_enable_object_lock(node, caller, name).await.map(|()| true);
+        }
         _ => return Ok(true),
     };
 
@@ -57,7 +59,7 @@ pub(super) async fn should_apply_bucket_change(
     let Some(config) = config else {
         return match (change, keys::buckets::replication(bucket.id).get(view.reader())?.is_some()) {
             (BucketChange::Replication(_), has_config) => {
-                Ok(has_config || restrictions::has_missing_changes(view.reader(), bucket.owner)?)
+                Ok(has_config || restrictions::has_unrecovered_changes(view.reader(), bucket.owner)?)
             }
             (_, false) => Ok(true),
             (_, true) => Err(OpError::InvalidRequest("Versioning cannot be suspended while the bucket is replicated.")),
@@ -83,7 +85,7 @@ pub(super) async fn should_apply_bucket_change(
     let pass_role_values = ConditionValueList::default()
         .with(&Key::PassedToService, [REPLICATION_PRINCIPAL])
         .with(&Key::AssociatedResourceArn, [format!("arn:aws:s3:::{name}")])
-        .with_tags(TagOwner::Identity, &role.map(|role| role.tags).unwrap_or_default());
+        .with_tags(TagOwner::UserOrRole, &role.map(|role| role.tags).unwrap_or_default());
 
     authorise_in_account(&caller.with_condition_values(pass_role_values), "iam:PassRole", &config.role_arn)?;
     ReplicationRole::assume(node, &view, (name, &bucket), &config.role_arn)?;
@@ -92,8 +94,8 @@ pub(super) async fn should_apply_bucket_change(
             return Err(OpError::InvalidRequest("Destination bucket cannot be the same as the source bucket."));
         }
 
-        // Buckets of other accounts are not checked, because they may be in any cell and the caller may not see their
-        // settings.
+        // Destination buckets of other accounts are not checked, because they may be in any cell, and the caller is not
+        // allowed to see their settings.
         if view.bucket(destination)?.is_some_and(|destination| {
             destination.owner == bucket.owner && destination.mode.versioning != Versioning::Enabled
         }) {
@@ -108,7 +110,7 @@ pub(super) async fn should_apply_bucket_change(
 }
 
 /// Checks that all replication destinations have Object Lock, before Object Lock is enabled on the source bucket.
-async fn check_enabling_object_lock(node: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+async fn check_may_enable_object_lock(node: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
     let view = node.linearizable_view(caller).await?;
     let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     match keys::buckets::replication(bucket.id).get(view.reader())? {
@@ -157,7 +159,7 @@ impl ReplicationRole {
             CallerPolicies::default(),
         );
         let values = ConditionValueList::default()
-            .with_tags(TagOwner::Identity, &role.tags)
+            .with_tags(TagOwner::UserOrRole, &role.tags)
             .with(&Key::RoleSessionName, [SESSION_NAME]);
         let service_caller = service_caller.with_condition_values(values);
 
@@ -185,11 +187,17 @@ impl ReplicationRole {
 
     /// Returns the role that `request` describes, with a policy that allows everything, so that only the destination
     /// bucket's policy decides.
-    pub(super) fn with_allow_all_policy(request: &CheckDestination) -> Self {
+    pub(super) fn with_allow_all_policy(request: &CheckReplicationDestination) -> Self {
         const ALLOW_ALL_POLICY: &str =
             r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"s3:*","Resource":"*"}}"#;
-        let CheckDestination { account, source: source_bucket, role_path: path, role_name: name, role_id: id, .. } =
-            request.clone();
+        let CheckReplicationDestination {
+            account,
+            source: source_bucket,
+            role_path: path,
+            role_name: name,
+            role_id: id,
+            ..
+        } = request.clone();
         Self { account, path, name, id, policies: vec![ALLOW_ALL_POLICY.to_owned()], source_bucket }
     }
 
@@ -228,13 +236,13 @@ impl ReplicationRole {
     /// account, and are marked as unknown in any other cell.
     fn attributes(&self, node: &NodeContext) -> Result<CallerAttributes, OpError> {
         let view = node.index.local_view();
-        let session_attributes =
+        let base_attributes =
             CallerAttributes { issued_at: Some(node.env.clock.wall_time()), ..CallerAttributes::default() };
         Ok(match view.identity(self.account, IdentityKind::Role, &self.name)?.filter(|role| role.id == self.id) {
             Some(role) if !view.is_fenced_or_copy(self.account)? => {
-                CallerAttributes { tags: role.tags, ..session_attributes }
+                CallerAttributes { tags: role.tags, ..base_attributes }
             }
-            Some(_) | None => CallerAttributes { unknown_attributes: UnknownAttributes::Tags, ..session_attributes },
+            Some(_) | None => CallerAttributes { unknown_attributes: UnknownAttributes::Tags, ..base_attributes },
         })
     }
 }
@@ -256,11 +264,11 @@ fn build_caller(
     });
     let request_id = RequestId(node.env.rng.u128());
     let deadline = node.commit_deadline();
-    Caller { account, requester, request_id, routed_epoch: None, deadline, admission: None, call: None }
+    Caller { account, requester, request_id, routed_account_and_epoch: None, deadline, admission: None, call: None }
 }
 
-/// Checks that the role may read an object, and returns the object's encryption key. Returns `None` if the object is
-/// not encrypted or uses SSE-C.
+/// Checks that the replication role may read an object, and returns the object's encryption key. Returns `None` if the
+/// object is not encrypted or uses SSE-C.
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] or [`OpError::Kms`].
@@ -296,9 +304,11 @@ pub async fn authorise_source_read(
         }
     }
 
-    let encryption =
-        object.encryption.as_ref().filter(|encryption| !matches!(encryption.key_kind, KeyKind::Customer { .. }));
-    data_keys::load_object_key(
+    let encryption = object
+        .encryption
+        .as_ref()
+        .filter(|encryption| !matches!(encryption.key_kind, EncryptionKeyKind::Customer { .. }));
+    data_keys::load_object_data_key(
         node,
         role_caller,
         view,
@@ -308,8 +318,8 @@ pub async fn authorise_source_read(
     .await
 }
 
-/// Checks that the role may store `object` in the destination, or a delete marker if `object` is `None`. Returns the
-/// destination bucket.
+/// Checks that the replication role may store `object` in the destination, or a delete marker if `object` is `None`.
+/// Returns the destination bucket.
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`], [`OpError::InvalidRequest`] or `NoSuchBucket`.
@@ -365,9 +375,11 @@ pub async fn data_key_for_replica(
     let account_key = node.get_or_create_account_key(role_caller, bucket.owner).await?;
     let is_same_account_key = account_key.id == encryption.account_key_id;
     match (&encryption.key_kind, &destination.kms_key) {
-        (KeyKind::Account, _) => Ok((!is_same_account_key).then(|| DataKey::from_account_key(account_key))),
-        (KeyKind::Customer { .. }, _) if is_same_account_key && bucket.encryption.allows_customer_keys => Ok(None),
-        (KeyKind::Named(key_ref), Some(key_name)) => {
+        (EncryptionKeyKind::Account, _) => Ok((!is_same_account_key).then(|| DataKey::from_account_key(account_key))),
+        (EncryptionKeyKind::Customer { .. }, _) if is_same_account_key && bucket.encryption.allows_customer_keys => {
+            Ok(None)
+        }
+        (EncryptionKeyKind::Named(key_ref), Some(key_name)) => {
             let location = ObjectLocation { owner: bucket.owner, bucket: &destination.bucket, key };
             let mut context = key_ref.context.clone();
             if let Some(arn) = context.get_mut(data_keys::ARN_CONTEXT_KEY) {
@@ -383,7 +395,7 @@ pub async fn data_key_for_replica(
             )
             .map(Some)
         }
-        (KeyKind::Customer { .. } | KeyKind::Named(_), _) => Err(OpError::InvalidRequest(
+        (EncryptionKeyKind::Customer { .. } | EncryptionKeyKind::Named(_), _) => Err(OpError::InvalidRequest(
             "SSE-C objects can be replicated only to a bucket in the same account that allows SSE-C.",
         )),
     }

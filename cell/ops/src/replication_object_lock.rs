@@ -1,14 +1,15 @@
 //! Rejects replication from a bucket with Object Lock to a bucket without it.
 //!
-//! A bucket of another account may be in any cell, so the control plane forwards the check to that cell. The cell
-//! reveals the setting only to a role that the bucket's policy allows to replicate.
+//! A destination bucket of another account may be in any cell, so the control plane forwards the check to that cell.
+//! That cell reveals whether the bucket has Object Lock only if the bucket's policy allows the replication role to
+//! write to it.
 
 use super::{Caller, NodeContext, OpError, authorise::authorise_action, replication::ReplicationRole};
 use bulkhead_cell_index::{
     command::Rejection, identity::IdentityKind, move_state::UNSERVED_EPOCH, replication::ReplicationConfig,
     version::ClientVersionId, view::IndexView,
 };
-use bulkhead_model::{AccountId, api::control_plane::CheckDestination};
+use bulkhead_model::{AccountId, api::control_plane::CheckReplicationDestination};
 use std::collections::BTreeMap;
 
 /// Checks the destinations of all enabled replication rules of `source_bucket`.
@@ -27,7 +28,7 @@ pub(super) async fn check_destinations(
         let lacks_object_lock = match (view.bucket(bucket)?.filter(|destination| destination.owner == account), &role) {
             (Some(local_bucket), _) => local_bucket.mode.object_lock.is_none(),
             (None, Some(role)) => {
-                let request = CheckDestination {
+                let request = CheckReplicationDestination {
                     bucket: bucket.clone(),
                     prefix: prefix.clone().unwrap_or_default(),
                     source: source_bucket.to_owned(),
@@ -38,7 +39,7 @@ pub(super) async fn check_destinations(
                 };
 
                 node.control_plane_client
-                    .lacks_object_lock(&request, caller.deadline)
+                    .destination_lacks_object_lock(&request, caller.deadline)
                     .await
                     .map_err(OpError::DestinationUnavailable)?
             }
@@ -58,14 +59,15 @@ pub(super) async fn check_destinations(
     Ok(())
 }
 
-/// Runs in the destination's cell, and returns whether the destination bucket lacks Object Lock.
+/// Runs in the destination's cell, and returns whether the destination bucket lacks Object Lock. Returns `false` if the
+/// bucket does not exist or the replication role may not write to it.
 ///
 /// # Errors
 /// Fails if the index cannot be read or the bucket's account is moving.
-pub fn is_missing_object_lock(
+pub fn destination_lacks_object_lock(
     node: &NodeContext,
     view: &IndexView,
-    request: &CheckDestination,
+    request: &CheckReplicationDestination,
 ) -> Result<bool, OpError> {
     let Some(bucket) = view.bucket(&request.bucket)? else { return Ok(false) };
     if view.is_fenced_or_copy(bucket.owner)? {

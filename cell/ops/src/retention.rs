@@ -4,7 +4,8 @@ use super::{Caller, NodeContext, OpError, context::recorded_outcome};
 use bulkhead_cell_index::version::Retention;
 
 /// Checks that the retain-until date is in the future. A date that has passed by this node's clock is still accepted if
-/// it has not passed by the time recorded in the index, or if the request is a retry of one that was already executed.
+/// it is later than the time of the last command that the index applied, or if the request is a retry of one that was
+/// already executed.
 ///
 /// # Errors
 /// Fails with [`OpError::InvalidArgument`] if the date is in the past.

@@ -6,23 +6,23 @@
 
 use super::{
     Caller, NodeContext, OpError,
+    blob_io::{self, AccountBlobStore, ObjectData, StoredBody},
     body::{Body, DeclaredChecksum, DeclaredDigests},
     bucket::WriteTarget,
     data_keys::DataKey,
     dedup,
     digests::BodyHasher,
     range::{ChunkSlices, chunk_id},
-    store::{self, AccountBlobStore, ObjectData, StoredBody},
     upload_body::{ChunkingPolicy, VerifiedBody},
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    encryption::KeyKind,
-    epochs::BlobLease,
+    encryption::EncryptionKeyKind,
     format::V14,
     manifest::{AssembledLayout, Manifest, OriginBlobIds, Run},
     record::{Bucket, BucketId, ChecksumAlgorithm, Layout, Object},
     sharing::BlobReferences,
+    upload_epochs::BlobLease,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
@@ -75,7 +75,7 @@ pub(super) struct ObjectWriter<'d> {
     pub data_key: Option<&'d DataKey>,
     /// Set when writing a part. Holds the part number, and the estimated size of the manifests (references to shared
     /// data) that the upload's parts already have.
-    pub part_number_and_manifest_bytes: Option<(u16, u32)>,
+    pub part_number_and_used_manifest_bytes: Option<(u16, u32)>,
 }
 
 impl ObjectWriter<'_> {
@@ -84,10 +84,12 @@ impl ObjectWriter<'_> {
         let Self { node, caller, target, data_key: key, .. } = self;
         let should_deduplicate = self.should_deduplicate(body.len)?;
         let Some(key) = key.filter(|_| should_deduplicate) else { return self.store_as_single_blob(body).await };
-        store::check_disk_space(node)?;
+        blob_io::check_disk_space(node)?;
         let blob_store = AccountBlobStore::new(node, caller, target.bucket.owner, key.secret());
-        let previous_runs = self.previous_runs()?;
-        caller.await_then_admit_commit(dedup::store(&blob_store, body, previous_runs, self.manifest_bytes_max())).await
+        let runs_of_replaced_data = self.runs_of_replaced_data()?;
+        caller
+            .await_then_admit_commit(dedup::store(&blob_store, body, runs_of_replaced_data, self.manifest_bytes_max()))
+            .await
     }
 
     /// Copies the bytes in `range` of an object, by reference if possible.
@@ -100,12 +102,13 @@ impl ObjectWriter<'_> {
     ) -> Result<StagedData, OpError> {
         let Self { node, caller, .. } = self;
         let len = range.end - range.start;
-        store::check_disk_space(node)?;
+        blob_io::check_disk_space(node)?;
 
         let shared_layout = self.share_by_reference(&copy_source, range.clone())?;
         let CopySource { object, data_key: key, .. } = copy_source;
         let Some((layout, shared_data)) = shared_layout else {
-            let stream = store::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
+            let stream =
+                blob_io::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
             let declared_digests = DeclaredDigests {
                 checksum: algorithm.map(DeclaredChecksum::without_expected_value),
                 ..DeclaredDigests::default()
@@ -120,7 +123,8 @@ impl ObjectWriter<'_> {
         // As in S3, a copy has the MD5 of its bytes as its ETag. The MD5 is not recorded for a range or a multipart
         // object, so it must be computed.
         if len < object.len || body.etag.part_count.is_some() || body.checksum.is_some() != algorithm.is_some() {
-            let stream = store::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
+            let stream =
+                blob_io::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
             let hashing =
                 stream.err_into().try_fold(BodyHasher::new(&node.md5_pool, algorithm, false), BodyHasher::update);
             let body_digests = caller.await_then_admit_commit(hashing.boxed()).await?.finish().await?;
@@ -166,11 +170,11 @@ impl ObjectWriter<'_> {
         let VerifiedBody { len, etag, checksum, inline_data } = body;
         let plaintext_body = match (layout, inline_data) {
             (Layout::Inline(blob), Some(ciphertext)) => {
-                Body::from_bytes(store::decrypt_inline(&key, blob, len, ciphertext)?)
+                Body::from_bytes(blob_io::decrypt_inline(&key, blob, len, ciphertext)?)
             }
             (layout, _) => {
                 let object_data = ObjectData { layout, manifest, len, data_key: Some(key) };
-                let stream = store::read_for_copy(node, caller, node.index.local_view(), object_data, 0..len).await?;
+                let stream = blob_io::read_for_copy(node, caller, node.index.local_view(), object_data, 0..len).await?;
                 Body { stream, len: Some(len), declared_digests: DeclaredDigests::default() }
             }
         };
@@ -182,23 +186,23 @@ impl ObjectWriter<'_> {
     }
 
     async fn store_as_single_blob(self, body: Body) -> Result<StagedData, OpError> {
-        let Self { node, caller, target, data_key: key, part_number_and_manifest_bytes: part_info } = self;
+        let Self { node, caller, target, data_key: key, part_number_and_used_manifest_bytes: part_info } = self;
         let may_inline = part_info.is_none() && node.has_inline_capacity()?;
         let chunking =
             ChunkingPolicy { inline_bytes_max: node.chunking.inline_bytes_max.filter(|_| may_inline), ..node.chunking };
-        Ok(store::store_body(node, caller, target.bucket.owner, chunking, key, body).await?.into())
+        Ok(blob_io::store_body(node, caller, target.bucket.owner, chunking, key, body).await?.into())
     }
 
     fn manifest_bytes_max(self) -> u32 {
         WRITE_MANIFEST_BYTES_MAX.min(
             UPLOAD_MANIFEST_BYTES_MAX
-                .saturating_sub(self.part_number_and_manifest_bytes.map_or(0, |(_, used_bytes)| used_bytes)),
+                .saturating_sub(self.part_number_and_used_manifest_bytes.map_or(0, |(_, used_bytes)| used_bytes)),
         )
     }
 
     /// Whether to deduplicate the write. Uploads by other accounts are never deduplicated, because their speed would
-    /// reveal which data the bucket's owner already has. The manifest objects that `bulkhead archive` writes are also
-    /// excluded, because one damaged shared chunk would make all similar archives unreadable.
+    /// reveal which data the bucket's owner already has. The file listings that `bulkhead archive` stores (archive
+    /// manifests) are also excluded, because one damaged shared chunk would make all similar archives unreadable.
     fn should_deduplicate(self, len: Option<u64>) -> Result<bool, OpError> {
         Ok(dedup::should_deduplicate(self.node, &self.target.bucket, self.data_key, len)?
             && self.caller.belongs_to(self.target.bucket.owner)
@@ -208,10 +212,12 @@ impl ObjectWriter<'_> {
 
     /// Returns the runs of the object that currently has the destination key, or, when writing a part, the runs of that
     /// object's part with the same number. Returns no runs if the object has no manifest.
-    fn previous_runs(self) -> Result<Vec<Run>, OpError> {
+    fn runs_of_replaced_data(self) -> Result<Vec<Run>, OpError> {
         let object = self.node.index.local_view().object(self.target.bucket.id, self.target.location().key)?;
         let Some(object) = object.filter(|object| object.manifest.is_some()) else { return Ok(Vec::new()) };
-        let Some((number, _)) = self.part_number_and_manifest_bytes else { return Ok(object.runs(0..PART_BYTES_MAX)) };
+        let Some((number, _)) = self.part_number_and_used_manifest_bytes else {
+            return Ok(object.runs(0..PART_BYTES_MAX));
+        };
         let offset_of_part =
             |part_number| object.parts.iter().filter(|part| part.number < part_number).map(|part| part.len).sum();
         Ok(object.runs(offset_of_part(number)..offset_of_part(number + 1)))
@@ -241,7 +247,10 @@ impl ObjectWriter<'_> {
                 origin_blob_ids: source_key.encryption.origin_blob_ids.clone(),
                 references,
             };
-            return Ok(self.part_number_and_manifest_bytes.is_none().then(|| (object.layout.clone(), shared_data)));
+            return Ok(self
+                .part_number_and_used_manifest_bytes
+                .is_none()
+                .then(|| (object.layout.clone(), shared_data)));
         }
 
         let len = range.end - range.start;
@@ -253,7 +262,7 @@ impl ObjectWriter<'_> {
         // A source that may be damaged is read instead of shared, so that the copy fails and does not replace an intact
         // object.
         if (!is_stored_in_packs && self.should_deduplicate(Some(len))?)
-            || runs.iter().any(|run| may_be_lost(self.node, run))
+            || runs.iter().any(|run| has_lost_or_damaged_chunk(self.node, run))
         {
             return Ok(None);
         }
@@ -262,14 +271,15 @@ impl ObjectWriter<'_> {
         // A layout with a manifest may use only a small part of each blob. Allow it only with SSE-S3, because only then
         // can the cell rewrite such blobs to reclaim the space.
         let is_allowed = assembled_layout.estimated_metadata_size() <= self.manifest_bytes_max()
-            && (assembled_layout.manifest.is_none() || destination_key.encryption.key_kind == KeyKind::Account);
+            && (assembled_layout.manifest.is_none()
+                || destination_key.encryption.key_kind == EncryptionKeyKind::Account);
         let AssembledLayout { segments, manifest, origin_blob_ids } = assembled_layout;
         Ok(is_allowed.then_some((Layout::Segments(segments), SharedData { manifest, origin_blob_ids, references })))
     }
 }
 
 /// Whether a chunk of the run is lost, or is damaged on this node and not yet repaired.
-pub(super) fn may_be_lost(node: &NodeContext, run: &Run) -> bool {
+pub(super) fn has_lost_or_damaged_chunk(node: &NodeContext, run: &Run) -> bool {
     let segments = run.source.map(|source| source.segment).into_iter().collect();
     ChunkSlices::new(segments, run.offset..run.offset + run.len, u32::MAX)
         .map(|slice| chunk_id(slice.blob, slice.chunk.index))

@@ -21,7 +21,7 @@ type AccountEpoch = (AccountId, Epoch);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryPoint {
     Router,
-    Endpoint,
+    CellEndpoint,
 }
 
 /// The streamed uploads of one node. Cheap to clone; clones share their state.
@@ -105,23 +105,23 @@ mod tests {
         let clock = Clock::system();
         let account_epoch = |epoch| (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(epoch));
         let started_at = clock.now();
-        let upload_guard = uploads.try_start(account_epoch(1), EntryPoint::Endpoint, clock.now());
-        assert!(uploads.block_and_wait_for_running(account_epoch(1), &[EntryPoint::Endpoint], &clock).await);
+        let upload_guard = uploads.try_start(account_epoch(1), EntryPoint::CellEndpoint, clock.now());
+        assert!(uploads.block_and_wait_for_running(account_epoch(1), &[EntryPoint::CellEndpoint], &clock).await);
         assert!(uploads.try_start(account_epoch(1), EntryPoint::Router, clock.now()).is_some());
         assert!(clock.now() >= started_at + UPLOAD_DRAIN_TIMEOUT);
         assert!(
-            uploads.try_start(account_epoch(1), EntryPoint::Endpoint, clock.now()).is_none()
-                && uploads.try_start(account_epoch(3), EntryPoint::Endpoint, clock.now()).is_some()
+            uploads.try_start(account_epoch(1), EntryPoint::CellEndpoint, clock.now()).is_none()
+                && uploads.try_start(account_epoch(3), EntryPoint::CellEndpoint, clock.now()).is_some()
         );
 
         assert!(
-            uploads.try_start(account_epoch(1), EntryPoint::Endpoint, started_at + UPLOAD_BLOCK_TIMEOUT).is_some(),
-            "the block expires if no fence follows"
+            uploads.try_start(account_epoch(1), EntryPoint::CellEndpoint, started_at + UPLOAD_BLOCK_TIMEOUT).is_some(),
+            "the block expires by itself if the account is not fenced"
         );
 
         drop(upload_guard);
         let started_at = clock.now();
-        assert!(!uploads.block_and_wait_for_running(account_epoch(1), &[EntryPoint::Endpoint], &clock).await);
+        assert!(!uploads.block_and_wait_for_running(account_epoch(1), &[EntryPoint::CellEndpoint], &clock).await);
         assert_eq!(clock.now(), started_at);
     }
 }

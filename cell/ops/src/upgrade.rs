@@ -4,7 +4,7 @@
 use super::{Caller, NodeContext, OpError};
 use bulkhead_cell_index::storage_class::StorageClass;
 
-pub(super) async fn require_format(
+pub(super) async fn require_data_format(
     node: &NodeContext,
     caller: &Caller,
     required_format: u8,
@@ -19,7 +19,7 @@ pub(super) async fn require_format(
     if is_upgraded() { Ok(()) } else { Err(OpError::UpgradeRequired(feature)) }
 }
 
-pub(super) async fn require_storage_class(
+pub(super) async fn require_storage_class_support(
     node: &NodeContext,
     caller: &Caller,
     class: StorageClass,
@@ -27,5 +27,5 @@ pub(super) async fn require_storage_class(
     if class == StorageClass::Standard {
         return Ok(());
     }
-    require_format(node, caller, class.min_format(), "A storage class other than STANDARD").await
+    require_data_format(node, caller, class.min_format(), "A storage class other than STANDARD").await
 }

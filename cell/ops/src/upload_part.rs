@@ -1,4 +1,5 @@
-//! UploadPart: stores the bytes, then commits the part to the index. It replaces an earlier part of the same number.
+//! UploadPart: stores the bytes, then commits the part to the index. The part replaces any earlier part of the same
+//! number.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -81,7 +82,7 @@ impl PendingPart {
             caller,
             target,
             data_key: self.data_key.as_ref(),
-            part_number_and_manifest_bytes: Some((self.number, self.upload_record.shared_parts_metadata_size)),
+            part_number_and_used_manifest_bytes: Some((self.number, self.upload_record.shared_parts_metadata_size)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Caller, NodeContext, OpError, bucket,
     context::recorded_outcome,
-    copy_object::{SOURCE_TOO_LARGE_MESSAGE, SourceObject, open_source, record_copy_of_stale_tags},
+    copy_object::{SOURCE_TOO_LARGE_MESSAGE, SourceObject, open_source, record_copy_if_tags_may_be_stale},
     data_keys::{RequestedEncryption, ResponseEncryption},
     upload_part::{PendingPart, Response, commit},
     uploads, validate,
@@ -72,7 +72,7 @@ pub async fn run(
         Some((&source.key, source.version)),
     )?;
     let (copy_source, copied_version) = open_source(node, &view, caller, &source).await?;
-    record_copy_of_stale_tags(node, caller, &view, &source, &target).await?;
+    record_copy_if_tags_may_be_stale(node, caller, &view, &source, &target).await?;
 
     let range = resolve_copy_range(range, copy_source.object.len)?;
     let len = range.end - range.start;

@@ -1,9 +1,9 @@
-//! Looks up a multipart upload.
+//! Looks up the record of a multipart upload.
 //!
-//! The record can be read from the node's local, possibly stale, view of the index. This is safe because the state
-//! machine rejects the command if the upload no longer exists, and because only one field of the record ever changes:
-//! the estimate of the index bytes that its parts need for references to shared data. A linearizable view is needed
-//! only if the local view has no record.
+//! The record can be read from the node's local, possibly stale, view of the index. This is safe for two reasons. The
+//! state machine rejects any later command if the upload no longer exists. Also, only one field of the record ever
+//! changes: the estimated size of the parts' references to shared data. A linearizable view is needed only if the local
+//! view has no record.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -13,12 +13,12 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::Rejection,
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     record::{Upload, UploadId},
 };
 
-/// Returns the resource against which a call on an upload is authorised. The initiator of an upload may abort it and
-/// list its parts, unless the upload was started anonymously.
+/// Returns the resource against which AbortMultipartUpload and ListParts are authorised. The initiator of an upload may
+/// make these calls, unless the upload was started anonymously.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
@@ -30,8 +30,8 @@ pub fn resource_for_abort_or_list<'r>(
 ) -> Result<Resource<'r>, OpError> {
     let bucket_record =
         node.index.local_view().bucket(bucket)?.filter(|_| *identity != bulkhead_policy::Caller::Anonymous);
-    let is_own_upload =
-        bucket_record.map_or(Ok(false), |bucket_record| node.is_initiator(bucket_record.owner, upload_id, identity))?;
+    let is_own_upload = bucket_record
+        .map_or(Ok(false), |bucket_record| node.is_upload_initiator(bucket_record.owner, upload_id, identity))?;
     Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })
 }
 
@@ -43,7 +43,7 @@ pub fn resource_for_write<'r>((bucket, key): (&'r String, &'r String), upload_id
 /// Returns the data key of an upload's parts, or `None` if the upload started before encryption was enabled.
 ///
 /// # Errors
-/// Fails like [`super::data_keys::load_object_key`], or if `requested_encryption` conflicts with the upload's
+/// Fails like [`super::data_keys::load_object_data_key`], or if `requested_encryption` conflicts with the upload's
 /// encryption.
 pub(super) async fn data_key(
     node: &NodeContext,
@@ -53,14 +53,14 @@ pub(super) async fn data_key(
     requested_encryption: &RequestedEncryption,
 ) -> Result<Option<DataKey>, OpError> {
     let stored_encryption = upload.encryption.as_ref();
-    data_keys::check_matches_upload(requested_encryption, stored_encryption)?;
+    data_keys::check_encryption_matches_upload(requested_encryption, stored_encryption)?;
     // Read a tenant-managed KMS key from a linearizable view, because it may just have been disabled. The account key
     // never changes, so the local view is sufficient for it.
-    let uses_named_key =
-        stored_encryption.is_some_and(|stored_encryption| matches!(stored_encryption.key_kind, KeyKind::Named(_)));
+    let uses_named_key = stored_encryption
+        .is_some_and(|stored_encryption| matches!(stored_encryption.key_kind, EncryptionKeyKind::Named(_)));
     let view = if uses_named_key { node.linearizable_view(caller).await? } else { node.index.local_view() };
 
-    data_keys::load_object_key(
+    data_keys::load_object_data_key(
         node,
         caller,
         &view,
@@ -82,7 +82,9 @@ pub(super) async fn find(
     key: &str,
     upload_id: UploadId,
 ) -> Result<Upload, OpError> {
-    if target.may_only_create && !node.is_initiator(target.bucket.owner, upload_id, &caller.requester.identity)? {
+    if target.may_only_create
+        && !node.is_upload_initiator(target.bucket.owner, upload_id, &caller.requester.identity)?
+    {
         return Err(OpError::AccessDenied(None));
     }
     if let Some(record) = node.index.local_view().upload(target.bucket.id, key, upload_id)? {

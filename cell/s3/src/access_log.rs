@@ -1,7 +1,7 @@
 //! Writes lines of S3's server access log to the node's journal, for requests to buckets that have logging enabled.
 
 use super::{audit::AffectedResources, context::RequestContext, error::Code};
-use bulkhead_cell_index::date::log_date;
+use bulkhead_cell_index::date::access_log_date;
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::journal::access::{AccessLogEntry, AccessLogs};
 use bulkhead_model::{AccountId, Timestamp, headers};
@@ -17,7 +17,8 @@ const QUOTED_FIELD_ESCAPE_SET: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 const UNQUOTED_FIELD_ESCAPE_SET: &AsciiSet = &QUOTED_FIELD_ESCAPE_SET.add(b' ');
 /// The name suffixes of query parameters that are redacted in the log.
 const SECRET_PARAMETER_SUFFIXES: [&str; 3] = ["signature", "security-token", "customer-key"];
-/// The prefix of the operation name in the log lines that describe the individual objects of a batch.
+/// The prefix of the operation name in the log lines that describe the individual objects of a batch request, such as
+/// DeleteObjects.
 const BATCH_OPERATION_PREFIX: &str = "BATCH";
 
 pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
@@ -52,7 +53,7 @@ pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreEr
             items.iter().for_each(|(key, item_error_code)| append(&item_operation(), Some(key), *item_error_code))
         }
         AffectedResources::RequestAddress
-        | AffectedResources::IdentitiesOrKeys { .. }
+        | AffectedResources::NamedResources { .. }
         | AffectedResources::SharedObject(_) => {}
     }
 
@@ -78,7 +79,7 @@ fn format_line(
             encode_field(text.filter(|_| !operation.starts_with(BATCH_OPERATION_PREFIX)), QUOTED_FIELD_ESCAPE_SET)
         )
     };
-    let format_bytes = |bytes: u64| if bytes == 0 { "-".to_owned() } else { bytes.to_string() };
+    let format_byte_count = |bytes: u64| if bytes == 0 { "-".to_owned() } else { bytes.to_string() };
     let elapsed = cx.node().env.clock.now().saturating_duration_since(cx.started_at);
     let requester = match &cx.identity {
         Caller::Authenticated(Identity::Root(account)) => Some(account.canonical_id()),
@@ -110,7 +111,7 @@ fn format_line(
     let fields = [
         owner.canonical_id(),
         cx.bucket(),
-        format!("[{}]", log_date(now.minus(elapsed))),
+        format!("[{}]", access_log_date(now.minus(elapsed))),
         unquoted(header(headers::CLIENT_IP)),
         unquoted(requester.as_deref()),
         cx.request_id.to_string(),
@@ -119,7 +120,7 @@ fn format_line(
         quoted(Some(&format!("{} {} HTTP/1.1", head.method, without_secrets(&head.uri)))),
         item_error_code.map_or(response_state.status, Code::status).as_str().to_owned(),
         unquoted(item_error_code.or(response_state.error_code).map(Code::name)),
-        format_bytes(if matches!(cx.affected_resources, AffectedResources::ArchiveBatch(_)) && key.is_some() {
+        format_byte_count(if matches!(cx.affected_resources, AffectedResources::ArchiveBatch(_)) && key.is_some() {
             0
         } else {
             response_state.bytes_sent

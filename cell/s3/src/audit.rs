@@ -3,7 +3,7 @@
 
 use super::{context::RequestContext, error::Code, query::Form, reply::is_cell_failure};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
-use bulkhead_cell_ops::{identities::purpose::SharedObject, journal::changes::ChangeJournal};
+use bulkhead_cell_ops::{identities::special_sessions::SharedObject, journal::changes::ChangeJournal};
 use bulkhead_model::{AccountId, api::audit::AuditedChange, headers, settings::AUDIT_SHOWS_OBJECT_KEYS};
 
 /// The IAM and STS parameters that identify the changed resource. None of them is secret.
@@ -25,15 +25,16 @@ const RESOURCE_PARAMETERS: [&str; 13] = [
 
 /// The resources that a request affects.
 pub enum AffectedResources {
-    /// The bucket or object in the request's address. Requests to services other than S3 have no such address, so they
-    /// are not recorded if they have this value.
+    /// The bucket or object that the request's URL addresses. This is the default. A request to a service other than S3
+    /// is not recorded if it has this value.
     RequestAddress,
     /// The objects that DeleteObjects deletes.
     Objects(Vec<String>),
     /// The object keys in a batch request of `bulkhead archive`, each with its error code if it failed.
     ArchiveBatch(Vec<(String, Option<Code>)>),
-    /// An IAM or KMS action that changes something, or an STS action that issues credentials.
-    IdentitiesOrKeys { action: String, resource_names: String },
+    /// The resources named by an IAM, KMS, SQS or SNS action that changes something, or by an STS action that issues
+    /// credentials.
+    NamedResources { action: String, resource_names: String },
     /// The object for which GetShareCredentials issues credentials.
     SharedObject(SharedObject),
 }
@@ -42,8 +43,8 @@ impl AffectedResources {
     pub fn from_iam_or_sts_request(form: &Form) -> Self {
         let action = form.action();
         if action == "GetShareCredentials" {
-            // If the parameters do not identify a valid object, the request fails and is not recorded, so the fallback
-            // value has no effect.
+            // If the parameters do not identify a valid object, the request fails and is not recorded, so it does not
+            // matter which value is returned.
             return form.shared_object().map_or(Self::RequestAddress, Self::SharedObject);
         }
 
@@ -54,7 +55,7 @@ impl AffectedResources {
 
         let resource_names: Vec<_> =
             RESOURCE_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", form.get(name)?))).collect();
-        Self::IdentitiesOrKeys {
+        Self::NamedResources {
             action: action.to_owned(),
             resource_names: resource_names.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
         }
@@ -63,7 +64,7 @@ impl AffectedResources {
 
 pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
     let Some((call, _)) = cx.identified_call.filter(|(call, _)| call.class().is_mutation()) else { return };
-    let is_outcome_unknown = cx.response_state.is_outcome_unknown && cx.admission.is_some();
+    let is_outcome_unknown = cx.response_state.is_outcome_unknown && cx.admitted_request.is_some();
     let account = cx
         .routed_account_epoch
         .map(|(account, _)| account)
@@ -73,7 +74,7 @@ pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
         return;
     };
     let (action, target) = match &cx.affected_resources {
-        AffectedResources::IdentitiesOrKeys { action, resource_names: names } => (action.clone(), names.clone()),
+        AffectedResources::NamedResources { action, resource_names: names } => (action.clone(), names.clone()),
         AffectedResources::SharedObject(object) => {
             ("GetShareCredentials".to_owned(), object.base_bucket_name().to_owned())
         }
@@ -131,10 +132,10 @@ pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
             change_journal.journal.append_all(change.at, keys.iter().map(|key| with_object_key(key, change.clone())));
         }
         (AffectedResources::SharedObject(SharedObject { key, .. }), _)
-        | (AffectedResources::RequestAddress | AffectedResources::IdentitiesOrKeys { .. }, Some(key)) => {
+        | (AffectedResources::RequestAddress | AffectedResources::NamedResources { .. }, Some(key)) => {
             change_journal.journal.append(change.at, &with_object_key(key, change));
         }
-        (AffectedResources::RequestAddress | AffectedResources::IdentitiesOrKeys { .. }, None) => {
+        (AffectedResources::RequestAddress | AffectedResources::NamedResources { .. }, None) => {
             change_journal.journal.append(change.at, &change)
         }
     }

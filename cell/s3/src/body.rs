@@ -3,7 +3,7 @@
 
 use super::{
     body_declaration::{BodyDeclaration, Framing},
-    chunked::{Decoder, SignatureChain, Trailers},
+    chunked::{ChunkSignatureChain, Decoder, Trailers},
     error::{Code, Error},
     signature::SigningKey,
 };
@@ -11,7 +11,7 @@ use bulkhead_cell_admission::rates::Permit;
 use bulkhead_cell_limits::{DISCARD_TIMEOUT, DISCARDED_BODY_BYTES_MAX, DOCUMENT_BYTES_MAX, DOCUMENT_TIMEOUT};
 use bulkhead_cell_ops::{
     body::{Body, BodyError, BodyStream},
-    budget::MemoryBudget,
+    memory_budget::MemoryBudget,
 };
 use bulkhead_service::http::{BodyError as ConnectionError, BoxError};
 use bytes::Bytes;
@@ -30,7 +30,7 @@ use std::{
 /// A body as it comes from the connection.
 pub type IncomingBody = BoxBody<Bytes, BoxError>;
 
-/// Counts the bytes of a request and its response, and charges them to the account.
+/// Counts the bytes of a request and its response, and charges them against the account's bandwidth limits.
 pub struct TrafficMeter {
     rate_limit_permit: Permit,
     received_bytes: AtomicU64,
@@ -43,7 +43,7 @@ impl TrafficMeter {
 
     /// Returns the account's scheduling weight, which determines its share of a busy cell relative to other accounts.
     pub fn scheduling_weight(&self) -> u32 {
-        u32::try_from(self.rate_limit_permit.weight()).unwrap_or(u32::MAX)
+        u32::try_from(self.rate_limit_permit.scheduling_weight()).unwrap_or(u32::MAX)
     }
 
     /// Bytes of the body received so far, before decoding.
@@ -53,7 +53,7 @@ impl TrafficMeter {
 
     /// Charges the account for the bytes that decompression adds to the body, and waits if the account exceeds its rate
     /// limit.
-    pub async fn charge_decompressed(&self, bytes: u64) {
+    pub async fn charge_decompressed_bytes(&self, bytes: u64) {
         let wait = self.rate_limit_permit.record_received(bytes);
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
@@ -174,19 +174,19 @@ pub async fn read_xml_body(
 /// `chunk_signing` is the request's signing key and signature, if it was signed with Signature Version 4.
 ///
 /// # Errors
-/// Fails with `InvalidRequest` if the body's chunks cannot be verified.
+/// Fails with `InvalidRequest` if the body's `aws-chunked` signatures cannot be verified.
 pub fn object_body(
     body: Option<IncomingBody>,
     meter: Arc<TrafficMeter>,
     declaration: BodyDeclaration,
     chunk_signing: Option<(SigningKey, String)>,
 ) -> Result<Body, Error> {
-    let trailer_slot = TrailerSlot::default();
+    let shared_trailers = SharedTrailers::default();
     let decoder = match (declaration.framing, chunk_signing) {
         (Framing::NotChunked, _) => None,
         (Framing::UnsignedChunks, _) => Some(Decoder::unsigned()),
         (Framing::SignedChunks { is_trailer_signed }, Some((key, previous_signature))) => {
-            Some(Decoder::signed(SignatureChain { key, previous_signature }, is_trailer_signed))
+            Some(Decoder::signed(ChunkSignatureChain { key, previous_signature }, is_trailer_signed))
         }
         (Framing::SignedChunks { .. }, None) => {
             return Err(Error::new(Code::InvalidRequest, "Signed chunks require Signature Version 4."));
@@ -196,27 +196,27 @@ pub fn object_body(
     let stream: BodyStream = match (body, decoder) {
         (None, None) => Box::pin(futures::stream::empty()),
         (None, Some(decoder)) => {
-            decode_stream(futures::stream::empty(), decoder, declaration.declared_trailer(), &trailer_slot)
+            decode_stream(futures::stream::empty(), decoder, declaration.declared_trailer(), &shared_trailers)
         }
         (Some(body), None) => Box::pin(metered_frames(body, meter)),
         (Some(body), Some(decoder)) => {
-            decode_stream(metered_frames(body, meter), decoder, declaration.declared_trailer(), &trailer_slot)
+            decode_stream(metered_frames(body, meter), decoder, declaration.declared_trailer(), &shared_trailers)
         }
     };
 
-    Ok(declaration.into_body(stream, trailer_slot))
+    Ok(declaration.into_body(stream, shared_trailers))
 }
 
-/// The slot in which the decoder stores the trailers once the body is complete.
-pub type TrailerSlot = Arc<Mutex<Option<Trailers>>>;
+/// A shared location in which the `aws-chunked` decoder stores the trailers once the body is complete.
+pub type SharedTrailers = Arc<Mutex<Option<Trailers>>>;
 
-/// Returns the decoded payload. Rejects a trailer other than `declared_trailer`, because it would never be verified
-/// against the body.
+/// Returns the decoded payload of an `aws-chunked` body. Rejects a trailer other than `declared_trailer`, because it
+/// would never be verified against the body.
 fn decode_stream<S>(
     frames: S,
     decoder: Decoder,
     declared_trailer: Option<String>,
-    trailer_slot: &TrailerSlot,
+    shared_trailers: &SharedTrailers,
 ) -> BodyStream
 where
     S: Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
@@ -226,12 +226,12 @@ where
         input: Bytes,
         decoder: Decoder,
         declared_trailer: Option<String>,
-        trailer_slot: TrailerSlot,
+        shared_trailers: SharedTrailers,
     }
 
-    let trailer_slot = Arc::clone(trailer_slot);
+    let shared_trailers = Arc::clone(shared_trailers);
     let initial_state =
-        DecodeState { frames: Box::pin(frames), input: Bytes::new(), decoder, declared_trailer, trailer_slot };
+        DecodeState { frames: Box::pin(frames), input: Bytes::new(), decoder, declared_trailer, shared_trailers };
     let stream = futures::stream::try_unfold(Some(initial_state), |state| async move {
         let Some(mut state) = state else { return Ok(None) };
         loop {
@@ -251,7 +251,7 @@ where
                         )));
                     }
 
-                    *state.trailer_slot.lock() = Some(trailers);
+                    *state.shared_trailers.lock() = Some(trailers);
                     return Ok(None);
                 }
             }

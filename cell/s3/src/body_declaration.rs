@@ -1,12 +1,12 @@
 //! Parses the headers that describe a request's body: framing, length, digests and checksum.
 
 use super::{
-    body::TrailerSlot,
+    body::SharedTrailers,
     error::{Code, Error},
     head::{RequestHead, invalid_header},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_cell_index::{hasher::ChecksumHasher, record::ChecksumAlgorithm};
+use bulkhead_cell_index::{checksum_hasher::ChecksumHasher, record::ChecksumAlgorithm};
 use bulkhead_cell_ops::{
     OpError,
     body::{Body, BodyStream, DeclaredChecksum, DeclaredDigests as OpsDeclaredDigests, ExpectedChecksum},
@@ -112,7 +112,7 @@ impl BodyDeclaration {
     }
 
     /// Whether the headers declare an MD5 or a checksum of the body.
-    pub fn has_digest(&self) -> bool {
+    pub fn has_md5_or_checksum_header(&self) -> bool {
         self.md5.is_some() || matches!(self.checksum, Some((_, ChecksumSource::Header(_))))
     }
 
@@ -144,15 +144,15 @@ impl BodyDeclaration {
     }
 
     /// Builds the body for [`bulkhead_cell_ops`] with its declared properties. The stream stores its trailers in
-    /// `trailer_slot`.
-    pub fn into_body(self, stream: BodyStream, trailer_slot: TrailerSlot) -> Body {
+    /// `shared_trailers`.
+    pub fn into_body(self, stream: BodyStream, shared_trailers: SharedTrailers) -> Body {
         let checksum = self.checksum.map(|(algorithm, source)| DeclaredChecksum {
             algorithm,
             expected: match source {
                 ChecksumSource::Computed => ExpectedChecksum::Undeclared,
                 ChecksumSource::Header(value) => ExpectedChecksum::Header(value),
                 ChecksumSource::Trailer(name) => ExpectedChecksum::Trailer(Box::new(move || {
-                    let trailers = trailer_slot.lock().take()?;
+                    let trailers = shared_trailers.lock().take()?;
                     let (_, value) = trailers.into_iter().find(|(trailer, _)| *trailer == name)?;
                     decode_base64(&value)
                 })),
@@ -303,7 +303,7 @@ mod tests {
 
         for (name, value, expected_digest_kind) in cases {
             let declaration = parse_declaration(&[(&name, &value)]).expect("well formed");
-            assert!(declaration.has_digest() && declaration.verify_xml_body(b"abc").is_ok(), "{name}");
+            assert!(declaration.has_md5_or_checksum_header() && declaration.verify_xml_body(b"abc").is_ok(), "{name}");
             assert!(
                 matches!(declaration.verify_xml_body(b"abd"), Err(OpError::BadDigest(actual)) if actual == expected_digest_kind)
             );

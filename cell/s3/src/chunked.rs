@@ -17,12 +17,12 @@ use sha2::{Digest, Sha256};
 
 /// The chain of chunk signatures of one body. Each signature covers the previous one, starting with the signature of
 /// the request.
-pub struct SignatureChain {
+pub struct ChunkSignatureChain {
     pub key: SigningKey,
     pub previous_signature: String,
 }
 
-impl SignatureChain {
+impl ChunkSignatureChain {
     fn verify(&mut self, algorithm: &str, hashes: &str, signature: &str) -> bool {
         let is_valid = self.key.verify(algorithm, &format!("{}\n{hashes}", self.previous_signature), signature);
         signature.clone_into(&mut self.previous_signature);
@@ -53,7 +53,7 @@ pub struct Decoder {
 
 /// The state needed to verify the signature at the end of each chunk.
 struct SigningState {
-    chain: SignatureChain,
+    chain: ChunkSignatureChain,
     chunk_hasher: Sha256,
     /// The signature in the current chunk's header.
     chunk_signature: String,
@@ -74,13 +74,14 @@ enum State {
 pub type Trailers = Vec<(String, String)>;
 
 impl Decoder {
-    /// For `STREAMING-UNSIGNED-PAYLOAD-TRAILER`.
+    /// Creates a decoder for `STREAMING-UNSIGNED-PAYLOAD-TRAILER`.
     pub fn unsigned() -> Self {
         Self { state: State::Size, line: Vec::new(), signing: None, trailers: Vec::new(), trailer_bytes: 0 }
     }
 
-    /// For `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, or for its `-TRAILER` variant if `is_trailer_signed` is set.
-    pub fn signed(chain: SignatureChain, is_trailer_signed: bool) -> Self {
+    /// Creates a decoder for `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, or for its `-TRAILER` variant if `is_trailer_signed`
+    /// is set.
+    pub fn signed(chain: ChunkSignatureChain, is_trailer_signed: bool) -> Self {
         let signing =
             SigningState { chain, chunk_hasher: Sha256::new(), chunk_signature: String::new(), is_trailer_signed };
         Self { signing: Some(signing), ..Self::unsigned() }
@@ -322,7 +323,7 @@ mod tests {
 
     /// Returns the signature chain of the example in S3's documentation, "Signature calculations for the Authorization
     /// header: multiple chunks".
-    fn aws_example_signature_chain() -> SignatureChain {
+    fn aws_example_signature_chain() -> ChunkSignatureChain {
         let scope =
             CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
         let date = parse_amz_date("20130524T000000Z").expect("a date");
@@ -332,7 +333,7 @@ mod tests {
             date,
         );
 
-        SignatureChain {
+        ChunkSignatureChain {
             key,
             previous_signature: "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9".to_owned(),
         }

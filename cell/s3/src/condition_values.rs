@@ -124,7 +124,7 @@ impl RequestConditionValues {
             Key::SecureTransport => {
                 text_value(if self.head.headers.contains_key(headers::TLS_VERSION) { "true" } else { "false" })
             }
-            // A value that is not a number means that a proxy did not report the TLS version.
+            // The header holds a value other than a number if a proxy terminated TLS and did not report the version.
             Key::TlsVersion => self.header(headers::TLS_VERSION).filter(|version| version.parse::<f64>().is_ok()),
             Key::CurrentTime => text_value(&xml_date(self.time)),
             Key::EpochTime => number_value(self.time.unix_seconds()),

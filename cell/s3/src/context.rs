@@ -11,7 +11,7 @@ use super::{
     condition_values::RequestConditionValues,
     cross_cell_copy::CrossCellCopySide,
     error::{Code, Error},
-    form::Form,
+    form::PostForm,
     head::RequestHead,
     signature::SigningKey,
 };
@@ -22,7 +22,7 @@ use bulkhead_cell_ops::{
     Caller, NodeContext, OpError, Requester,
     body::Body,
     caller::CallerPolicies,
-    identities::{attributes::SessionTags, sessions::Session},
+    identities::{attributes::SessionAttributes, sessions::Session},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, api::cell::RequestGroup, headers, rejection::Reason};
 use bulkhead_policy::WebIdentity;
@@ -44,8 +44,8 @@ pub struct RequestContext {
     pub head: Arc<RequestHead>,
     pub request_id: RequestId,
     pub started_at: Instant,
-    /// For a long poll (a request that waits for messages or events), the time that its earlier attempts have already
-    /// waited.
+    /// For a long poll (a request that waits for messages or events), how long it waited in the router's earlier
+    /// attempts to forward it.
     pub earlier_attempts_wait_time: Duration,
     pub deadline: Instant,
     /// The account and its epoch (a counter that increases when the account changes cells) according to the router.
@@ -53,7 +53,8 @@ pub struct RequestContext {
     pub routed_account_epoch: Option<(AccountId, Epoch)>,
     /// Whether the router reports that an earlier attempt of this write may have been executed.
     pub is_retry: bool,
-    /// The account that owns the access key, according to the router. That account may be served by another cell.
+    /// The account that owns the signer's access key, according to the router. That account may be served by another
+    /// cell.
     pub access_key_account: Option<AccountId>,
     /// Set if the request is the source half or the target half of a copy between cells.
     pub cross_cell_copy_side: Option<CrossCellCopySide>,
@@ -71,27 +72,29 @@ pub struct RequestContext {
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The session whose credentials signed the request, if this cell serves its account.
     pub session: Option<Arc<Session>>,
-    /// The person who uses the credentials, for audit records (see [`Session::audit_subject`]). If another cell serves
-    /// the signer's account, that cell supplies the value when it confirms the signer's identity.
+    /// The name of the person who uses the credentials, for audit records (see [`Session::audit_subject`]). If another
+    /// cell serves the signer's account, that cell supplies the value when it confirms the signer's identity.
     pub audit_subject: Option<String>,
-    /// The session tags in the identity token of the request.
-    pub identity_token_tags: Option<SessionTags>,
+    /// The session tags in the OpenID Connect token that authenticates the request, if there is one.
+    pub identity_token_tags: Option<SessionAttributes>,
     /// The caller's identity and policies together with the request's condition values. Set by the first call to
     /// [`RequestContext::caller`].
     requester: OnceLock<Arc<Requester>>,
-    /// The account that the request counts against: the account whose key signed it, or the bucket's owner.
+    /// The account whose limits and usage the request counts against: the account whose key signed it, or the bucket's
+    /// owner.
     pub account: Option<AccountId>,
     /// The signing key and the request's signature, which start the chain of chunk signatures in the body. Set only for
     /// Signature Version 4.
     pub chunk_signing_seed: Option<(SigningKey, String)>,
     /// The number of rejections to count if this request is rejected. Most requests over a limit are rejected before
-    /// their signature is verified and are not counted. A sample is verified, and each sampled request is counted for
-    /// the others too. See [`super::protection`].
+    /// their signature is verified, and are not counted. A random sample of them is verified, and each sampled request
+    /// is counted in place of those that were not. See [`super::request_guards`].
     pub rejection_sample_weight: u64,
-    /// Counts the request's bytes. Set once the request has passed the account's limits.
-    pub meter: Option<Arc<TrafficMeter>>,
-    /// The request's share of the node's concurrency limit.
-    pub admission: Option<Arc<AdmittedRequest>>,
+    /// Counts the request's bytes. Set once the request has been checked against the account's rate limits and
+    /// accepted.
+    pub traffic_meter: Option<Arc<TrafficMeter>>,
+    /// Holds the request's share of the node's concurrency limit, once admission control has accepted the request.
+    pub admitted_request: Option<Arc<AdmittedRequest>>,
     /// Marks the request as in flight, so that it can be identified and quarantined if it crashes the node.
     pub in_flight_guard: Option<InFlightGuard>,
     /// Counts the request as a running upload, which a move waits for before it blocks the account in this cell.
@@ -99,12 +102,12 @@ pub struct RequestContext {
     /// The body, until it is read.
     pub body: Option<IncomingBody>,
     /// The form fields of a PostObject request.
-    pub form: Option<Form>,
+    pub form: Option<PostForm>,
     /// The complete body of a call whose body is not object data, such as an XML document, a JSON document or an IAM
     /// form.
     pub buffered_body: Bytes,
     pub response_state: ResponseState,
-    /// The objects or identities that the request changes, for the journals.
+    /// The resources that the request changes, for the audit journal and the access log.
     pub affected_resources: AffectedResources,
 }
 
@@ -112,7 +115,7 @@ pub struct RequestContext {
 pub struct ResponseState {
     pub status: StatusCode,
     pub error_code: Option<Code>,
-    pub reason: Option<Reason>,
+    pub rejection_reason: Option<Reason>,
     /// When the head of the response was ready.
     pub ready_at: Instant,
     /// The number of body bytes that have been passed to the connection.
@@ -140,7 +143,7 @@ const STATUS_CLIENT_DISCONNECTED: u16 = 499;
 impl RequestContext {
     /// Creates the context of a request, using the request id, deadline and routing headers that the router adds.
     pub fn new(api: Arc<S3Api>, parts: Parts, body: Option<IncomingBody>) -> Self {
-        let env = &api.cell.env;
+        let env = &api.node.env;
         let started_at = env.clock.now();
         let request_headers = &parts.headers;
         let id = parse_header(request_headers, headers::REQUEST_ID).unwrap_or_else(|| RequestId(env.rng.u128()));
@@ -176,8 +179,8 @@ impl RequestContext {
             account: None,
             chunk_signing_seed: None,
             rejection_sample_weight: 1,
-            meter: None,
-            admission: None,
+            traffic_meter: None,
+            admitted_request: None,
             in_flight_guard: None,
             running_upload_guard: None,
             body,
@@ -187,7 +190,7 @@ impl RequestContext {
             response_state: ResponseState {
                 status,
                 error_code: None,
-                reason: None,
+                rejection_reason: None,
                 ready_at: started_at,
                 bytes_sent: 0,
                 end: ResponseEnd::Disconnected,
@@ -208,9 +211,9 @@ impl RequestContext {
     }
 
     /// # Errors
-    /// Fails with `InternalError` if the request has not passed the account's limits yet.
-    pub fn meter(&self) -> Result<Arc<TrafficMeter>, Error> {
-        Ok(Arc::clone(self.meter.as_ref().ok_or(Code::InternalError)?))
+    /// Fails with `InternalError` if the account's rate limits have not accepted the request yet.
+    pub fn traffic_meter(&self) -> Result<Arc<TrafficMeter>, Error> {
+        Ok(Arc::clone(self.traffic_meter.as_ref().ok_or(Code::InternalError)?))
     }
 
     /// Returns the caller for [`bulkhead_cell_ops`]. Must not be called before the request's XML body has been read,
@@ -237,16 +240,16 @@ impl RequestContext {
             requester,
             call,
             request_id: id,
-            routed_epoch: routed_account_epoch,
+            routed_account_and_epoch: routed_account_epoch,
             deadline,
-            admission: self.admission.clone(),
+            admission: self.admitted_request.clone(),
         }
     }
 
     fn build_requester(&self) -> Requester {
         let head = Arc::clone(&self.head);
         let xml_body = self.buffered_body.clone();
-        let post_signature_algorithm = self.form.as_ref().and_then(Form::signature_algorithm);
+        let post_signature_algorithm = self.form.as_ref().and_then(PostForm::signature_algorithm);
         let time = self.node().env.clock.wall_time();
         let web_identity = self.web_identity.clone();
 
@@ -296,7 +299,7 @@ impl RequestContext {
     }
 
     pub fn node(&self) -> &NodeContext {
-        &self.api.cell
+        &self.api.node
     }
 
     /// The bucket in the request's address; empty for calls on the account.
@@ -320,7 +323,7 @@ impl RequestContext {
             return Err(OpError::Rejected(Rejection::EntityTooLarge { len, max: PART_BYTES_MAX }).into());
         }
         declaration.len = Some(len);
-        let meter = self.meter()?;
+        let meter = self.traffic_meter()?;
         object_body(self.body.take(), meter, declaration, self.chunk_signing_seed.take())
     }
 
@@ -331,32 +334,32 @@ impl RequestContext {
         tracing::error!(
             request_id = %self.request_id,
             account = self.account.map(tracing::field::display),
-            operation = self.operation(),
+            operation = self.call_name(),
             "a request panicked, and was answered with 500"
         );
         Code::InternalError.into()
     }
 
     /// Returns the name of the call, or `unknown` if the request was rejected before the call was identified.
-    fn operation(&self) -> &'static str {
+    fn call_name(&self) -> &'static str {
         self.identified_call.map_or("unknown", |(call, _)| call.name())
     }
 
     /// Counts the request's outcome for `bulkhead health`. Probes, unauthenticated requests and expected errors, such
     /// as an exceeded account limit, are left out.
     fn record_outcome_for_health(&self) {
-        let ResponseState { status, error_code: code, reason, end, .. } = self.response_state;
+        let ResponseState { status, error_code: code, rejection_reason: reason, end, .. } = self.response_state;
         let is_expected_error = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
             || matches!(status.as_u16(), STATUS_CLIENT_DISCONNECTED | 501);
         if is_expected_error || self.account.is_none_or(|account| account == AccountId::PROBE) {
             return;
         }
 
-        let cell = self.node();
+        let node = self.node();
         let has_failed = status.is_server_error() || reason.is_some() || end == ResponseEnd::Failed;
         // Ignore failures while the cell is being certified, because that load test overloads and fills the cell on
         // purpose.
-        if has_failed && cell.fault_injector.as_ref().is_some_and(|fault_injector| fault_injector.is_certifying()) {
+        if has_failed && node.fault_injector.as_ref().is_some_and(|fault_injector| fault_injector.is_certifying()) {
             return;
         }
 
@@ -367,14 +370,15 @@ impl RequestContext {
             _ => RequestGroup::Others,
         };
 
-        cell.request_outcomes.record(cell.env.clock.wall_time(), group, has_failed.then_some(error_name));
+        node.recent_request_counts.record(node.env.clock.wall_time(), group, has_failed.then_some(error_name));
     }
 
     fn record_metrics_and_log(&mut self) {
         let _entered = self.span.enter();
-        let ResponseState { status, error_code: code, reason, ready_at, bytes_sent, end, .. } = self.response_state;
-        let operation = self.operation();
-        let now = self.api.cell.env.clock.now();
+        let ResponseState { status, error_code: code, rejection_reason: reason, ready_at, bytes_sent, end, .. } =
+            self.response_state;
+        let operation = self.call_name();
+        let now = self.api.node.env.clock.now();
         let total_duration = now - self.started_at;
         let authenticated_at = self.identified_call.map_or(self.started_at, |(_, identified_at)| identified_at);
         trace_context::set_attribute(&self.span, "operation", operation);
@@ -383,7 +387,7 @@ impl RequestContext {
         metrics::histogram!("bulkhead_s3_request_seconds", "operation" => operation)
             .record(total_duration.as_secs_f64());
 
-        let received_bytes = self.meter.as_ref().map_or(0, |meter| meter.received_bytes());
+        let received_bytes = self.traffic_meter.as_ref().map_or(0, |meter| meter.received_bytes());
         for (direction, bytes) in [("in", received_bytes), ("out", bytes_sent)] {
             if bytes > 0 {
                 metrics::counter!("bulkhead_s3_bytes_total", "direction" => direction).increment(bytes);
@@ -401,9 +405,9 @@ impl RequestContext {
                 bytes_out: bytes_sent,
             };
 
-            let cell = &self.api.cell;
+            let node = &self.api.node;
             let bucket = self.head.address.bucket.as_deref();
-            cell.traffic.record(Hour::containing(cell.env.clock.wall_time()), bucket, self.account, served_request);
+            node.traffic.record(Hour::containing(node.env.clock.wall_time()), bucket, self.account, served_request);
         }
 
         if let Some(in_flight) = self.in_flight_guard.take().filter(|_| succeeded) {

@@ -31,14 +31,14 @@ impl S3Api {
         }
         // Use a linearizable read, because the local index may not yet have a rule change that has already been
         // acknowledged to the bucket's owner.
-        let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
+        let view = self.node.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
         preflight_reply(head, &bucket_rules(&view, head)?)
     }
 
     /// Returns the CORS headers for the response to a cross-origin request. The result is empty if no rule matches.
     pub(super) fn cors_headers(&self, head: &RequestHead) -> HeaderMap {
         let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return HeaderMap::new() };
-        let rules = bucket_rules(&self.cell.index.local_view(), head).unwrap_or_else(|error| {
+        let rules = bucket_rules(&self.node.index.local_view(), head).unwrap_or_else(|error| {
             tracing::warn!(%error, "CORS rules cannot be read");
             CorsRules::new()
         });

@@ -92,8 +92,8 @@ pub async fn serve_copy_source(cx: &mut RequestContext) -> Result<Reply, Error> 
 
     let replaces_tags =
         cx.head.header_text("x-amz-tagging-directive")?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE"));
-    // If the object has tags to copy, look them up as GetObjectTagging, so that the copy fails if the caller may not
-    // read them. The GetObject response would silently omit them.
+    // If the object has tags to copy, authorize their lookup as a GetObjectTagging call, so that the copy fails if the
+    // caller may not read them. The GetObject response would silently omit them.
     if replaces_tags || calls::head_object_for_call(cx, Call::GetObject).await?.metadata.attributes.tags.is_empty() {
         return Ok(reply);
     }
@@ -104,7 +104,8 @@ pub async fn serve_copy_source(cx: &mut RequestContext) -> Result<Reply, Error> 
     Ok(reply.with_header(HeaderName::from_static("x-amz-tagging"), pairs.join("&")))
 }
 
-/// Extracts the source cell's response headers, which the router has added to the request with a prefix.
+/// Extracts the source cell's response headers, which the router has added to the request under names that start with
+/// `COPY_SOURCE_PREFIX`.
 pub fn source_response_head(head: &RequestHead) -> RequestHead {
     let strip_prefix =
         |name: &HeaderName| name.as_str().strip_prefix(COPY_SOURCE_PREFIX).and_then(|name| name.parse().ok());

@@ -28,9 +28,9 @@ pub fn is_explanation_requested(signature: &RequestSignature, head: &RequestHead
 pub fn denial_error(denial: Option<Denial>) -> Error {
     match denial {
         Some(Denial { message, explanation }) => {
-            Error { explanation: explanation.map(Box::from), ..Error::new(Code::AccessDenied, message) }
+            Error { denial_explanation: explanation.map(Box::from), ..Error::new(Code::AccessDenied, message) }
         }
-        None => Error { explanation: Some(OTHER_ACCOUNT_EXPLANATION.into()), ..Error::from(Code::AccessDenied) },
+        None => Error { denial_explanation: Some(OTHER_ACCOUNT_EXPLANATION.into()), ..Error::from(Code::AccessDenied) },
     }
 }
 
@@ -40,14 +40,14 @@ pub fn explain_in_header(cx: &RequestContext, error: Error) -> Error {
     if !cx.explains_denials || error.code != Code::AccessDenied {
         return error;
     }
-    let reason = truncate(error.explanation.as_deref().unwrap_or(&error.message));
+    let reason = truncate(error.denial_explanation.as_deref().unwrap_or(&error.message));
     let encoded_reason = utf8_percent_encode(reason, REASON_ENCODE_SET).to_string();
     error.with_header(HeaderName::from_static(REASON_HEADER), encoded_reason)
 }
 
-/// Appends the reason to the message, for an error that concerns one item of a batch.
+/// Appends the reason for a denial to the error's message. This is used for an error that concerns one item of a batch.
 pub fn explain_in_message(cx: &RequestContext, mut error: Error) -> Error {
-    if let Some(reason) = error.explanation.as_deref().filter(|_| cx.explains_denials) {
+    if let Some(reason) = error.denial_explanation.as_deref().filter(|_| cx.explains_denials) {
         error.message = format!("{} ({})", error.message, truncate(reason)).into();
     }
     error

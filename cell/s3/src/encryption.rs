@@ -26,7 +26,7 @@ const ALGORITHM_HEADER: &str = "x-amz-server-side-encryption";
 const KEY_ID_HEADER: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const CONTEXT_HEADER: &str = "x-amz-server-side-encryption-context";
 const BUCKET_KEY_HEADER: &str = "x-amz-server-side-encryption-bucket-key-enabled";
-/// The headers of SSE-S3 and SSE-KMS, which reads do not accept.
+/// The headers of SSE-S3 and SSE-KMS. Calls that read an object reject them.
 pub const WRITE_ONLY_SSE_HEADERS: [&str; 4] = [ALGORITHM_HEADER, KEY_ID_HEADER, CONTEXT_HEADER, BUCKET_KEY_HEADER];
 
 /// The names of the headers that carry a customer-provided key (SSE-C).
@@ -222,7 +222,7 @@ impl CustomerKeyHeaderNames {
     }
 }
 
-/// Whether the request came over TLS, or from the router's own machine.
+/// Whether the client connected to the router over TLS or from a loopback address.
 fn is_secure(head: &RequestHead) -> Result<bool, Error> {
     let is_local = |client_ip: &str| client_ip.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
     Ok(head.headers.contains_key(headers::TLS_VERSION) || head.header_text(headers::CLIENT_IP)?.is_none_or(is_local))

@@ -11,8 +11,8 @@ use bulkhead_cell_index::{
     version::Version,
 };
 use bulkhead_cell_ops::{
-    OpError, body::BodyError, checksum, error::DigestKind, etag, identities::IdentityError, issuers::TokenError,
-    kms::KmsError, read::ObjectMetadata, version_id,
+    OpError, body::BodyError, checksum, error::DigestKind, etag, identities::IdentityError,
+    identity_tokens::TokenError, kms::KmsError, read::ObjectMetadata, version_id,
 };
 use bulkhead_model::{Timestamp, headers, rejection::Reason, text};
 use http::{HeaderName, HeaderValue, StatusCode, header};
@@ -156,15 +156,15 @@ codes! {
 #[derive(Debug, Clone)]
 pub struct Error {
     pub code: Code,
-    /// The SQS or SNS name of the error, if it has a specific one. Otherwise
-    /// [`bulkhead_s3::messaging::MessagingService::error_name`] translates `code`.
+    /// The name of the error in SQS or SNS responses. If it is `None`,
+    /// [`bulkhead_s3::messaging::MessagingService::error_name`] derives the name from `code`.
     pub messaging_error_name: Option<&'static str>,
     pub message: Cow<'static, str>,
     pub headers: Vec<(HeaderName, HeaderValue)>,
     /// Set if the request is rejected because of load or a lack of space.
-    pub reason: Option<Reason>,
+    pub rejection_reason: Option<Reason>,
     /// The reason why access was denied. [`super::denials`] sends it only to clients that ask for it and may see it.
-    pub explanation: Option<Box<str>>,
+    pub denial_explanation: Option<Box<str>>,
 }
 
 impl Error {
@@ -174,8 +174,8 @@ impl Error {
             messaging_error_name: None,
             message: message.into(),
             headers: Vec::new(),
-            reason: None,
-            explanation: None,
+            rejection_reason: None,
+            denial_explanation: None,
         }
     }
 
@@ -191,8 +191,8 @@ impl Error {
     /// Records why the request was rejected, such as overload or a lack of space, and appends that reason to the
     /// message.
     #[must_use]
-    pub fn with_reason(self, reason: Reason) -> Self {
-        Self { message: format!("{} (reason: {reason})", self.message).into(), reason: Some(reason), ..self }
+    pub fn with_rejection_reason(self, reason: Reason) -> Self {
+        Self { message: format!("{} (reason: {reason})", self.message).into(), rejection_reason: Some(reason), ..self }
     }
 
     /// Marks the request as not executed, so that the router may try another node.
@@ -201,7 +201,7 @@ impl Error {
         self.with_header(HeaderName::from_static(headers::NOT_EXECUTED), "1")
     }
 
-    /// Whether the router may try another node.
+    /// Whether the request is marked as not executed, so that the router may try another node.
     pub fn is_not_executed(&self) -> bool {
         self.headers.iter().any(|(name, _)| name == headers::NOT_EXECUTED)
     }
@@ -213,7 +213,8 @@ impl Error {
     }
 
     /// Sets [`headers::REJECTED_COUNT`], which tells the router to count this rejection as `request_count` rejected
-    /// requests of the account. The count differs from 1 if rejections are sampled.
+    /// requests of the account. Under overload only a sample of rejections is counted, so the count may be 0 or more
+    /// than 1.
     #[must_use]
     pub fn with_rejection_count(self, request_count: u64) -> Self {
         self.with_header(HeaderName::from_static(headers::REJECTED_COUNT), HeaderValue::from(request_count))
@@ -262,7 +263,7 @@ impl From<OpError> for Error {
             }
             OpError::AccountKeyUnavailable => {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
-                Self::new(Code::SlowDown, message).with_reason(Reason::KeyUnavailable).with_retry_after(5)
+                Self::new(Code::SlowDown, message).with_rejection_reason(Reason::KeyUnavailable).with_retry_after(5)
             }
             OpError::UpgradeRequired(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(metadata) => not_modified_error(metadata),
@@ -302,15 +303,20 @@ impl From<OpError> for Error {
                 Self::new(Code::ServiceUnavailable, message).with_retry_after(1)
             }
             OpError::SlowDown(reason) => {
-                Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).mark_not_executed()
+                Self::from(Code::SlowDown).with_rejection_reason(*reason).with_retry_after(1).mark_not_executed()
             }
             // Do not call `mark_not_executed`, which would make the router retry. Retries for a moving account would
             // use up the retry budget that all accounts share.
             OpError::Overloaded(reason @ Reason::AccountMoves) => {
                 let header_name = HeaderName::from_static(headers::ACCOUNT_MOVING);
-                Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).with_header(header_name, "1")
+                Self::from(Code::SlowDown)
+                    .with_rejection_reason(*reason)
+                    .with_retry_after(1)
+                    .with_header(header_name, "1")
             }
-            OpError::Overloaded(reason) => Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1),
+            OpError::Overloaded(reason) => {
+                Self::from(Code::SlowDown).with_rejection_reason(*reason).with_retry_after(1)
+            }
             OpError::DiskFull => disk_full_error(),
             OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed(),
             OpError::NoQuorum => no_quorum_error(),
@@ -330,7 +336,7 @@ pub fn no_quorum_error() -> Error {
         and writes will fail until the nodes recover. Please try again.";
     let header_name = HeaderName::from_static(headers::NO_QUORUM);
     Error::new(Code::ServiceUnavailable, message)
-        .with_reason(Reason::NoQuorum)
+        .with_rejection_reason(Reason::NoQuorum)
         .with_retry_after(1)
         .with_header(header_name, "1")
         .mark_not_executed()
@@ -344,7 +350,7 @@ fn disk_full_error() -> Error {
         "The disks of the cell that holds this bucket are full. Writes will fail until space is freed. You can still \
          read, list and delete objects.",
     )
-    .with_reason(Reason::DiskFull)
+    .with_rejection_reason(Reason::DiskFull)
     .with_retry_after(30)
 }
 
@@ -405,7 +411,7 @@ fn from_rejection(rejection: &Rejection) -> Error {
         | Rejection::TooManyAccessKeys { .. }
         | Rejection::BelongsToOtherFleet { .. }
         | Rejection::TooManyFeeds { .. }
-        | Rejection::TooManyFeedConsumers { .. }
+        | Rejection::TooManyConsumersOrListeners { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
         | Rejection::UnexpectedAccountState(_)
@@ -425,7 +431,7 @@ fn from_rejection(rejection: &Rejection) -> Error {
         Rejection::UploadEpochClosed { .. }
         | Rejection::BlobNotShareable
         | Rejection::TooManyRecentRequests { .. }
-        | Rejection::IdentitiesChanged
+        | Rejection::AccountConfigChanged
         | Rejection::EncryptionKeysChanged => {
             return Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed();
         }
@@ -446,7 +452,7 @@ fn from_rejection(rejection: &Rejection) -> Error {
             return quota_exceeded_error(*dimension, *used, *max);
         }
         Rejection::TooManyBuckets { .. } => return error_with_rejection_details(Code::TooManyBuckets, rejection),
-        Rejection::TooManyDeletes { .. } => return error_with_rejection_details(Code::MalformedXML, rejection),
+        Rejection::TooManyKeysInBatch { .. } => return error_with_rejection_details(Code::MalformedXML, rejection),
         Rejection::ObjectLocked { until } => return object_locked_error(*until),
         Rejection::NoSuchVersion => Code::NoSuchVersion,
         Rejection::TooManyTags { .. } => return Error::new(Code::BadRequest, rejection.to_string()),

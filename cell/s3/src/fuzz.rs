@@ -2,7 +2,7 @@
 //! are next to their parsers.
 
 pub use super::{
-    calls::fuzz::{documents, header_values},
+    calls::fuzz::{fuzz_header_and_query_values, fuzz_xml_documents},
     form::fuzz::{form_policies, forms},
     kms::fuzz as kms_requests,
     query::fuzz as queries,
@@ -12,7 +12,7 @@ pub use super::{
 use super::{
     body_declaration::BodyDeclaration,
     calls::{locks, tags},
-    chunked::{Decoder, SignatureChain, Trailers},
+    chunked::{ChunkSignatureChain, Decoder, Trailers},
     condition_values::RequestConditionValues,
     head::RequestHead,
     headers::content_headers,
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use http::Method;
 use std::sync::Arc;
 
-/// The example secret key from S3's documentation. The seed inputs are signed with it.
+/// The example secret key from S3's documentation. The requests in the fuzzer's seed corpus are signed with it.
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
 /// The input is an HTTP request. Its head is parsed and its signature is checked.
@@ -105,19 +105,19 @@ fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result
     Ok((payload, decoder.finish()?))
 }
 
-/// Returns the signature chain with which the seed inputs are signed.
-fn seed_signature_chain() -> SignatureChain {
+/// Returns the signature chain with which the bodies in the fuzzer's seed corpus are signed.
+fn seed_signature_chain() -> ChunkSignatureChain {
     let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
     let date = parse_amz_date("20130524T000000Z").expect("a date");
-    SignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
+    ChunkSignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
 }
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 11] = [
     ("chunked_bodies", chunked_bodies),
-    ("documents", documents),
+    ("documents", fuzz_xml_documents),
     ("form_policies", form_policies),
     ("forms", forms),
-    ("header_values", header_values),
+    ("header_values", fuzz_header_and_query_values),
     ("heads", heads),
     ("kms_requests", kms_requests),
     ("queries", queries),

@@ -39,8 +39,8 @@ impl RequestHead {
         self.headers.contains_key(headers::WEBSITE_BUCKET)
     }
 
-    /// Parses the address, which is empty for SQS and SNS. The bucket may come from the path, from a host name below
-    /// one of `domains`, or from a header that the router adds.
+    /// Parses the bucket and object key, which SQS and SNS requests do not have. The bucket may come from the path,
+    /// from a host name below one of `domains`, or from a header that the router adds.
     ///
     /// # Errors
     /// Fails with `InvalidURI` or `InvalidBucketName`.
@@ -51,11 +51,11 @@ impl RequestHead {
 
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let website_bucket = self.headers.get(headers::WEBSITE_BUCKET).and_then(|bucket| bucket.to_str().ok());
-        let host_bucket = if self.headers.contains_key(headers::ACCOUNT_HOST) {
+        let host_bucket = if self.headers.contains_key(headers::VIA_ACCOUNT_DNS_NAME) {
             let target = self
                 .uri
                 .path_and_query()
-                .and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_HOST_PATH_PREFIX));
+                .and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_DNS_NAME_PATH_PREFIX));
             self.uri = target.and_then(|target| target.parse().ok()).ok_or(Code::InvalidURI)?;
             bucket_in_cell_endpoint_host(without_port(host), domains)
         } else {
@@ -88,7 +88,8 @@ impl RequestHead {
             let header = HeaderName::try_from(&name).map_err(|_| invalid())?;
             let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
 
-            // If the request also has a header of this name, keep the header. The signature covers it too.
+            // If the request also has a header of this name, keep the header's value. The signature covers the header
+            // as well as the parameter.
             self.headers.entry(header).or_insert(value);
         }
 

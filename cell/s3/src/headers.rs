@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::{
     checksum, etag,
-    read::{Expiry, ObjectMetadata},
+    read::{LifecycleExpiry, ObjectMetadata},
     version_id,
 };
 use bulkhead_model::Timestamp;
@@ -239,7 +239,7 @@ fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttribu
 }
 
 /// Adds the new version's id and expiry to the response to a write.
-pub fn with_version_headers(mut reply: Reply, version: Option<VersionId>, expiry: Option<&Expiry>) -> Reply {
+pub fn with_version_headers(mut reply: Reply, version: Option<VersionId>, expiry: Option<&LifecycleExpiry>) -> Reply {
     if let Some(version) = version {
         reply = reply.with_header(VERSION_ID_HEADER, version_id::format(ClientVersionId::Id(version)));
     }
@@ -249,7 +249,7 @@ pub fn with_version_headers(mut reply: Reply, version: Option<VersionId>, expiry
     }
 }
 
-fn expiration_header_value(expiry: &Expiry) -> String {
+fn expiration_header_value(expiry: &LifecycleExpiry) -> String {
     format!(
         "expiry-date=\"{}\", rule-id=\"{}\"",
         http_date(expiry.expires_at),

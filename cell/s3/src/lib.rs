@@ -1,4 +1,4 @@
-//! S3 over HTTP. [`S3Api::run`] handles a request: it parses the head, identifies the call, authenticates, applies
+//! S3 over HTTP. [`S3Api::handle_request`] parses the head of a request, identifies the call, authenticates, applies
 //! limits and admission control, reads any XML body, and dispatches to the call's handler.
 //!
 //! One rule determines how tolerant the API is. **A header or parameter that would change what is stored, returned or
@@ -25,17 +25,17 @@ mod error;
 mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod guests;
+mod guest_requests;
 mod head;
 mod headers;
 mod keepalive;
 mod kms;
 mod messaging;
-mod parameters;
-mod protection;
+mod messaging_parameters;
 mod query;
 mod reply;
-mod shares;
+mod request_guards;
+mod share_scope;
 mod signature;
 mod sns;
 mod sqs;
@@ -46,8 +46,8 @@ mod web_identity;
 mod website;
 mod xml;
 
-pub use protection::RequestGuards;
 pub use reply::ResponseBody;
+pub use request_guards::RequestGuards;
 pub use vouchers::VoucherKey;
 
 use body::{IncomingBody, discard, is_discardable, read_xml_body};
@@ -56,7 +56,9 @@ use bulkhead_cell_index::{cell_key::CellKey, identity::AccessKeyLastUse};
 use bulkhead_cell_limits::{
     CACHED_REGION_BYTES_MAX, CONCURRENT_UNVERIFIED_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX,
 };
-use bulkhead_cell_ops::{NodeContext, budget::MemoryBudget, issuers::IdentityTokenVerifier, policies::PolicyCache};
+use bulkhead_cell_ops::{
+    NodeContext, identity_tokens::IdentityTokenVerifier, memory_budget::MemoryBudget, policies::PolicyCache,
+};
 use bulkhead_model::{AccountId, CellId, NodeId, headers::KEY_VOUCHER_REQUEST};
 use bulkhead_s3::{BodyKind, Call};
 #[cfg(debug_assertions)]
@@ -70,7 +72,7 @@ use futures::{FutureExt, future::BoxFuture};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use reply::{NodeHeaders, Reply};
-use shares::ShareScope;
+use share_scope::ShareScope;
 use signature::{
     RequestSignature,
     keys::{AccessKeyResolver, RequestCredentials, Signer},
@@ -103,7 +105,7 @@ pub struct S3Service(Arc<S3Api>);
 
 /// The state that all requests share.
 struct S3Api {
-    cell: NodeContext,
+    node: NodeContext,
     access_keys: AccessKeyResolver,
     guards: RequestGuards,
     /// The region that this cell reports.
@@ -125,7 +127,7 @@ struct S3Api {
 /// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `voucher_key` decrypts vouchers. A
 /// voucher is a statement in which another cell confirms the identity of a signer whose account it serves.
 pub fn build_service(
-    cell: NodeContext,
+    node: NodeContext,
     cell_key: CellKey,
     voucher_key: VoucherKey,
     guards: RequestGuards,
@@ -134,11 +136,11 @@ pub fn build_service(
     let domains = identity.domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
     let policy_cache = PolicyCache::default();
     S3Service(Arc::new(S3Api {
-        access_keys: AccessKeyResolver::new(cell.index.clone(), cell_key, policy_cache.clone()),
+        access_keys: AccessKeyResolver::new(node.index.clone(), cell_key, policy_cache.clone()),
         node_headers: NodeHeaders::new(&identity.cell, identity.node),
         region: identity.region.clone(),
-        identity_token_verifier: IdentityTokenVerifier::new(cell.env.clone(), cell.settings.clone()),
-        cell,
+        identity_token_verifier: IdentityTokenVerifier::new(node.env.clone(), node.settings.clone()),
+        node,
         guards,
         domains,
         policy_cache,
@@ -187,7 +189,7 @@ impl S3Api {
         let mut cx = Box::new(RequestContext::new(Arc::clone(&self), head, body));
         let span = cx.span.clone();
         // A panic fails only its own request.
-        let outcome = AssertUnwindSafe(self.run(&mut cx).instrument(span)).catch_unwind().await;
+        let outcome = AssertUnwindSafe(self.handle_request(&mut cx).instrument(span)).catch_unwind().await;
         let outcome = match outcome {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) => Err(Box::pin(self.replace_error_if_moved(&mut cx, error)).await),
@@ -195,8 +197,9 @@ impl S3Api {
         };
 
         cx.running_upload_guard = None;
-        // Frees the request's share of the concurrency limit before waiting for the client again.
-        if let Some(admitted) = &cx.admission {
+        // Release the request's share of the concurrency limit now, because the remaining steps only wait for the
+        // client.
+        if let Some(admitted) = &cx.admitted_request {
             // Do not report the latency of SQS and SNS requests to admission control. Many of them commit nothing, and
             // their short latency would make writes seem slow by comparison.
             let reports_latency =
@@ -212,9 +215,9 @@ impl S3Api {
     }
 
     /// Handles a request. The order of all the steps is defined here.
-    async fn run(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
+    async fn handle_request(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
         self.require_quorum()?;
-        if self.cell.index.ownership_gate().is_index_outdated() {
+        if self.node.index.ownership_gate().is_index_outdated() {
             return Err(Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed());
         }
 
@@ -266,7 +269,7 @@ impl S3Api {
             }
         };
 
-        cx.identified_call = Some((call, self.cell.env.clock.now()));
+        cx.identified_call = Some((call, self.node.env.clock.now()));
         self.apply_limits(cx, call)?;
         unsupported_headers::check(call, &cx.head, |bucket| self.bucket_owner(bucket))?;
         self.admit(cx, call).await?;
@@ -286,7 +289,7 @@ impl S3Api {
     }
 
     /// Checks that the request is signed for the call's service, and reads the body if verifying the signature needs
-    /// it. Returns the call, which the body may have refined to `SqsReceive`.
+    /// it. Returns `call`, or `SqsReceive` if the body shows that the request is an SQS ReceiveMessage.
     async fn prepare_verification(
         &self,
         cx: &mut RequestContext,
@@ -316,7 +319,7 @@ impl S3Api {
     /// Fails immediately if the node cannot reach a quorum. Every call needs the index, which needs a majority of the
     /// nodes.
     fn require_quorum(&self) -> Result<(), Error> {
-        if self.cell.index.replica().is_quorum_lost() { Err(error::no_quorum_error()) } else { Ok(()) }
+        if self.node.index.replica().is_quorum_lost() { Err(error::no_quorum_error()) } else { Ok(()) }
     }
 
     /// Verifies the signature and records the signer in `cx`. Returns the call to make, which is GetObject for the
@@ -327,7 +330,7 @@ impl S3Api {
         call: Call,
         signature: RequestSignature,
     ) -> Result<Call, Error> {
-        let clock = &self.cell.env.clock;
+        let clock = &self.node.env.clock;
         signature.check_time(clock.wall_time()).map_err(|error| {
             // A node whose clock may be wrong cannot validate the request's date, so the router should try another
             // node.
@@ -343,21 +346,22 @@ impl S3Api {
             return self.authenticate_with_voucher(cx, call, &signature, voucher).await;
         }
 
-        self.reject_early(cx, call, &signature.access_key)?;
+        self.reject_before_authentication(cx, call, &signature.access_key)?;
         let (signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
         let signing_key = signature.verify(&secret, &signer.signing_key_cache, &cx.head)?;
         let share_scope = signer.session.as_deref().and_then(ShareScope::from_session);
         cx.explains_denials = share_scope.is_none() && denials::is_explanation_requested(&signature, &cx.head);
         self.reject_if_signer_account_moved(cx, signer.credential.account)?;
 
-        // Update the access key's last-used time only once per cached lookup of the key, which is precise enough.
+        // Update the access key's last-used time only once for each entry in the credential cache, which is precise
+        // enough.
         if let Some(key) =
             cx.access_key_id.as_ref().filter(|_| !signer.is_last_used_time_recorded.load(Ordering::Relaxed))
         {
             signer.is_last_used_time_recorded.store(true, Ordering::Relaxed);
             let region = signature.scope().map_or(self.region.as_str(), |scope| &scope.region);
             let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
-            self.cell.access_key_uses.record_use(
+            self.node.access_key_uses.record_use(
                 key,
                 AccessKeyLastUse { used_at: clock.wall_time(), region, service: signature.service().to_owned() },
             );
@@ -370,7 +374,7 @@ impl S3Api {
         cx.web_identity = signer.web_identity.clone();
         cx.session = signer.session.clone();
         cx.audit_subject = signer.session.as_ref().and_then(|session| session.audit_subject.clone());
-        share_scope.map_or(Ok(()), |share| share.check(cx, call))?;
+        share_scope.map_or(Ok(()), |share_scope| share_scope.check(cx, call))?;
         rewrite_if_copy_source(cx, call)
     }
 
@@ -381,12 +385,14 @@ impl S3Api {
             session_token: cx.head.header_text(SECURITY_TOKEN)?,
             account: cx.access_key_account,
         };
-        self.access_keys.find(credentials, self.cell.env.clock.wall_time(), cx.started_at, cx.deadline).await
+        self.access_keys
+            .look_up_credentials(credentials, self.node.env.clock.wall_time(), cx.started_at, cx.deadline)
+            .await
     }
 
     /// The owner of a bucket according to this node's local view, which may be stale.
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
-        self.cell.index.local_view().bucket(bucket).ok()?.map(|bucket| bucket.owner)
+        self.node.index.local_view().bucket(bucket).ok()?.map(|bucket| bucket.owner)
     }
 
     /// Reads the request's XML body. If the client sends it slowly, the request gives up its share of the concurrency
@@ -399,14 +405,14 @@ impl S3Api {
         };
 
         let declaration = parse_declaration(&cx.head)?;
-        if call == Call::DeleteObjects && !declaration.has_digest() {
+        if call == Call::DeleteObjects && !declaration.has_md5_or_checksum_header() {
             let message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
             return Err(Error::new(Code::InvalidRequest, message));
         }
 
-        let budget = self.cell.memory_budgets.incoming.for_account(cx.account()?);
-        let read_future = read_xml_body(cx.body.take(), cx.meter()?, &declaration, &budget);
-        cx.buffered_body = match &cx.admission {
+        let budget = self.node.memory_budgets.incoming.for_account(cx.account()?);
+        let read_future = read_xml_body(cx.body.take(), cx.traffic_meter()?, &declaration, &budget);
+        cx.buffered_body = match &cx.admitted_request {
             Some(admitted) => admitted.await_body_before_work(read_future).await?,
             None => read_future.await?,
         };

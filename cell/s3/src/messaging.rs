@@ -17,9 +17,9 @@ use bulkhead_s3::{
 use tokio::time::timeout;
 
 impl S3Api {
-    /// Reads the body, which is needed to verify the signature. Returns the call, refined to `SqsReceive` if the body
-    /// holds a ReceiveMessage action. The memory comes from a separate budget for unverified requests. Otherwise anyone
-    /// who knows an access key id of `account` could exhaust that account's upload budget.
+    /// Reads the body, which is needed to verify the signature. Returns `call`, or `SqsReceive` if the body holds a
+    /// ReceiveMessage action. The memory comes from a separate budget for unverified requests. Otherwise anyone who
+    /// knows an access key id of `account` could exhaust that account's upload budget.
     pub(super) async fn read_messaging_request(
         &self,
         cx: &mut RequestContext,
@@ -54,13 +54,13 @@ impl S3Api {
         let matches_route =
             |account: &AccountId| cx.routed_account_epoch.is_none_or(|(routed_account, _)| routed_account == *account);
         let account = account_id_from_arn(topic_arn).filter(matches_route).ok_or(Code::AccessDenied)?;
-        if self.cell.index.local_view().account_settings(account).map_err(OpError::from)?.is_suspended {
+        if self.node.index.local_view().account_settings(account).map_err(OpError::from)?.is_suspended {
             return Err(Code::AccessDenied.into());
         }
 
-        // The token is checked here, because otherwise an unauthenticated client could use up the account's rate
-        // limits.
-        let sns = SnsOps { node: &self.cell, caller: &cx.caller_for_account(account) };
+        // Check the subscription's confirmation token already here, because otherwise an unauthenticated client could
+        // use up the account's rate limits.
+        let sns = SnsOps { node: &self.node, caller: &cx.caller_for_account(account) };
         sns.verify_confirmation_token(topic_arn, cx.head.query.get("Token").unwrap_or_default()).await?;
         cx.account = Some(account);
         Ok(())
@@ -71,12 +71,12 @@ impl S3Api {
 /// it waits. After a short time it is also no longer marked as in flight, so that it is not quarantined as a possible
 /// cause if the node crashes.
 pub async fn handle_long_poll(call: Call, cx: &mut RequestContext) -> Result<Reply, Error> {
-    cx.meter()?.exclude_from_concurrency_limit();
+    cx.traffic_meter()?.exclude_from_concurrency_limit();
     let in_flight = cx.in_flight_guard.take();
     let mut handler_future = calls::dispatch(call, cx);
-    let early_reply = timeout(LONG_POLL_CRASH_TRACKING_DURATION, &mut handler_future).await.ok().transpose()?;
+    let immediate_reply = timeout(LONG_POLL_CRASH_TRACKING_DURATION, &mut handler_future).await.ok().transpose()?;
     in_flight.into_iter().for_each(|guard| guard.mark_completed());
-    match early_reply {
+    match immediate_reply {
         Some(reply) => Ok(reply),
         None => handler_future.await,
     }

@@ -87,7 +87,7 @@ impl NodeHeaders {
 pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>) -> Response<ResponseBody> {
     let request_id = cx.request_id.to_string();
     let is_head = cx.head.method == Method::HEAD;
-    let rejection_reason = outcome.as_ref().err().and_then(|error| error.reason);
+    let rejection_reason = outcome.as_ref().err().and_then(|error| error.rejection_reason);
     if let Some(reason) = rejection_reason {
         metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);
     }
@@ -101,12 +101,12 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
         code.is_some_and(is_cell_failure) && !reply.headers.contains_key(headers::NOT_EXECUTED);
     // Update the cell's failure rate. Requests that were rejected before execution are left out, because they do not
     // indicate whether the cell is healthy.
-    if counts_as_cell_failure || (cx.admission.is_some() && code != Some(Code::SlowDown)) {
-        cx.api.cell.admission.record_completed(counts_as_cell_failure);
+    if counts_as_cell_failure || (cx.admitted_request.is_some() && code != Some(Code::SlowDown)) {
+        cx.api.node.admission.record_completed(counts_as_cell_failure);
     }
 
     let Reply { status, headers, content } = reply;
-    let now = cx.api.cell.env.clock.now();
+    let now = cx.api.node.env.clock.now();
     let content_length = headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     let object_len_from_range =
         headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('/')?.1.parse().ok());
@@ -115,7 +115,7 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
     cx.response_state = ResponseState {
         status,
         error_code: code,
-        reason: rejection_reason,
+        rejection_reason,
         ready_at: now,
         object_len: object_len_from_range.or(content_length),
         is_outcome_unknown,
@@ -123,7 +123,7 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
     };
 
     let node_header_values = &cx.api.node_headers;
-    let node_header = if cx.api.cell.index.replica().is_leader() {
+    let node_header = if cx.api.node.index.replica().is_leader() {
         &node_header_values.leader_header
     } else {
         &node_header_values.follower_header
@@ -220,11 +220,11 @@ impl ResponseBody {
             cx.response_state = ResponseState {
                 status: code.status(),
                 error_code: Some(code),
-                reason: error.reason,
+                rejection_reason: error.rejection_reason,
                 ..cx.response_state
             };
             if is_cell_failure(code) {
-                cx.api.cell.admission.record_completed(true);
+                cx.api.node.admission.record_completed(true);
             }
             error_reply(error, Some((cx.head.uri.path(), &cx.request_id.to_string(), &cx.api.node_headers.host_id)))
         });
@@ -262,7 +262,7 @@ impl Body for ResponseBody {
             Poll::Ready(Some(Ok(bytes))) => {
                 let sent_bytes = bytes.len() as u64;
                 self.cx.response_state.bytes_sent += sent_bytes;
-                if let Some(meter) = &self.cx.meter {
+                if let Some(meter) = &self.cx.traffic_meter {
                     meter.record_sent(sent_bytes);
                 }
                 self.remaining_bytes = self.remaining_bytes.map(|remaining| remaining.saturating_sub(sent_bytes));

@@ -14,7 +14,7 @@ use super::{
     error::{Code, Error},
     reply::{Reply, ReplyContent},
     rewrite_if_copy_source,
-    shares::ShareScope,
+    share_scope::ShareScope,
     signature::{CredentialScope, RequestSignature},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
@@ -35,23 +35,23 @@ use sha2::Sha256;
 use std::sync::Arc;
 
 /// The first byte of a voucher identifies its format. This is the format for all credentials except those of share
-/// links. An incompatible change to [`Voucher`] needs a new number. Appending fields is compatible, because builds
-/// ignore trailing bytes that they do not know.
-const FORMAT_WITHOUT_SHARE: u8 = 1;
+/// links, which can read only one object. An incompatible change to [`Voucher`] needs a new number. Appending fields is
+/// compatible, because builds ignore trailing bytes that they do not know.
+const FORMAT_WITHOUT_SHARE_SCOPE: u8 = 1;
 /// The format that has a [`ShareScope`] before the other fields. Older builds reject it, which is intended because they
 /// would not limit the credentials to the shared object.
-const FORMAT_WITH_SHARE: u8 = 2;
+const FORMAT_WITH_SHARE_SCOPE: u8 = 2;
 /// Associated data that prevents a voucher from being mistaken for other data encrypted with the same key.
 const ASSOCIATED_DATA: &[u8] = b"voucher";
 
-/// The key that encrypts vouchers. All cells of a fleet have the same key, because it is derived from the token that
-/// their nodes present to the control plane.
+/// The key that encrypts vouchers. All cells of a fleet have the same key, because it is derived from the machine
+/// token.
 #[derive(Debug, Clone)]
 pub struct VoucherKey(CellKey);
 
 impl VoucherKey {
-    pub fn new(token: &Token) -> Self {
-        let mac = Hmac::<Sha256>::new_from_slice(token.as_bytes()).expect("HMAC takes keys of any length");
+    pub fn new(machine_token: &Token) -> Self {
+        let mac = Hmac::<Sha256>::new_from_slice(machine_token.as_bytes()).expect("HMAC takes keys of any length");
         Self(CellKey::new(mac.chain_update(b"vouchers").finalize().into_bytes().into()))
     }
 }
@@ -63,15 +63,16 @@ pub(super) struct Voucher {
     signing_key: [u8; 32],
     expires: Timestamp,
     holder: Identity,
-    /// The policies of the holder, as documents.
+    /// The JSON documents of the holder's policies.
     policies: Vec<String>,
-    /// The policy that limits a session of a role.
+    /// The session policy, which further limits the permissions of temporary credentials.
     session_policy: Option<String>,
     /// The holder's attributes for policy conditions, such as tags. They are encoded separately, after the fields
     /// above. `None` if an older build created the voucher, or if the attributes made the voucher too long.
     #[serde(skip)]
     attributes: Option<(CallerAttributes, Option<WebIdentity>)>,
-    /// The user behind a session, for the audit trail. It is encoded after the attributes, and is omitted if they are.
+    /// The person who uses the credentials, for the audit trail. It is encoded after the attributes, and is omitted if
+    /// they are.
     #[serde(skip)]
     audit_subject: Option<String>,
     #[serde(skip)]
@@ -85,20 +86,22 @@ fn scope_fields(scope: &CredentialScope) -> [String; 4] {
 
 impl Voucher {
     fn encrypt(&self, key: &VoucherKey, rng: &Rng) -> String {
-        let panic_message = "plain data, and a vector takes all of it";
+        let serialization_error = "plain data, and a vector takes all of it";
         let mut bytes = match &self.share_scope {
-            Some(share) => postcard::to_extend(&(share, self), vec![FORMAT_WITH_SHARE]).expect(panic_message),
-            None => postcard::to_extend(self, vec![FORMAT_WITHOUT_SHARE]).expect(panic_message),
+            Some(share_scope) => {
+                postcard::to_extend(&(share_scope, self), vec![FORMAT_WITH_SHARE_SCOPE]).expect(serialization_error)
+            }
+            None => postcard::to_extend(self, vec![FORMAT_WITHOUT_SHARE_SCOPE]).expect(serialization_error),
         };
 
         if let Identity::Session { role_id: id, .. } = &self.holder {
-            bytes = postcard::to_extend(id, bytes).expect(panic_message);
+            bytes = postcard::to_extend(id, bytes).expect(serialization_error);
         }
 
         if let Some(attributes) = &self.attributes {
-            bytes = postcard::to_extend(attributes, bytes).expect(panic_message);
+            bytes = postcard::to_extend(attributes, bytes).expect(serialization_error);
             if let Some(audit_subject) = &self.audit_subject {
-                bytes = postcard::to_extend(audit_subject, bytes).expect(panic_message);
+                bytes = postcard::to_extend(audit_subject, bytes).expect(serialization_error);
             }
         }
 
@@ -109,16 +112,16 @@ impl Voucher {
     /// expired.
     fn decrypt(text: &[u8], key: &VoucherKey, scope: &CredentialScope, now: Timestamp) -> Option<Self> {
         let bytes = key.0.decrypt_bytes(&BASE64.decode(text).ok()?, ASSOCIATED_DATA).ok()?;
-        let (share, bytes) = match bytes.split_first()? {
-            (&FORMAT_WITHOUT_SHARE, bytes) => (None, bytes),
-            (&FORMAT_WITH_SHARE, bytes) => {
-                postcard::take_from_bytes(bytes).map(|(share, rest)| (Some(share), rest)).ok()?
+        let (share_scope, bytes) = match bytes.split_first()? {
+            (&FORMAT_WITHOUT_SHARE_SCOPE, bytes) => (None, bytes),
+            (&FORMAT_WITH_SHARE_SCOPE, bytes) => {
+                postcard::take_from_bytes(bytes).map(|(share_scope, rest)| (Some(share_scope), rest)).ok()?
             }
             _ => return None,
         };
 
         let (mut voucher, mut rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        voucher.share_scope = share;
+        voucher.share_scope = share_scope;
         if let Identity::Session { role_id: id, .. } = &mut voucher.holder {
             (*id, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
         }
@@ -133,8 +136,8 @@ impl Voucher {
     }
 }
 
-/// Fuzz target. The input is used both as a forged voucher and as the plaintext of a voucher, which only the fleet's
-/// cells can produce.
+/// Fuzz target. The input is used first as a forged voucher, which must be rejected. It is then encrypted with the real
+/// key, to test the decoding of a voucher's plaintext.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let key = VoucherKey(CellKey::new([1; 32]));
@@ -167,7 +170,7 @@ impl S3Api {
         let mut voucher = Voucher {
             scope: scope_fields(&scope),
             signing_key: signer.signing_key_cache.get_or_derive(&secret, &scope),
-            expires: self.cell.env.clock.wall_time().plus(VOUCHER_LIFETIME),
+            expires: self.node.env.clock.wall_time().plus(VOUCHER_LIFETIME),
             policies: signer.policies.identity_policies.iter().map(document).collect(),
             session_policy: signer.policies.session_policy.as_ref().map(document),
             attributes: Some((
@@ -179,11 +182,11 @@ impl S3Api {
             holder,
         };
 
-        let mut text = voucher.encrypt(&self.voucher_key, &self.cell.env.rng);
+        let mut text = voucher.encrypt(&self.voucher_key, &self.node.env.rng);
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
             // Drop the attributes to make the voucher fit. The holder then loses only access that depends on them.
             voucher.attributes = None;
-            text = voucher.encrypt(&self.voucher_key, &self.cell.env.rng);
+            text = voucher.encrypt(&self.voucher_key, &self.node.env.rng);
         }
 
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
@@ -213,7 +216,7 @@ impl S3Api {
             return Ok(None);
         };
         let decrypted_voucher =
-            Voucher::decrypt(text.as_bytes(), &self.voucher_key, scope, self.cell.env.clock.wall_time());
+            Voucher::decrypt(text.as_bytes(), &self.voucher_key, scope, self.node.env.clock.wall_time());
         let Some(voucher) = decrypted_voucher else {
             tracing::warn!(
                 access_key = scope.access_key,
@@ -224,7 +227,7 @@ impl S3Api {
         };
 
         let local_epoch = self
-            .cell
+            .node
             .index
             .local_view()
             .account_epoch(voucher.holder.account())
@@ -245,7 +248,7 @@ impl S3Api {
         voucher: Voucher,
     ) -> Result<Call, Error> {
         let key = signature.verify_with_signing_key(voucher.signing_key, &cx.head)?;
-        voucher.share_scope.as_ref().map_or(Ok(()), |share| share.check(cx, call))?;
+        voucher.share_scope.as_ref().map_or(Ok(()), |share_scope| share_scope.check(cx, call))?;
         cx.chunk_signing_seed = Some((key, signature.signature.clone()));
         cx.explains_denials =
             voucher.share_scope.is_none() && super::denials::is_explanation_requested(signature, &cx.head);
@@ -277,7 +280,7 @@ impl S3Api {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_ops::identities::purpose::SharedObject;
+    use bulkhead_cell_ops::identities::special_sessions::SharedObject;
     use bulkhead_model::AccountId;
 
     fn voucher_key(token_letter: &str) -> VoucherKey {
@@ -346,12 +349,10 @@ mod tests {
 
     #[test]
     fn share_voucher_uses_format_that_older_builds_reject() {
-        let share =
+        let share_scope =
             Some(ShareScope { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
-        let share_voucher = Voucher {
-            share_scope: share,
-            ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")))
-        };
+        let share_voucher =
+            Voucher { share_scope, ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range"))) };
         let text = share_voucher.encrypt(&voucher_key("a"), &Rng::from_seed(1));
         let bytes = voucher_key("a")
             .0
@@ -378,7 +379,7 @@ mod tests {
 
         // Older builds write vouchers without the role id. The last assertion checks that they can also decode a new
         // voucher.
-        let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE])
+        let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE_SCOPE])
             .expect("the voucher can be serialized");
         let old_format_text =
             BASE64.encode(voucher_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));

@@ -13,7 +13,7 @@ use bulkhead_cell_index::identity::IdentityProvider;
 use bulkhead_cell_ops::{
     OpError,
     identities::providers::{provider_arn, provider_name},
-    issuers::{IdentityToken, TokenError, session_tags},
+    identity_tokens::{IdentityToken, TokenError, session_attributes},
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, WebIdentity};
@@ -38,7 +38,7 @@ impl S3Api {
         let account = account.ok_or(Code::AccessDenied)?;
         let provider = self.find_identity_provider(cx, account, &token.claims.issuer).await?;
         let audience = token.claims.matching_audience(&provider.client_ids)?.to_owned();
-        let clock = &self.cell.env.clock;
+        let clock = &self.node.env.clock;
 
         token.claims.check_validity_period(clock.wall_time()).map_err(|error| {
             // As with signatures, a node whose clock may be wrong tells the router to try another node.
@@ -50,7 +50,7 @@ impl S3Api {
         })?;
 
         self.identity_token_verifier.verify(account, &token, cx.deadline).await?;
-        cx.identity_token_tags = Some(session_tags(&token.claims)?);
+        cx.identity_token_tags = Some(session_attributes(&token.claims)?);
 
         let mut claims: Vec<_> = token.claims.string_claims().map(|(name, values)| (name.to_owned(), values)).collect();
         // As in STS, `aud` becomes the client for which the token was issued, and `oaud` holds the token's original
@@ -75,12 +75,12 @@ impl S3Api {
         account: AccountId,
         issuer: &str,
     ) -> Result<IdentityProvider, Error> {
-        let local_view = self.cell.index.local_view();
+        let local_view = self.node.index.local_view();
         let name = provider_name(issuer);
         let candidate = match local_view.identity_provider(account, name).map_err(OpError::from)? {
             // The node's local view may not yet have a provider that was just created.
             None => {
-                let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
+                let view = self.node.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
                 view.identity_provider(account, name).map_err(OpError::from)?
             }
             candidate => candidate,

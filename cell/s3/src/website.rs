@@ -42,7 +42,7 @@ impl S3Api {
         // A website ignores the parameters of the S3 API.
         head.query = Query::default();
         cx.account = Some(bucket.owner);
-        cx.identified_call = Some((call, self.cell.env.clock.now()));
+        cx.identified_call = Some((call, self.node.env.clock.now()));
         self.apply_limits(cx, call)?;
 
         let pages = match website {
@@ -77,7 +77,7 @@ impl S3Api {
     async fn load_website(&self, cx: &RequestContext) -> Result<(Bucket, WebsiteConfig), Error> {
         // Use a linearizable read, because the local index may not yet have a configuration change that was already
         // acknowledged to the owner.
-        let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
+        let view = self.node.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
         find_website(&view, &cx.bucket())
     }
 }

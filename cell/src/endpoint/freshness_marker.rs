@@ -24,34 +24,37 @@ pub struct RequiredFreshnessMarker {
     index: IndexHandle,
     lookup: FreshnessMarkerLookup,
     /// The time of the freshness marker that the index must contain. Zero until the control plane has replied.
-    marker_time: AtomicU64,
-    is_satisfied: AtomicBool,
+    required_marker_time: AtomicU64,
+    is_requirement_met: AtomicBool,
 }
 
 impl RequiredFreshnessMarker {
     pub fn new(config: &Config, index: IndexHandle) -> Self {
         let lookup = FreshnessMarkerLookup { cell: config.file.cell.clone(), node: config.file.node };
-        Self { index, lookup, marker_time: AtomicU64::new(0), is_satisfied: AtomicBool::new(false) }
+        Self { index, lookup, required_marker_time: AtomicU64::new(0), is_requirement_met: AtomicBool::new(false) }
     }
 
-    pub fn is_missing(&self) -> bool {
-        let marker_time = self.marker_time.load(Relaxed);
-        if marker_time == 0 || self.is_satisfied.load(Relaxed) {
+    pub fn is_missing_from_index(&self) -> bool {
+        let required_marker_time = self.required_marker_time.load(Relaxed);
+        if required_marker_time == 0 || self.is_requirement_met.load(Relaxed) {
             return false;
         }
 
-        match cell_recovery::outdated_freshness_marker(self.index.local_view().reader(), Timestamp(marker_time)) {
-            Ok(None) => self.is_satisfied.store(true, Relaxed),
+        match cell_recovery::outdated_freshness_marker(
+            self.index.local_view().reader(),
+            Timestamp(required_marker_time),
+        ) {
+            Ok(None) => self.is_requirement_met.store(true, Relaxed),
             Ok(Some(_)) => {}
             Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
         }
-        !self.is_satisfied.load(Relaxed)
+        !self.is_requirement_met.load(Relaxed)
     }
 
     /// Asks the control plane for the required freshness marker, unless the index already contains it. The query is
     /// repeated because the requirement is dropped if the node is expelled or the cell is written off in the meantime.
     pub async fn refresh(&self, client: &Client, control_plane: &[SocketAddr]) {
-        if !self.is_missing() && self.is_satisfied.load(Relaxed) {
+        if !self.is_missing_from_index() && self.is_requirement_met.load(Relaxed) {
             return;
         }
         if let Ok(Some(fleet)) = self.index.local_view().fleet_id() {
@@ -63,8 +66,10 @@ impl RequiredFreshnessMarker {
         let mut replies: FuturesUnordered<_> = control_plane.iter().copied().map(request).collect();
         while let Some(reply) = replies.next().await {
             match reply {
-                Ok(Timestamp(0)) => return self.is_satisfied.store(true, Relaxed),
-                Ok(Timestamp(marker_time)) => return self.marker_time.store(marker_time, Relaxed),
+                Ok(Timestamp(0)) => return self.is_requirement_met.store(true, Relaxed),
+                Ok(Timestamp(required_marker_time)) => {
+                    return self.required_marker_time.store(required_marker_time, Relaxed);
+                }
                 Err(error) => tracing::debug!(%error, "cannot get the cell's last checkpoint"),
             }
         }

@@ -17,9 +17,10 @@ pub struct KnownRoutes {
     pub nodes: Vec<NodeRoute>,
     #[serde(rename = "revoked")]
     pub revocations: BTreeMap<AccountId, RouteRevocation>,
-    /// Whether revocations may be missing because the saved file was unreadable. Stays set until all accounts have been
-    /// checked.
-    pub is_incomplete: bool,
+    /// Whether revocations may be missing because the saved file was unreadable. Stays set until the routes of all
+    /// accounts have been looked up.
+    #[serde(rename = "is_incomplete")]
+    pub may_lack_revocations: bool,
     #[serde(skip)]
     routers_unlisted_since: BTreeMap<SocketAddr, Instant>,
 }
@@ -43,7 +44,7 @@ impl KnownRoutes {
             Err(error) => {
                 let file = file.display();
                 tracing::error!(%file, %error, "cannot read the saved routes; serving only confirmed accounts");
-                Self { is_incomplete: true, ..Self::default() }
+                Self { may_lack_revocations: true, ..Self::default() }
             }
         }
     }
@@ -53,8 +54,8 @@ impl KnownRoutes {
         durable::replace(&dir.join(FILE), durable::DEFAULT_MODE, &serde_json::to_vec(self)?)
     }
 
-    /// Whether the account, which the index serves at `epoch`, has been routed away from this cell. If `epoch` is later
-    /// than the revocation, the account has moved back.
+    /// Whether the account, which the index serves at `epoch`, has been routed away from this cell. If `epoch` is
+    /// greater than the revocation's epoch, the account has moved back.
     pub fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
         self.revocations
             .get(&account)
@@ -63,7 +64,7 @@ impl KnownRoutes {
 
     /// Merges another node's revocations into this node's.
     pub fn merge(&mut self, other: Self) {
-        self.is_incomplete |= other.is_incomplete;
+        self.may_lack_revocations |= other.may_lack_revocations;
         for (account, revocation) in other.revocations {
             let current = self.revocations.entry(account).or_insert(revocation);
             *current = std::cmp::max_by_key(*current, revocation, |candidate| candidate.table_version);
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(known_routes, KnownRoutes::default());
 
         fs::write(dir.path().join(FILE), "{").expect("written");
-        assert!(KnownRoutes::load(dir.path()).is_incomplete);
+        assert!(KnownRoutes::load(dir.path()).may_lack_revocations);
     }
 
     #[test]

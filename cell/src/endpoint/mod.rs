@@ -1,22 +1,22 @@
 //! The node's part of the cell endpoint, through which clients reach the cell without a router. Runs
-//! [`bulkhead_router::endpoint`] over the local index.
+//! [`bulkhead_router::endpoint`], which looks up accounts in the local index.
 //!
 //! The endpoint must not serve an account that has left the cell. A move writes a fence to the old cell's index first,
 //! so checking the index is enough for moves. A forced failover or a write-off takes an account away without involving
 //! the cell, and needs three more rules:
 //!
-//! - An account with a standby is always relayed to a router ([`locality`]).
+//! - An account with a standby is always relayed to a router ([`local_accounts`]).
 //! - Other accounts are served only after a recent attempt to confirm their routes ([`route_checks`]). If no server
 //!   replies, the saved routes apply ([`known_routes`]), so the cell works without routers and control plane.
 //! - The saved routes do not apply after a restart until they are confirmed.
 //!
 //! A failure of the endpoint never stops the node, which still serves the routers.
 
-mod confirmation;
 mod freshness_marker;
 mod known_routes;
-mod locality;
+mod local_accounts;
 mod route_checks;
+mod route_confirmation;
 mod routes;
 mod status;
 
@@ -35,7 +35,7 @@ use bulkhead_service::{
     tls::{self, TransportSecurity},
 };
 use futures::FutureExt as _;
-use locality::LocalAccounts;
+use local_accounts::LocalAccounts;
 use parking_lot::Mutex;
 use route_checks::RouteChecks;
 pub use routes::Routes;
@@ -48,13 +48,13 @@ pub struct PublicEndpoint {
     readiness_check: ReadinessCheck,
     routes: Arc<Routes>,
     state: Mutex<State>,
-    relay_test_requested: Notify,
+    router_test_requested: Notify,
 }
 
 #[derive(Default)]
 struct State {
     listeners: Option<EndpointListeners>,
-    error: Option<String>,
+    startup_error: Option<String>,
     relay_error: Option<String>,
     is_stopping: bool,
 }
@@ -69,13 +69,13 @@ impl PublicEndpoint {
             );
         }
 
-        let state = Mutex::new(State { error, ..State::default() });
+        let state = Mutex::new(State { startup_error: error, ..State::default() });
         Arc::new(Self {
             config: config.file.clone(),
             readiness_check,
             routes,
             state,
-            relay_test_requested: Notify::new(),
+            router_test_requested: Notify::new(),
         })
     }
 
@@ -110,7 +110,11 @@ impl PublicEndpoint {
         let admin_routes = admin_routes.merge(endpoint.admin_routes());
         Self::sync_addresses(&env, endpoint.clone(), Arc::clone(&routes));
         spawn_until_stopped(&env, "endpoint checks", route_checks.run(Arc::clone(&routes), index));
-        spawn_until_stopped(&env, "endpoint relay tests", Arc::clone(self).run_relay_tests(routes, env.clock.clone()));
+        spawn_until_stopped(
+            &env,
+            "endpoint relay tests",
+            Arc::clone(self).test_router_connectivity(routes, env.clock.clone()),
+        );
 
         if !self.listen(&endpoint, &endpoint_config).await {
             let public_endpoint = Arc::clone(self);
@@ -132,7 +136,7 @@ impl PublicEndpoint {
         let mut routes_watch = routes.known_routes.subscribe();
         let update = move || {
             endpoint.set_routers(&routes.routers());
-            endpoint.set_nodes(&routes.known_routes.borrow().nodes);
+            endpoint.set_cell_nodes(&routes.known_routes.borrow().nodes);
         };
 
         update();
@@ -148,12 +152,12 @@ impl PublicEndpoint {
         let result = endpoint.listen(endpoint_config).await;
         let mut state = self.state.lock();
         let error = result.as_ref().err().map(ToString::to_string);
-        if error.is_some() && error != state.error {
+        if error.is_some() && error != state.startup_error {
             tracing::error!(problem = error, "cannot open the cell endpoint; retrying");
         }
 
         state.listeners = result.ok();
-        state.error = error;
+        state.startup_error = error;
         state.listeners.is_some()
     }
 
@@ -180,7 +184,7 @@ impl PublicEndpoint {
                 .and_then(|endpoint_config| endpoint_config.tls.as_ref())
                 .is_some_and(|tls| tls.redirect),
             ready: is_node_ready && listeners.is_some() && has_routers && !state.is_stopping,
-            problem: state.error.clone(),
+            problem: state.startup_error.clone(),
             relay_problem: None,
         }
     }

@@ -1,9 +1,10 @@
 //! Ensures that the cell endpoint serves an account directly, without a router, only after a recent check that the
 //! account is still routed to this cell.
 //!
-//! A check tries to look up the account's route, and brings the local index up to date so that a new standby is
-//! noticed. A check's age is measured from its start, so the same rule covers a restart, a paused process and an idle
-//! account. Only accounts in use are checked, all in one call.
+//! A check tries to look up the account's route. It also brings the local index up to date, to notice if the account
+//! has been given a standby, in which case its requests must be relayed. A check's age is measured from its start, so
+//! the same age limit covers a restart, a paused process and an idle account. Only accounts in use are checked, all in
+//! one lookup.
 
 use super::routes::{LookupFreshness, Routes};
 use bulkhead_cell_index::index::IndexHandle;
@@ -28,8 +29,8 @@ pub struct RouteCheck {
 impl RouteCheck {
     /// Whether the result applies to a request that arrived at this time.
     fn is_valid_for(self, request_arrived_at: Instant) -> bool {
-        // A check that got no reply and could not update the index would fail the request. Do not reuse such a check
-        // for later requests, which wait for a new one instead.
+        // If the route lookup got no reply and the index could not be updated either, the request cannot be served. Do
+        // not reuse such a check for later requests, which wait for a new one instead.
         let is_reusable = self.is_index_current || self.lookup_freshness != LookupFreshness::NoUsableReply;
         request_arrived_at <= if is_reusable { self.started_at + ROUTE_CHECK_TTL } else { self.started_at }
     }
@@ -43,8 +44,8 @@ struct ActiveAccount {
 #[derive(Default)]
 struct State {
     accounts: BTreeMap<AccountId, ActiveAccount>,
-    /// The last check, if no server replied to it. A newly active account starts with this result instead of waiting
-    /// for a check, which would get no reply either.
+    /// The last check, if no router or control-plane node replied to it. A newly active account starts with this result
+    /// instead of waiting for a check, which would get no reply either.
     last_unanswered_check: Option<RouteCheck>,
 }
 
@@ -68,11 +69,11 @@ impl RouteChecks {
     /// Marks the account as in use. Returns a future if the request must wait for a check.
     pub fn wait_for_check_if_needed(&self, account: AccountId) -> Option<impl Future<Output = ()> + Send + '_> {
         let request_arrived_at = self.clock.now();
-        (!self.record_request_and_test_validity(account, request_arrived_at))
+        (!self.record_request_and_has_valid_check(account, request_arrived_at))
             .then(|| self.wait(account, request_arrived_at))
     }
 
-    fn record_request_and_test_validity(&self, account: AccountId, request_arrived_at: Instant) -> bool {
+    fn record_request_and_has_valid_check(&self, account: AccountId, request_arrived_at: Instant) -> bool {
         let State { accounts, last_unanswered_check } = &mut *self.state.lock();
         let entry = accounts
             .entry(account)
@@ -84,7 +85,7 @@ impl RouteChecks {
     async fn wait(&self, account: AccountId, request_arrived_at: Instant) {
         loop {
             let finished = self.check_finished.notified();
-            if self.record_request_and_test_validity(account, request_arrived_at) {
+            if self.record_request_and_has_valid_check(account, request_arrived_at) {
                 return;
             }
 
@@ -117,7 +118,7 @@ impl RouteChecks {
                 is_index_current = catch_up_index(INDEX_CATCH_UP_TIMEOUT).await;
             }
 
-            self.record(&accounts, RouteCheck { started_at, lookup_freshness, is_index_current });
+            self.record_check(&accounts, RouteCheck { started_at, lookup_freshness, is_index_current });
             tokio::time::timeout_at(started_at + ROUTE_CHECK_INTERVAL, self.check_requested.notified()).await.ok();
         }
     }
@@ -128,7 +129,7 @@ impl RouteChecks {
         accounts.keys().copied().collect()
     }
 
-    fn record(&self, accounts: &[AccountId], check: RouteCheck) {
+    fn record_check(&self, accounts: &[AccountId], check: RouteCheck) {
         let mut state = self.state.lock();
         state.last_unanswered_check = (check.lookup_freshness == LookupFreshness::NoUsableReply).then_some(check);
         for account in accounts {
@@ -157,9 +158,9 @@ mod tests {
 
         let mut waiting_request =
             checks.wait_for_check_if_needed(account).expect("the account has not been checked yet").boxed();
-        checks.record(&[account], check_before_pause);
+        checks.record_check(&[account], check_before_pause);
         assert!((&mut waiting_request).now_or_never().is_none());
-        checks.record(&[account], start_check());
+        checks.record_check(&[account], start_check());
         assert!(waiting_request.now_or_never().is_some());
         assert!(checks.wait_for_check_if_needed(account).is_none());
 

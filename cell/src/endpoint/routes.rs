@@ -1,14 +1,14 @@
 //! Queries the routers and the control plane for the routes of accounts, and saves the results.
 
 use super::{
-    confirmation::RouteConfirmer, freshness_marker::RequiredFreshnessMarker, known_routes::KnownRoutes,
+    freshness_marker::RequiredFreshnessMarker, known_routes::KnownRoutes, route_confirmation::RouteConfirmer,
     spawn_until_stopped,
 };
 use crate::config::Config;
 use bulkhead_cell_index::{
     index::IndexHandle,
     inventory, keys,
-    ownership_gate::{OwnershipGate, RoutingView},
+    ownership_gate::{FleetRouting, OwnershipGate},
 };
 use bulkhead_cell_limits::endpoint::{
     LOOKUP_ACCOUNTS_MAX, LOOKUP_HEDGE_DELAY, LOOKUP_ROUTERS_MAX, LOOKUP_TIMEOUT, ROUTER_DISCOVERY_INTERVAL,
@@ -16,7 +16,7 @@ use bulkhead_cell_limits::endpoint::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId,
-    api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
+    api::endpoint::{CellRoutes, ROUTE_LOOKUP_PATH, RouteLookup},
 };
 use bulkhead_service::{
     Env,
@@ -50,7 +50,7 @@ pub enum LookupFreshness {
 /// A node's view of the fleet's routing.
 pub struct Routes {
     pub known_routes: watch::Sender<KnownRoutes>,
-    /// Whether the saved routes have been confirmed since this process started. See `super::confirmation`.
+    /// Whether the saved routes have been confirmed since this process started. See `super::route_confirmation`.
     pub(super) is_confirmed: AtomicBool,
     /// Whether the cell did not belong to a fleet yet when this node started. Such a node serves requests without
     /// waiting for confirmation, but does not confirm its peers' routes until its own are confirmed.
@@ -64,27 +64,27 @@ pub struct Routes {
     client: Client,
     control_plane: Vec<SocketAddr>,
     configured_routers: Vec<SocketAddr>,
-    /// The index of the router that is queried first. The initial value is random, to spread the nodes' queries over
-    /// the routers.
-    first_router_index: AtomicUsize,
+    /// The position in the list of routers of the one that is queried first. The initial value is random, to spread the
+    /// nodes' queries over the routers.
+    first_router_position: AtomicUsize,
     /// The highest routing table version seen since this process started.
     max_table_version: AtomicU64,
     saved_routes: Mutex<KnownRoutes>,
 }
 
 /// Whether the cell belongs to a fleet, judging by whether its index contains the metadata from which the directory can
-/// be recovered. Every control plane that can confirm routes also writes this metadata to its cells.
+/// be recovered. A control plane that is recent enough to confirm routes always writes this metadata to its cells.
 fn is_in_fleet(index: &IndexHandle) -> bool {
     !matches!(keys::meta::fleet_recovery_notes().get(index.local_view().reader()), Ok(None))
 }
 
-impl RoutingView for Routes {
+impl FleetRouting for Routes {
     fn has_checked_routes(&self) -> bool {
         self.started_outside_fleet || self.is_confirmed.load(Relaxed)
     }
 
     fn is_index_outdated(&self) -> bool {
-        self.freshness_marker.is_missing()
+        self.freshness_marker.is_missing_from_index()
     }
 
     fn is_reassigned(&self, account: AccountId, epoch: Epoch) -> bool {
@@ -130,7 +130,7 @@ impl Routes {
             client: Client::new(Some(&config.control_plane_token), transport.client_config()),
             control_plane: config.file.control_plane.clone(),
             configured_routers,
-            first_router_index: AtomicUsize::new(usize::try_from(env.rng.below(1 << 16)).unwrap_or(0)),
+            first_router_position: AtomicUsize::new(usize::try_from(env.rng.below(1 << 16)).unwrap_or(0)),
             max_table_version: AtomicU64::new(0),
             saved_routes: Mutex::new(known_routes),
             started_at: env.clock.now(),
@@ -148,7 +148,7 @@ impl Routes {
 
     fn routers_in_query_order(&self) -> Vec<SocketAddr> {
         let mut routers = self.routers();
-        let first = self.first_router_index.load(Relaxed).checked_rem(routers.len()).unwrap_or(0);
+        let first = self.first_router_position.load(Relaxed).checked_rem(routers.len()).unwrap_or(0);
         routers.rotate_left(first);
         routers
     }
@@ -164,7 +164,8 @@ impl Routes {
         error
     }
 
-    /// Updates the routes of `accounts` from the first server that has a current table, or else from the newest table.
+    /// Updates the routes of `accounts` from the first server that has a current routing table, or else from the newest
+    /// table among the replies.
     pub async fn look_up(&self, accounts: Vec<AccountId>) -> LookupFreshness {
         let lookup = RouteLookup { cell: self.cell.clone(), accounts };
         let min_version = self.max_table_version.load(Relaxed).max(1);
@@ -175,8 +176,8 @@ impl Routes {
         };
         self.apply_lookup_reply(&lookup, &routes).await;
 
-        // If the table does not list this node, a cell recovery may have expelled the node while it was down. Do not
-        // let such a reply confirm the routes.
+        // If the routing table does not list this node, a cell recovery may have expelled the node while it was down.
+        // Do not let such a reply confirm the routes.
         let is_unlisted = !routes.nodes.is_empty() && routes.nodes.iter().all(|route| route.node != self.node);
         if is_unlisted && !self.has_checked_routes() {
             return LookupFreshness::NoUsableReply;
@@ -184,24 +185,25 @@ impl Routes {
         if routes.is_current { LookupFreshness::Current } else { LookupFreshness::Stale }
     }
 
-    /// Sends the lookup to one server after another, hedging if a server is slow. Routers are queried first, because
-    /// their number grows with the fleet's traffic.
+    /// Sends the lookup to one server after another, without waiting for a slow server to reply. Routers are queried
+    /// before the control plane, because their number grows with the fleet's traffic.
     async fn query_hedged(&self, lookup: &RouteLookup, min_version: u64) -> Vec<CellRoutes> {
         let mut routers = self.routers_in_query_order();
         routers.truncate(LOOKUP_ROUTERS_MAX);
         let mut servers = routers.iter().chain(&self.control_plane);
         let clock = &self.env.clock;
-        let mut pending = FuturesUnordered::new();
+        let mut pending_queries = FuturesUnordered::new();
         let mut replies = Vec::new();
         let deadline = clock.now() + LOOKUP_TIMEOUT;
         let mut skipped_router_count = routers.len();
 
         while clock.now() < deadline {
             if let Some(&server) = servers.next() {
-                pending.push(async move { (server, self.query(server, lookup).await) });
+                pending_queries.push(async move { (server, self.query(server, lookup).await) });
             }
 
-            match tokio::time::timeout_at(deadline.min(clock.now() + LOOKUP_HEDGE_DELAY), pending.next()).await {
+            match tokio::time::timeout_at(deadline.min(clock.now() + LOOKUP_HEDGE_DELAY), pending_queries.next()).await
+            {
                 Ok(Some((server, Ok(routes)))) if routes.is_current && routes.version >= min_version => {
                     skipped_router_count =
                         routers.iter().position(|router| *router == server).unwrap_or(skipped_router_count);
@@ -215,12 +217,12 @@ impl Routes {
             }
         }
 
-        self.first_router_index.fetch_add(skipped_router_count, Relaxed);
+        self.first_router_position.fetch_add(skipped_router_count, Relaxed);
         replies
     }
 
     async fn query(&self, server: SocketAddr, lookup: &RouteLookup) -> Result<CellRoutes, ClientError> {
-        let call = || self.client.call_json(Method::POST, server, LOOKUP_PATH, Some(lookup), LOOKUP_TIMEOUT);
+        let call = || self.client.call_json(Method::POST, server, ROUTE_LOOKUP_PATH, Some(lookup), LOOKUP_TIMEOUT);
         match call().await {
             // Retry once, because the server may have closed the connection while this process was paused.
             Err(ClientError::ConnectionLost(_)) => call().await,
@@ -230,14 +232,14 @@ impl Routes {
 
     async fn apply_lookup_reply(&self, lookup: &RouteLookup, routes: &CellRoutes) {
         self.max_table_version.fetch_max(routes.version, Relaxed);
-        self.change(|known_routes| known_routes.update(&lookup.accounts, routes, self.env.clock.now())).await;
+        self.update_and_save(|known_routes| known_routes.update(&lookup.accounts, routes, self.env.clock.now())).await;
     }
 
     /// Changes the routes and saves them. The next call retries a failed save.
-    pub(super) async fn change(&self, change: impl FnOnce(&mut KnownRoutes)) {
+    pub(super) async fn update_and_save(&self, update_and_save: impl FnOnce(&mut KnownRoutes)) {
         self.known_routes.send_if_modified(|known_routes| {
             let before = known_routes.clone();
-            change(known_routes);
+            update_and_save(known_routes);
             *known_routes != before
         });
 
@@ -264,7 +266,7 @@ impl Routes {
 
         let control_plane = FailoverClient::new(self.client.clone(), &self.control_plane);
         let mut last_full_check_freshness = LookupFreshness::NoUsableReply;
-        let mut last_round_at = self.env.clock.now();
+        let mut last_poll_at = self.env.clock.now();
         loop {
             let lookup_freshness = match self.refresh_router_list(&control_plane, &index).await {
                 Ok(()) => LookupFreshness::Current,
@@ -278,8 +280,8 @@ impl Routes {
                 self.freshness_marker.refresh(&self.client, &self.control_plane).await;
             }
 
-            let was_paused = self.env.clock.now() > last_round_at + ROUTER_DISCOVERY_INTERVAL * 2;
-            last_full_check_freshness = if was_paused {
+            let was_process_paused = self.env.clock.now() > last_poll_at + ROUTER_DISCOVERY_INTERVAL * 2;
+            last_full_check_freshness = if was_process_paused {
                 LookupFreshness::NoUsableReply
             } else {
                 last_full_check_freshness.min(lookup_freshness)
@@ -291,7 +293,7 @@ impl Routes {
                 }
             }
 
-            last_round_at = self.env.clock.now();
+            last_poll_at = self.env.clock.now();
             let should_retry_soon = !self.is_confirmed.load(Relaxed)
                 || self.routers().is_empty()
                 || (last_full_check_freshness == LookupFreshness::NoUsableReply
@@ -307,7 +309,7 @@ impl Routes {
         }
         let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
         let routes = control_plane
-            .call_json_idempotent(Method::POST, LOOKUP_PATH, Some(&lookup), ROUTER_DISCOVERY_TIMEOUT)
+            .call_json_idempotent(Method::POST, ROUTE_LOOKUP_PATH, Some(&lookup), ROUTER_DISCOVERY_TIMEOUT)
             .await?;
         self.apply_lookup_reply(&lookup, &routes).await;
         Ok(())
@@ -332,9 +334,9 @@ impl Routes {
             worst_freshness = worst_freshness.min(self.look_up(page.to_vec()).await);
         }
 
-        self.change(|known_routes| {
+        self.update_and_save(|known_routes| {
             known_routes.revocations.retain(|account, _| departed_accounts.binary_search(account).is_err());
-            known_routes.is_incomplete &= !(check_all && worst_freshness == LookupFreshness::Current);
+            known_routes.may_lack_revocations &= !(check_all && worst_freshness == LookupFreshness::Current);
         })
         .await;
 

@@ -1,6 +1,7 @@
 //! `/api/sso`: makes the OpenID Connect requests that the content security policy prevents the browser from making.
 //!
-//! The client keeps the state, nonce and PKCE verifier. Cells and the control plane verify the ID tokens.
+//! The browser keeps the OAuth `state`, the nonce and the PKCE verifier. Cells and the control plane verify the ID
+//! tokens.
 
 mod provider;
 
@@ -49,8 +50,8 @@ impl Providers {
             providers: configs.iter().map(|config| Provider::new(config, clock.clone())).collect::<Result<_, _>>()?,
             limiter: ConcurrencyLimiter::new(
                 "sign-ins",
-                limits::TOKEN_REQUESTS_MAX,
-                limits::TOKEN_REQUESTS_PER_SOURCE_MAX,
+                limits::OIDC_TOKEN_REQUESTS_MAX,
+                limits::OIDC_TOKEN_REQUESTS_PER_SOURCE_MAX,
             ),
         })
     }

@@ -15,11 +15,12 @@ use tokio::{sync::Mutex, time::Instant};
 
 pub struct Provider {
     pub config: OidcProviderConfig,
-    secret: Option<String>,
+    client_secret: Option<String>,
     client: ExternalClient,
     clock: Clock,
-    /// Stays locked during discovery, so that concurrent requests share the result.
-    cache: Mutex<Option<CachedDiscovery>>,
+    /// The cached discovery document. The mutex stays locked while the document is fetched, so that concurrent requests
+    /// share the result.
+    discovery_cache: Mutex<Option<CachedDiscovery>>,
 }
 
 struct CachedDiscovery {
@@ -63,17 +64,17 @@ impl Provider {
     pub fn new(config: &OidcProviderConfig, clock: Clock) -> Result<Self, StartError> {
         Ok(Self {
             config: config.clone(),
-            secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
+            client_secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
             client: ExternalClient::new(
                 is_https(&config.issuer).then(tls::client_config_with_system_roots).transpose()?,
             ),
             clock,
-            cache: Mutex::default(),
+            discovery_cache: Mutex::default(),
         })
     }
 
     pub async fn discovery_document(&self) -> Result<DiscoveryDocument, ConsoleError> {
-        let mut cache = self.cache.lock().await;
+        let mut cache = self.discovery_cache.lock().await;
         if let Some(cached) = cache.as_ref().filter(|cached| self.clock.now() < cached.expires_at) {
             return cached.result.clone();
         }
@@ -81,7 +82,8 @@ impl Provider {
             .fetch_discovery_document()
             .await
             .inspect_err(|error| tracing::warn!(%error, "OpenID discovery failed"));
-        let lifetime = if result.is_ok() { limits::DISCOVERY_CACHE_TTL } else { limits::DISCOVERY_FAILURE_CACHE_TTL };
+        let lifetime =
+            if result.is_ok() { limits::OIDC_DISCOVERY_CACHE_TTL } else { limits::OIDC_DISCOVERY_FAILURE_CACHE_TTL };
         *cache = Some(CachedDiscovery { expires_at: self.clock.now() + lifetime, result: result.clone() });
         result
     }
@@ -153,7 +155,7 @@ impl Provider {
 
         let client_id = self.config.client_id.as_str();
         let methods = &discovery_document.token_endpoint_auth_methods_supported;
-        match self.secret.as_deref() {
+        match self.client_secret.as_deref() {
             Some(secret) if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") => {
                 let [user, password] = [client_id, secret].map(|text| utf8_percent_encode(text, QUERY_ENCODE_SET));
                 let credentials = BASE64_STANDARD.encode(format!("{user}:{password}"));

@@ -41,8 +41,8 @@ impl Write for &OutputBuffer {
     }
 }
 
-/// Returns the bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases
-/// `permit`.
+/// Returns the bytes of the zip file as a stream. The file is written only while the stream is polled, so dropping the
+/// stream stops the work and releases `permit`.
 pub fn stream(
     bucket_client: BucketClient,
     entries: Vec<Entry>,

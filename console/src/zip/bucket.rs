@@ -61,7 +61,7 @@ impl BucketClient {
         let mut objects = Vec::new();
         let mut key_bytes = 0;
         for _ in 0..limits::ZIP_LISTING_PAGES_MAX {
-            let document = read_document(self.get(&request, "list the folder").await?).await?;
+            let document = read_xml_body(self.get(&request, "list the folder").await?).await?;
             let page = Listing::parse(&document).ok_or_else(malformed_error)?;
             for entry in page.entries {
                 let key = responses::decode_key(&entry.key).ok_or_else(malformed_error)?;
@@ -77,7 +77,7 @@ impl BucketClient {
                 return Ok(objects);
             }
 
-            let token = page.next_token.ok_or_else(malformed_error)?;
+            let token = page.next_continuation_token.ok_or_else(malformed_error)?;
             request = request.query("continuation-token", &token);
         }
 
@@ -103,7 +103,7 @@ impl BucketClient {
                 return Ok(body);
             }
 
-            let document = read_document(body).await?;
+            let document = read_xml_body(body).await?;
             let Some(backoff) = backoffs.next().filter(|_| responses::is_retryable(head.status, &document)) else {
                 let S3Error { code, message, .. } = responses::parse_error(&document);
                 return Err(ConsoleError::new(
@@ -132,7 +132,7 @@ impl BucketClient {
     }
 }
 
-async fn read_document(body: Body) -> Result<Bytes, ConsoleError> {
+async fn read_xml_body(body: Body) -> Result<Bytes, ConsoleError> {
     let document = to_bytes(body, limits::S3_XML_RESPONSE_BYTES_MAX).await;
     document.map_err(|error| ConsoleError::unavailable(format!("cannot read a response from S3: {error}")))
 }

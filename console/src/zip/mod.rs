@@ -85,19 +85,19 @@ impl ZipDownloads {
 
 impl DownloadForm {
     fn parse(body: &[u8]) -> Result<Self, ConsoleError> {
-        let optional = |name: &str| {
+        let optional_field = |name: &str| {
             let field = form_urlencoded::parse(body).find(|(key, value)| key == name && !value.is_empty());
             field.map(|(_, value)| value.into_owned())
         };
 
-        let required =
-            |name| optional(name).ok_or_else(|| ConsoleError::invalid(format!("the field {name} is required")));
+        let required_field =
+            |name| optional_field(name).ok_or_else(|| ConsoleError::invalid(format!("the field {name} is required")));
         Ok(Self {
-            access_key_id: required("access_key_id")?,
-            secret_access_key: required("secret_access_key")?,
-            session_token: required("session_token")?,
-            bucket: required("bucket")?,
-            prefix: optional("prefix").unwrap_or_default(),
+            access_key_id: required_field("access_key_id")?,
+            secret_access_key: required_field("secret_access_key")?,
+            session_token: required_field("session_token")?,
+            bucket: required_field("bucket")?,
+            prefix: optional_field("prefix").unwrap_or_default(),
         })
     }
 

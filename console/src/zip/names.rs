@@ -12,7 +12,7 @@ pub struct Entry {
 /// Assigns each object an entry name relative to `folder`. A key that needs no sanitizing keeps its name, unless a
 /// directory has the same name.
 pub fn assign_entry_names(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
-    let mut names = UsedNames::default();
+    let mut used_names = UsedNames::default();
     let mut entries = Vec::with_capacity(objects.len());
     for object in objects {
         let relative = object.key.strip_prefix(folder).unwrap_or(&object.key);
@@ -23,14 +23,14 @@ pub fn assign_entry_names(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
             Some(_) | None => sanitize_path(relative),
         };
 
-        *names.use_counts.entry(name.clone()).or_default() += 1;
+        *used_names.use_counts.entry(name.clone()).or_default() += 1;
         entries.push(Entry { name, object });
     }
 
     for Entry { name, object } in &mut entries {
-        let was_changed = object.key.strip_prefix(folder) != Some(name.as_str());
-        if names.is_directory(name) || (was_changed && names.use_counts[name.as_str()] > 1) {
-            *name = names.reserve_numbered_name(name);
+        let was_sanitized = object.key.strip_prefix(folder) != Some(name.as_str());
+        if used_names.is_directory(name) || (was_sanitized && used_names.use_counts[name.as_str()] > 1) {
+            *name = used_names.reserve_numbered_name(name);
         }
     }
 

@@ -75,7 +75,7 @@ async fn interrupted_object_aborts_download() {
 }
 
 #[tokio::test]
-async fn folder_is_complete_at_limit_and_rejected_above_it() {
+async fn folder_is_zipped_at_object_limit_and_rejected_above_it() {
     let downloads_with_keys =
         |key_count| scripted_downloads(listing_pages(key_count).chain(repeat_with(Response::default)));
     // This many entries require the zip64 format.

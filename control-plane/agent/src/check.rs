@@ -46,7 +46,7 @@ impl CheckResult {
         Self { check, verdict: Verdict::Ok, finding: finding.into(), reason: "", remedy: String::new() }
     }
 
-    /// Sets the verdict if `applies` is true and no earlier verdict has been set.
+    /// If `applies` is true and the verdict is still `Ok`, sets the verdict, its reason and the remedy.
     fn with_verdict_if(self, applies: bool, verdict: Verdict, reason: &'static str, remedy: impl Into<String>) -> Self {
         if applies && self.verdict == Verdict::Ok {
             Self { verdict, reason, remedy: remedy.into(), ..self }
@@ -97,7 +97,7 @@ impl CheckReport {
 /// The address and roles that the machine would have in the fleet, as far as they are known.
 #[derive(Debug, Clone, Copy)]
 pub struct PlannedHost<'a> {
-    /// The address, and the host name or text from which it was resolved.
+    /// The host's IP address, and the host name or address that the operator specified for it.
     pub address: Option<(IpAddr, &'a str)>,
     pub roles: HostRoles,
     /// The control plane's requirements for joining, and by how many milliseconds the control plane's clock is ahead of
@@ -113,8 +113,13 @@ pub fn run(host_dir: &HostDir, planned_host: PlannedHost<'_>, clock: &Clock) -> 
     let id = machine::id_digest();
     let cores = machine::cores();
     let memory_bytes = machine::memory_bytes();
-    let mut machine =
-        MachineHardware { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
+    let mut machine = MachineHardware {
+        machine_id_digest: id,
+        cores,
+        memory_bytes,
+        syncs_per_second: u64::MAX,
+        write_bytes_per_second: u64::MAX,
+    };
     let mut results = vec![check_memory(&machine)];
     results.extend(planned_host.address.map(check_address));
 
@@ -127,7 +132,7 @@ pub fn run(host_dir: &HostDir, planned_host: PlannedHost<'_>, clock: &Clock) -> 
     let existing_ancestor = host_dir.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&host_dir.dir);
     results.extend(check_disk(existing_ancestor, &mounts, &mut machine, clock));
 
-    let mounted_disks = if host_dir.dir.exists() { host_dir.disks()? } else { Vec::new() };
+    let mounted_disks = if host_dir.dir.exists() { host_dir.mounted_disks()? } else { Vec::new() };
     for dir in host_dir.mount_points()? {
         match mounted_disks.contains(&dir) {
             true => results.extend(check_disk(&dir, &mounts, &mut machine, clock)),
@@ -187,9 +192,11 @@ fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
 fn check_ports(roles: HostRoles) -> CheckResult {
     let mut required_ports = ports::NODE_PORT_SETS.concat();
     required_ports.extend([ports::CELL_ENDPOINT, ports::CELL_ENDPOINT_TLS]);
-    required_ports.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
+    required_ports.extend([ports::ROUTER_S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
     required_ports.extend(
-        [ports::API, ports::PEER, ports::ENROLMENT, ports::WORKER_ADMIN].into_iter().filter(|_| roles.control_plane),
+        [ports::CONTROL_PLANE_API, ports::CONTROL_PLANE_PEER, ports::ENROLMENT, ports::WORKER_ADMIN]
+            .into_iter()
+            .filter(|_| roles.control_plane),
     );
 
     required_ports.sort_unstable();

@@ -1,5 +1,5 @@
-//! The host's client of the control plane. It reports to every node, accepts the host's desired state from any of them,
-//! and downloads builds.
+//! The host's client of the control plane. It sends the host's report to every control-plane node, accepts the host's
+//! desired state from any of them, and downloads builds.
 
 use super::report;
 use bulkhead_hosting::{
@@ -7,7 +7,7 @@ use bulkhead_hosting::{
     error::{HostError, io_error_at},
     files::write_atomically,
     host_dir::{self, HostDir},
-    limits::{BUILD_BYTES_MAX, BUILD_DOWNLOAD_TIMEOUT, CALL_TIMEOUT},
+    limits::{AGENT_REQUEST_TIMEOUT, BUILD_BYTES_MAX, BUILD_DOWNLOAD_TIMEOUT},
     protocol::{HostDesiredState, HostMode, HostReport, ReportResponse, ports},
     readiness::is_ready,
 };
@@ -40,7 +40,8 @@ impl ControlPlaneClient {
         is_outdated: impl Fn() -> bool,
         on_response: impl FnOnce(ReportResponse),
     ) -> Option<Result<(), String>> {
-        let nodes: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        let nodes: Vec<_> =
+            addresses.iter().map(|address| SocketAddr::new(*address, ports::CONTROL_PLANE_API)).collect();
         let call = |address| {
             self.client.call_json(Method::POST, address, "/v1/host/report", Some(report), report::LONG_POLL_TIMEOUT)
         };
@@ -53,7 +54,7 @@ impl ControlPlaneClient {
         }))
     }
 
-    /// Saves the certificate and the desired state from a response if they are new.
+    /// Saves the host's TLS certificate and the desired state from a response if they are new.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -63,7 +64,7 @@ impl ControlPlaneClient {
         current_desired_state: Option<&HostDesiredState>,
     ) -> Result<(), HostError> {
         if let Some(certificate) = &response.certificate {
-            write_atomically(&self.host_dir.tls().certificate, certificate)?;
+            write_atomically(&self.host_dir.mutual_tls_files().certificate, certificate)?;
             tracing::info!("renewed the host's TLS certificate");
         }
         if current_desired_state == Some(&response.desired_state) {
@@ -74,7 +75,7 @@ impl ControlPlaneClient {
     }
 
     pub fn certificate_expires_at(&self) -> Option<Timestamp> {
-        let text = host_dir::read_text(&self.host_dir.tls().certificate).ok()??;
+        let text = host_dir::read_text(&self.host_dir.mutual_tls_files().certificate).ok()??;
         Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
     }
 
@@ -102,15 +103,19 @@ impl ControlPlaneClient {
             .map(String::as_str)
             .collect();
 
-        let sources: Vec<_> =
-            desired_state.control_plane_addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        let sources: Vec<_> = desired_state
+            .control_plane_addresses
+            .iter()
+            .map(|address| SocketAddr::new(*address, ports::CONTROL_PLANE_API))
+            .collect();
         self.fetch_builds(&required_builds, &sources, "/v1/host/builds").await
     }
 
-    /// Installs builds from `path` at the first address that has them, and deletes old builds.
+    /// Downloads and installs each missing build from the first of `sources` that has it, and deletes old builds.
+    /// `path` is the URL path under which the sources serve builds.
     ///
     /// # Errors
-    /// Fails if no address has a build, or if it cannot be written to disk.
+    /// Fails if no source has a required build, or if the build cannot be written to disk.
     pub async fn fetch_builds(
         &self,
         required_builds: &[&str],
@@ -158,7 +163,7 @@ impl ControlPlaneClient {
         let build_error = |reason: String| HostError::InstallFailed { build: build.into(), reason };
         let path = format!("{path}/{build}");
         let request = self.client.build_request(Method::GET, source, &path, full_body(""));
-        let response = async { self.client.open_stream(request?, CALL_TIMEOUT).await };
+        let response = async { self.client.open_stream(request?, AGENT_REQUEST_TIMEOUT).await };
         let mut body = response.await.map_err(|error| build_error(error.to_string()))?.into_body();
         let mut remaining_bytes = BUILD_BYTES_MAX;
 

@@ -27,7 +27,7 @@ pub struct DesiredProcess {
     pub spec: ProcessSpec,
     pub config_file: PathBuf,
     pub config: String,
-    /// The file of overrides, if there is one.
+    /// The operator's file of configuration overrides for this process, if it exists.
     pub overrides_file: Option<PathBuf>,
     /// The address at which the process reports whether it is ready.
     pub admin: SocketAddr,
@@ -54,8 +54,12 @@ impl ConfigGenerator<'_> {
         SocketAddr::new(wildcard_address, port)
     }
 
-    fn api_addresses(&self) -> Vec<SocketAddr> {
-        self.desired_state.control_plane_addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect()
+    fn control_plane_api_addresses(&self) -> Vec<SocketAddr> {
+        self.desired_state
+            .control_plane_addresses
+            .iter()
+            .map(|address| SocketAddr::new(*address, ports::CONTROL_PLANE_API))
+            .collect()
     }
 
     fn file_path(&self, name: &str) -> String {
@@ -70,12 +74,12 @@ impl ConfigGenerator<'_> {
     ///
     /// # Errors
     /// Fails if the build name is invalid or the overrides cannot be read. The same applies to the methods below.
-    #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
+    #[expect(clippy::disallowed_methods, reason = "the `toml!` macro calls `unwrap`")]
     pub fn control_plane(&self, node: NodeId) -> Result<DesiredProcess, HostError> {
-        let api = self.own_address(ports::API);
-        let peer = self.own_address(ports::PEER);
+        let api = self.own_address(ports::CONTROL_PLANE_API);
+        let peer = self.own_address(ports::CONTROL_PLANE_PEER);
         let identity = self.identity;
-        let mut apis = self.api_addresses();
+        let mut apis = self.control_plane_api_addresses();
         apis.extend(Some(api).filter(|api| !apis.contains(api)));
 
         let config = toml! {
@@ -107,18 +111,18 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::ControlPlane)
         };
 
-        self.desired_process("control-plane", spec, self.host_dir.file_path("control-plane.toml"), config, api)
+        self.build_desired_process("control-plane", spec, self.host_dir.file_path("control-plane.toml"), config, api)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
+    #[expect(clippy::disallowed_methods, reason = "the `toml!` macro calls `unwrap`")]
     pub fn router(&self) -> Result<DesiredProcess, HostError> {
-        let s3 = self.wildcard_address(ports::S3);
+        let s3 = self.wildcard_address(ports::ROUTER_S3);
         let admin = self.own_address(ports::ROUTER_ADMIN);
         let config = toml! {
             data = (self.file_path(ROUTER_PROCESS))
             s3 = (s3.to_string())
             admin = (admin.to_string())
-            control_plane = (to_strings(&self.api_addresses()))
+            control_plane = (to_strings(&self.control_plane_api_addresses()))
             control_plane_token_file = (self.secret_path(FleetSecret::MachineToken))
             domains = (self.identity.domains.clone())
         };
@@ -130,16 +134,16 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Router)
         };
 
-        self.desired_process("router", spec, self.host_dir.file_path("router.toml"), config, admin)
+        self.build_desired_process("router", spec, self.host_dir.file_path("router.toml"), config, admin)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
+    #[expect(clippy::disallowed_methods, reason = "the `toml!` macro calls `unwrap`")]
     pub fn worker(&self, setup: &WorkerSetup) -> Result<DesiredProcess, HostError> {
         let admin = self.own_address(ports::WORKER_ADMIN);
         let mut config = toml! {
             name = (self.identity.name.as_str())
             admin = (admin.to_string())
-            control_plane = (to_strings(&self.api_addresses()))
+            control_plane = (to_strings(&self.control_plane_api_addresses()))
             token_file = (path_to_string(&self.host_dir.worker_token_file()))
         };
 
@@ -158,7 +162,7 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Worker)
         };
 
-        self.desired_process("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
+        self.build_desired_process("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
     }
 
     pub fn node(&self, node_ref: &NodeRef, setup: &NodeSetup) -> Result<DesiredProcess, HostError> {
@@ -169,7 +173,7 @@ impl ConfigGenerator<'_> {
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
-            disks: self.host_dir.disks()?.iter().map(|disk| disk.join(node_ref.name())).collect(),
+            disks: self.host_dir.mounted_disks()?.iter().map(|disk| disk.join(node_ref.name())).collect(),
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
@@ -177,7 +181,7 @@ impl ConfigGenerator<'_> {
             admin_token_file: dir.join("admin.token"),
             peer_token_file: dir.join("peer.token"),
             cell_key_file: dir.join("cell.key"),
-            control_plane: &self.api_addresses(),
+            control_plane: &self.control_plane_api_addresses(),
             control_plane_token_file: &self.host_dir.secret_file(FleetSecret::MachineToken),
             region: &setup.region,
             domains: &self.identity.domains,
@@ -195,7 +199,13 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Cell)
         };
 
-        self.desired_process("cell", spec, dir.join("config.toml"), config.expect("it has string keys"), node.admin)
+        self.build_desired_process(
+            "cell",
+            spec,
+            dir.join("config.toml"),
+            config.expect("it has string keys"),
+            node.admin,
+        )
     }
 
     /// Returns a specification with the fields that all processes share. The name and log default to those of the
@@ -213,7 +223,7 @@ impl ConfigGenerator<'_> {
         }
     }
 
-    fn desired_process(
+    fn build_desired_process(
         &self,
         program_suffix: &str,
         spec: ProcessSpec,
@@ -221,7 +231,7 @@ impl ConfigGenerator<'_> {
         mut config: Table,
         admin: SocketAddr,
     ) -> Result<DesiredProcess, HostError> {
-        config.insert("tls".into(), Value::try_from(self.host_dir.tls()).expect("it has string keys"));
+        config.insert("tls".into(), Value::try_from(self.host_dir.mutual_tls_files()).expect("it has string keys"));
         let overrides_path = self.overrides_dir.join(format!("{program_suffix}.toml"));
         let overrides = read_table(&overrides_path)?;
         let is_overridden = overrides.is_some();

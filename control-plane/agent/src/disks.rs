@@ -9,7 +9,7 @@ use toml::{Table, Value};
 pub(super) fn report(host_dir: &HostDir) -> Result<Vec<DiskReport>, HostError> {
     let mut devices = BTreeSet::new();
     let mut disks = Vec::new();
-    for dir in [host_dir.dir.clone()].into_iter().chain(host_dir.disks()?) {
+    for dir in [host_dir.dir.clone()].into_iter().chain(host_dir.mounted_disks()?) {
         let free_bytes = match machine::free_bytes(&dir) {
             // Leave a failed data disk out of the report. It has no usable space, and the node that uses it reports the
             // failure.

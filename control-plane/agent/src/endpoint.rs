@@ -2,7 +2,7 @@
 //! settings and the operator's `endpoint.toml`.
 //!
 //! Unless the operator configures otherwise, an endpoint is never more exposed than the routers. It uses the same
-//! listen addresses, certificates and HTTPS redirect, and it stays disabled if those are unknown or cannot be used.
+//! listen addresses, TLS certificates and HTTPS redirect, and it stays disabled if those are unknown or cannot be used.
 
 use super::configs::{ConfigGenerator, apply_overrides, read_table};
 use bulkhead_hosting::{
@@ -15,13 +15,13 @@ use bulkhead_hosting::{
 use std::{net::SocketAddr, path::Path};
 use toml::{Table, Value};
 
-/// The operator's file in the directory of overrides.
+/// The name of the file in which the operator overrides the endpoint's settings. It is in the overrides directory.
 pub const OVERRIDES_FILE: &str = "endpoint.toml";
 const ROUTER_CONFIG: &str = "router.toml";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum DesiredEndpoint {
-    /// The text of the node's endpoint file.
+    /// The endpoint is enabled. Holds the text of the node's endpoint configuration file.
     On(String),
     Off,
     /// The routers' settings are not known at the moment, so the endpoint stays as it is.
@@ -52,11 +52,12 @@ impl ConfigGenerator<'_> {
         let mut endpoint = self.inherit_from_router(&router_config);
         apply_overrides(&mut endpoint, overrides);
         if !is_explicitly_enabled {
-            // A host without a router may lack the routers' overrides, because the operator may have put them only on
-            // hosts that run one. If the local settings specify plain HTTP on all addresses, rely on the control
-            // plane's report of whether the routers do the same.
-            let has_router_settings = self.desired_state.runs_router || !is_plain_http_on_all_addresses(&router_config);
-            match has_router_settings.then_some(true).or(self.desired_state.routers_serve_only_plain_http) {
+            // On a host without a router, the local settings may be mere defaults, because the operator may have put
+            // the routers' override file only on hosts that run a router. So if the local settings specify plain HTTP
+            // on all addresses, use them only if the control plane reports that the routers do the same.
+            let are_local_settings_reliable =
+                self.desired_state.runs_router || !is_plain_http_on_all_addresses(&router_config);
+            match are_local_settings_reliable.then_some(true).or(self.desired_state.routers_serve_only_plain_http) {
                 Some(true) if is_usable(&endpoint, &router_config) => {}
                 Some(_) => return Ok(DesiredEndpoint::Off),
                 None => return Ok(DesiredEndpoint::Unchanged),
@@ -74,7 +75,7 @@ impl ConfigGenerator<'_> {
             return read_table(&self.host_dir.file_path(ROUTER_CONFIG));
         }
         let mut router_config = read_table(&self.overrides_dir.join(ROUTER_CONFIG))?.unwrap_or_default();
-        router_config.entry("s3").or_insert_with(|| self.wildcard_address(ports::S3).to_string().into());
+        router_config.entry("s3").or_insert_with(|| self.wildcard_address(ports::ROUTER_S3).to_string().into());
         Ok(Some(router_config))
     }
 
@@ -87,8 +88,8 @@ impl ConfigGenerator<'_> {
             tls.extend(listen_entry(s3_tls.get("listen"), ports::CELL_ENDPOINT_TLS));
             let mut certificates = s3_tls.get("certificates").and_then(Value::as_array).cloned().unwrap_or_default();
             if !self.desired_state.runs_router {
-                // Drop certificates whose key file is missing here, because the files may have been copied only to the
-                // routers' hosts. The node itself reports any other problem with them.
+                // Drop TLS certificates whose key file is missing on this host, because the files may have been copied
+                // only to the routers' hosts. The node itself reports any other problem with a certificate.
                 let is_missing = |file: &str| matches!(Path::new(file).try_exists(), Ok(false));
                 certificates.retain(|files| !files.get("key").and_then(Value::as_str).is_some_and(is_missing));
             } else if s3_tls.contains_key("acme") {

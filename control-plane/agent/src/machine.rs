@@ -1,4 +1,4 @@
-//! Facts about this machine, and a short measurement of a disk.
+//! Reads this machine's name, ids, cores, memory and file systems, and runs a short disk benchmark.
 
 use crate::limits::{DISK_TEST_BYTES, DISK_TEST_DURATION};
 use bulkhead_hosting::error::{HostError, io_error_at};

@@ -79,19 +79,19 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let _telemetry = telemetry::init(&env, &logging, &ProcessIdentity { service: "bulkhead-host", labels })?;
     open_files::raise_open_file_limit()?;
 
-    let transport = TransportSecurity::open(Some(&host_dir.tls()), &[], &env)?;
+    let transport = TransportSecurity::open(Some(&host_dir.mutual_tls_files()), &[], &env)?;
     let control_plane_client = ControlPlaneClient {
         client: Client::new(Some(&config::read_token(&host_dir.token_file())?), transport.client_config()),
         host_dir: host_dir.clone(),
     };
 
     let shared = Mutex::new(SharedState { desired_state: host_dir.load_desired_state()?, ..SharedState::default() });
-    let initial_addresses = identity.control_plane_addresses.clone();
+    let initial_control_plane_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
         () = reconcile_loop(agent, Client::new(None, transport.client_config()), &shared) => Ok(()),
-        () = report_loop(&control_plane_client, &initial_addresses, &shared) => Ok(()),
+        () = report_loop(&control_plane_client, &initial_control_plane_addresses, &shared) => Ok(()),
         () = fetch_builds_loop(&control_plane_client, &shared) => Ok(()),
         signal_result = shutdown::wait_for_signal() => Ok(signal_result?),
     }
@@ -123,11 +123,11 @@ async fn reconcile_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedS
 
 async fn report_loop(
     control_plane_client: &ControlPlaneClient,
-    initial_addresses: &[IpAddr],
+    initial_control_plane_addresses: &[IpAddr],
     shared: &Mutex<SharedState>,
 ) {
     let mut last_error = None;
-    let mut desired_state_tag = None;
+    let mut desired_state_etag = None;
     let current_report = || {
         let shared = shared.lock();
         let mut report = shared.report.clone()?;
@@ -144,7 +144,7 @@ async fn report_loop(
 
         let outgoing_report = HostReport {
             certificate_expires_at: control_plane_client.certificate_expires_at(),
-            last_desired_state_etag: desired_state_tag.clone(),
+            last_desired_state_etag: desired_state_etag.clone(),
             ..report.clone()
         };
 
@@ -153,7 +153,7 @@ async fn report_loop(
             .save_response(&response, current_desired_state.as_ref())
         {
             Ok(()) => {
-                (shared.lock().desired_state, desired_state_tag) =
+                (shared.lock().desired_state, desired_state_etag) =
                     (Some(response.desired_state), response.desired_state_etag)
             }
             Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
@@ -161,7 +161,7 @@ async fn report_loop(
 
         let addresses = current_desired_state
             .as_ref()
-            .map_or(initial_addresses, |desired_state| &desired_state.control_plane_addresses);
+            .map_or(initial_control_plane_addresses, |desired_state| &desired_state.control_plane_addresses);
         let Some(result) =
             control_plane_client.send_report(addresses, &outgoing_report, is_outdated, on_response).await
         else {

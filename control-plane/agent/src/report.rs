@@ -1,18 +1,18 @@
 //! Sends a machine's report to every node of the control plane, and waits for the machine's desired state.
 
-use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_POLL_INTERVAL, REPORT_RETRY_PAUSE};
+use bulkhead_hosting::limits::{AGENT_REQUEST_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_POLL_INTERVAL, REPORT_RETRY_PAUSE};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The timeout of a long-polling call, whose response the control plane may delay.
-pub const LONG_POLL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(CALL_TIMEOUT);
+pub const LONG_POLL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(AGENT_REQUEST_TIMEOUT);
 
-/// Calls all nodes and passes the first response to `on_response`. Any node's response is acceptable: it comes from a
-/// linearizable read, so it is never older than a response from an earlier call of this function.
+/// Calls all control-plane nodes and passes the first response to `on_response`. Any node's response is acceptable: it
+/// comes from a linearizable read, so it is never older than a response from an earlier call of this function.
 ///
 /// Retries nodes that fail, so that a restarted node soon has the report. Returns an error once all have failed.
-/// Returns `None` as soon as the report is outdated.
+/// Returns `None` as soon as `is_outdated` says that the report has changed.
 pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
     nodes: &[SocketAddr],
     call: impl Fn(SocketAddr) -> F,
@@ -28,7 +28,7 @@ pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| call_after(Duration::ZERO, *node)).collect();
         let mut nodes_without_failure: BTreeSet<_> = nodes.iter().copied().collect();
         on_response(loop {
-            // Without any node, there is nothing to do until the report changes.
+            // If `nodes` is empty, there is nothing to do until the report changes.
             let Some(result) = calls.next().await else { return std::future::pending().await };
             match result {
                 (_, Ok(response)) => break response,
@@ -43,7 +43,7 @@ pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
         });
 
         // Wait for the remaining calls, so that slower nodes receive the report too. Their responses are ignored.
-        let _ = timeout(CALL_TIMEOUT, calls.count()).await;
+        let _ = timeout(AGENT_REQUEST_TIMEOUT, calls.count()).await;
         Some(Ok(()))
     };
 

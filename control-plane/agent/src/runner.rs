@@ -1,9 +1,9 @@
-//! Applies a host's desired state and reports which processes are running. Each pass inspects the machine, so the agent
-//! can resume after a crash.
+//! Applies a host's desired state and reports which processes are running. Each call of [`Agent::reconcile`] inspects
+//! the machine anew, so the agent can resume after a crash.
 //!
-//! A running process is restarted only when the control plane permits the host to restart
+//! A running process is restarted only when the control plane permits the host to restart its processes
 //! ([`HostMode::RestartOutdated`]) or when a rollout reaches the process. A node that is missing from the desired state
-//! keeps running, because the directory may have been recovered from an older snapshot.
+//! keeps running, because the control plane's directory may have been recovered from an older snapshot.
 
 use super::{
     configs::{ConfigGenerator, DesiredProcess},
@@ -25,7 +25,7 @@ use bulkhead_hosting::{
         CONTROL_PLANE_PROCESS, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
         ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
     },
-    restarts::RestartBackoff,
+    restart_backoff::RestartBackoff,
 };
 use bulkhead_service::{Env, build};
 use std::{
@@ -57,7 +57,7 @@ struct CheckedConfig {
     errors: Option<(String, Instant)>,
 }
 
-/// A change to a node's endpoint file, which is applied when the node starts.
+/// A change to the configuration file of a node's cell endpoint. It takes effect when the node starts.
 struct EndpointChange {
     /// `None` turns the endpoint off.
     config: Option<String>,
@@ -141,7 +141,7 @@ impl Agent {
         let mut desired_processes = Vec::new();
         let mut all_stops_succeeded = true;
 
-        if let Some(node) = desired_state.control_plane_node {
+        if let Some(node) = desired_state.control_plane_node_id {
             desired_processes.push((
                 CONTROL_PLANE_PROCESS.to_owned(),
                 self.prepare_control_plane().and_then(|()| generator.control_plane(node)),
@@ -172,7 +172,7 @@ impl Agent {
             reconcile_result.report.errors.extend(result.err().map(|error| format!("{}: {error}", node.name())));
         }
 
-        let mut managed_names = Vec::new();
+        let mut reconciled_process_names = Vec::new();
         for (name, desired_process) in desired_processes {
             let may_restart = desired_state.mode == HostMode::RestartOutdated
                 || desired_state.builds.restartable_process.as_ref() == Some(&name);
@@ -184,14 +184,15 @@ impl Agent {
             };
 
             match result {
-                Ok(()) => managed_names.push(name),
+                Ok(()) => reconciled_process_names.push(name),
                 Err(error) => reconcile_result.report.errors.push(format!("{name}: {error}")),
             }
         }
 
         // A process that is not in the desired state, or whose new configuration is invalid, keeps the configuration
         // with which it was started.
-        for process in self.process_manager.list()?.into_iter().filter(|process| !managed_names.contains(&process.name))
+        for process in
+            self.process_manager.list()?.into_iter().filter(|process| !reconciled_process_names.contains(&process.name))
         {
             let admin = process.addresses.get("admin").or(process.addresses.get("api"));
             reconcile_result.admin_addresses.extend(admin.map(|admin| (process.name.clone(), *admin)));
@@ -204,7 +205,8 @@ impl Agent {
     }
 
     /// Returns a copy of the desired state in which each running process keeps its current build, unless a rollout has
-    /// reached that process. Otherwise a directory that was recovered from an older snapshot could downgrade processes.
+    /// reached that process. Otherwise the control plane could downgrade processes after its directory was recovered
+    /// from an older snapshot.
     fn with_running_builds(&self, desired_state: &HostDesiredState) -> Result<HostDesiredState, HostError> {
         let mut desired_state = desired_state.clone();
         for process in self.process_manager.list()?.into_iter().filter(ProcessRecord::is_alive) {
@@ -242,7 +244,7 @@ impl Agent {
         }
 
         // A problem with the endpoint must not keep the node from starting.
-        let endpoint = self.endpoint_change(generator, desired_process).await.unwrap_or_else(|error| {
+        let endpoint_change = self.endpoint_change(generator, desired_process).await.unwrap_or_else(|error| {
             reconcile_result.report.errors.push(format!("{name}: the cell endpoint was not changed: {error}"));
             None
         });
@@ -255,7 +257,7 @@ impl Agent {
                     && host_dir::read_text(&desired_process.config_file)?.is_some_and(|running_config| {
                         disks::is_same_config_ignoring_disks(&self.host_dir, &running_config, &desired_process.config)
                     })
-                    && !endpoint.as_ref().is_some_and(|change| change.needs_restart)
+                    && !endpoint_change.as_ref().is_some_and(|change| change.needs_restart)
                 {
                     return Ok(());
                 }
@@ -281,7 +283,7 @@ impl Agent {
             }
             Some(process)
                 if process.argv == desired_process.spec.argv
-                    && !self.restart_backoff.record_dead_and_check_restart(name, now) =>
+                    && !self.restart_backoff.record_dead_and_should_restart(name, now) =>
             {
                 if self.restart_backoff.is_crash_looping(name) {
                     reconcile_result
@@ -295,11 +297,11 @@ impl Agent {
         }
 
         write_atomically(&desired_process.config_file, &desired_process.config)?;
-        if let Some(change) = endpoint {
+        if let Some(change) = endpoint_change {
             endpoint_file::write(&desired_process.config_file, change.config.as_deref())?;
         }
 
-        self.process_manager.start(&desired_process.spec, OperatorStopPolicy::Respect)?;
+        self.process_manager.start(&desired_process.spec, OperatorStopPolicy::LeaveStopped)?;
         tracing::info!(name, "started the process");
         Ok(())
     }
@@ -320,8 +322,8 @@ impl Agent {
             DesiredEndpoint::Unchanged => return Ok(None),
         };
 
-        let current = endpoint_file::read(&desired_process.config_file)?;
-        if config == current {
+        let current_config = endpoint_file::read(&desired_process.config_file)?;
+        if config == current_config {
             return Ok(None);
         }
 
@@ -331,24 +333,25 @@ impl Agent {
             self.check_config(desired_process, config.as_deref(), &file).await?;
         }
 
-        // Do not restart the node just to add its first endpoint during an upgrade. The rollout restarts the node
-        // anyway, and a second restart would disturb the rollout.
+        // During an upgrade, do not restart the node just to enable its cell endpoint for the first time. The rollout
+        // restarts the node anyway, and a second restart would disturb the rollout.
         let desired_state = generator.desired_state;
         let is_upgrading = desired_state.builds.trial_build.is_some()
             || desired_state.build_of(&desired_process.spec.name) != build::current_build();
-        Ok(Some(EndpointChange { config, needs_restart: current.is_some() || is_overridden || !is_upgrading }))
+        Ok(Some(EndpointChange { config, needs_restart: current_config.is_some() || is_overridden || !is_upgrading }))
     }
 
-    /// Runs the program with `--check` to validate a configuration with the overrides from `file`.
+    /// Runs the process's program with `--check` to validate its configuration. Errors are attributed to the override
+    /// file `file`.
     async fn check_config(
         &mut self,
         desired_process: &DesiredProcess,
-        endpoint: Option<&str>,
+        endpoint_config: Option<&str>,
         file: &Path,
     ) -> Result<(), HostError> {
         let key = (desired_process.spec.name.clone(), file.to_owned());
         let argv = &desired_process.spec.argv;
-        let config = [desired_process.config.as_str(), endpoint.unwrap_or_default()].concat();
+        let config = [desired_process.config.as_str(), endpoint_config.unwrap_or_default()].concat();
         let now = self.env.clock.now();
         let is_still_current = |previous: &CheckedConfig| {
             let is_recent = previous.errors.as_ref().is_none_or(|(_, retry_at)| now < *retry_at);
@@ -357,7 +360,7 @@ impl Agent {
 
         if !self.config_checks.get(&key).is_some_and(is_still_current) {
             let proposed_file = desired_process.config_file.with_extension("proposed.toml");
-            endpoint_file::write(&proposed_file, endpoint)?;
+            endpoint_file::write(&proposed_file, endpoint_config)?;
             write_atomically(&proposed_file, &desired_process.config)?;
 
             let mut command = tokio::process::Command::new(&argv[0]);
@@ -380,7 +383,7 @@ impl Agent {
         if process.is_alive() {
             self.restart_backoff.record_alive(&process.name, now);
         } else if !process.is_stopped_by_operator
-            && self.restart_backoff.record_dead_and_check_restart(&process.name, now)
+            && self.restart_backoff.record_dead_and_should_restart(&process.name, now)
         {
             self.process_manager.restart_unless_stopped(process)?;
         }
@@ -463,7 +466,7 @@ impl Agent {
             // Remove the node's own directory last. The removal is retried only as long as that directory exists, so an
             // interruption leaves no data behind.
             let node_dir = self.host_dir.node_dir(node);
-            let disks = self.host_dir.disks()?.into_iter().map(|disk| disk.join(node.name()));
+            let disks = self.host_dir.mounted_disks()?.into_iter().map(|disk| disk.join(node.name()));
             let dirs: Vec<_> = disks.chain([node_dir.join("data"), node_dir.clone()]).collect();
 
             let remove = move || {
@@ -506,7 +509,7 @@ impl Agent {
         // Report the applied version of the desired state only after the nodes and processes have been listed. The
         // control plane treats anything that is missing from a report with this version as removed.
         report.desired_state_version = self.applied_desired_state_version;
-        report.builds = builds::list(&self.host_dir)?;
+        report.installed_builds = builds::list(&self.host_dir)?;
         report.disks = disks::report(&self.host_dir)?;
         report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();
         Ok(())

@@ -13,7 +13,8 @@ use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_service::Env;
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-/// With `--check`, rejects an endpoint file that has the key `colour`.
+/// A program that sleeps. With `--check`, it instead fails if the endpoint configuration file contains the invalid key
+/// `colour`.
 const FAKE_PROGRAM: &str = r#"#!/bin/sh
 [ "$3" = --check ] || exec sleep 600
 ! grep -qs colour "${2%.toml}.endpoint.toml"
@@ -31,10 +32,10 @@ struct TestHost {
 
 impl TestHost {
     fn new() -> Self {
-        Self::with_endpoint(true)
+        Self::with_cell_endpoint(true)
     }
 
-    fn with_endpoint(serves_cell_endpoint: bool) -> Self {
+    fn with_cell_endpoint(serves_cell_endpoint: bool) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let host_dir = HostDir::new(dir.path()).expect("absolute");
         for build in ["builds/1", "builds/2"] {
@@ -45,8 +46,8 @@ impl TestHost {
         }
 
         let identity = HostIdentity {
-            name: "h1".parse().expect("a label"),
-            az: "az-a".parse().expect("a label"),
+            name: "h1".parse().expect("a valid name"),
+            az: "az-a".parse().expect("a valid name"),
             address: [10, 0, 0, 1].into(),
             control_plane_addresses: Vec::new(),
             region: "r".into(),
@@ -67,15 +68,15 @@ impl TestHost {
 
     async fn reconcile(&mut self, mode: HostMode, build: &str, nodes: &[(NodeRef, NodeAction)]) -> HostReport {
         let nodes = nodes.iter().cloned().map(|(node, action)| NodeDesiredState { node, action }).collect();
-        let control_plane = Vec::new();
+        let control_plane_addresses = Vec::new();
         let build = build.into();
         let desired_state = HostDesiredState {
             version: 1,
             mode,
             default_build: build,
             builds: self.builds.clone(),
-            control_plane_addresses: control_plane,
-            control_plane_node: None,
+            control_plane_addresses,
+            control_plane_node_id: None,
             runs_router: self.runs_router,
             worker: self.worker.clone(),
             routers_serve_only_plain_http: self.routers_serve_only_plain_http,
@@ -125,10 +126,10 @@ impl TestHost {
 
 fn node(cell: &str, number: u8) -> NodeRef {
     let address = ([10, 0, 0, number], 9010).into();
-    let az = "az-a".parse().expect("a label");
+    let az = "az-a".parse().expect("a valid name");
     let node = CellNode { node: NodeId(number.into()), az, s3: address, admin: address, peer: address };
 
-    NodeRef { cell: cell.parse().expect("a label"), cell_created_at: Timestamp(5), node }
+    NodeRef { cell: cell.parse().expect("a valid name"), cell_created_at: Timestamp(5), node }
 }
 
 fn running_node() -> (NodeRef, NodeAction) {
@@ -154,7 +155,8 @@ async fn mounting_or_losing_a_disk_does_not_restart_the_node() {
     fs::create_dir(host.host_dir.file_path("disks")).expect("writable");
 
     let original_pid = host.start_node().await;
-    // A link to another file system looks like a mount, and needs no privileges.
+    // The agent treats a symlink to another file system as a mounted disk. Unlike a mount, a symlink needs no
+    // privileges.
     let other_file_system = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
     std::os::unix::fs::symlink(other_file_system.path(), &mount).expect("writable");
 
@@ -194,7 +196,7 @@ async fn running_process_restarts_only_when_restart_is_permitted() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
     host.reconcile(HostMode::RestartOutdated, "2", &[running_node()]).await;
-    assert_eq!(host.pid(), Some(pid), "only a rollout changes its build");
+    assert_eq!(host.pid(), Some(pid), "only a rollout changes the node's build");
 
     let (node, NodeAction::Run(setup)) = running_node() else { panic!("expected NodeAction::Run") };
     let changed_nodes = [(node, NodeAction::Run(Box::new(NodeSetup { region: "another".into(), ..*setup })))];
@@ -220,8 +222,9 @@ async fn rollout_restarts_only_its_target_and_marks_build_on_trial() {
     host.reconcile(HostMode::Serve, "1", &[running_node()]).await;
     assert_eq!(host.pid(), Some(pid));
 
-    let missing_build = BuildAssignments { restartable_process: Some("c1-1".into()), ..BuildAssignments::default() };
-    let builds = std::mem::replace(&mut host.builds, missing_build);
+    let assignments_without_process_builds =
+        BuildAssignments { restartable_process: Some("c1-1".into()), ..BuildAssignments::default() };
+    let builds = std::mem::replace(&mut host.builds, assignments_without_process_builds);
     let report = host.reconcile(HostMode::Serve, "3", &[running_node()]).await;
     assert!(host.pid() == Some(pid) && report.errors[0].contains("not been downloaded"), "{report:?}");
     host.builds = BuildAssignments { restartable_process: Some("c1-1".into()), ..builds };
@@ -280,7 +283,7 @@ async fn endpoint_is_never_more_exposed_than_router() {
 
 #[tokio::test]
 async fn host_enrolled_by_older_build_opens_endpoint_only_if_enabled() {
-    let mut host = TestHost::with_endpoint(false);
+    let mut host = TestHost::with_cell_endpoint(false);
     host.routers_serve_only_plain_http = Some(true);
     host.start_node().await;
     assert_eq!(host.apply_and_read_endpoint().await, None);

@@ -14,7 +14,7 @@ use bulkhead_hosting::{
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, StopMode},
     process_record::ProcessRole,
     protocol::{HasMeasurements as _, ServerDesiredState, ServerReport, SupervisedServer},
-    restarts::RestartBackoff,
+    restart_backoff::RestartBackoff,
 };
 use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
@@ -37,8 +37,8 @@ use tokio::time::sleep;
 const PROCESS_NAME: &str = "server";
 const DESIRED_STATE_FILE: &str = "orders.json";
 
-/// The keys of a server's configuration that identify the server and its control plane. The server validates the other
-/// keys itself.
+/// The settings in a server's configuration file that identify the server and its control plane. The server validates
+/// the other settings itself.
 #[derive(Deserialize)]
 struct ServerConfig {
     name: Option<HostName>,
@@ -51,8 +51,8 @@ struct ServerConfig {
     control_plane: Vec<SocketAddr>,
     #[serde(alias = "machine_token_file")]
     control_plane_token_file: Option<PathBuf>,
-    /// A worker's token for the control plane. It is ignored for other servers, because in a control-plane node's file
-    /// this key holds the admin token.
+    /// A transfer worker's token for the control plane. It is ignored for other servers, because in a control-plane
+    /// node's file this setting refers to the admin token.
     token_file: Option<PathBuf>,
     tls: Option<TlsConfig>,
 }
@@ -92,7 +92,7 @@ struct Supervisor {
 /// Runs the server that `config_file` describes until this process receives a shutdown signal.
 ///
 /// # Errors
-/// Fails if the configuration, the token or the data directory cannot be used.
+/// Fails if the configuration, the token for the control plane or the data directory cannot be used.
 pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::Result<()> {
     let server_config: ServerConfig = config::load(&config_file)?;
     let server = server_config.server().context("the configuration does not specify a server")?;
@@ -112,7 +112,7 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
     builds::install_running_program(&host_dir, builds::open_running_program()?)?;
     let supervisor = Supervisor {
         desired_state: Mutex::new(host_dir::read_json(&host_dir.file_path(DESIRED_STATE_FILE))?),
-        process_manager: ProcessManager::supervised(host_dir.file_path("run")),
+        process_manager: ProcessManager::with_inherited_output(host_dir.file_path("run")),
         control_plane_client: ControlPlaneClient {
             client: Client::new(Some(&token), transport.client_config()),
             host_dir,
@@ -198,7 +198,7 @@ impl Supervisor {
             Some(process)
                 if process.program_dir_name() == Some(build)
                     && !process.is_stopped_by_operator
-                    && !restart_backoff.record_dead_and_check_restart(PROCESS_NAME, now) =>
+                    && !restart_backoff.record_dead_and_should_restart(PROCESS_NAME, now) =>
             {
                 return Ok(());
             }
@@ -231,9 +231,9 @@ impl Supervisor {
 
     async fn report_loop(&self) {
         let mut last_error = None;
-        let mut desired_state_tag = None;
+        let mut desired_state_etag = None;
         loop {
-            let error = self.report(&mut desired_state_tag).await.err();
+            let error = self.report(&mut desired_state_etag).await.err();
             warn_if_changed(
                 &mut last_error,
                 error.map(|reason| format!("cannot get the desired state from the control plane: {reason:#}")),
@@ -250,16 +250,16 @@ impl Supervisor {
             running: process.as_ref().and_then(|process| process.inspect_running()),
             last_started_build: process.as_ref().and_then(|process| process.program_dir_name()).map(str::to_owned),
             last_stopped_instance: process.and_then(|process| process.last_stopped_instance),
-            builds: builds::list(host_dir)?,
+            installed_builds: builds::list(host_dir)?,
             last_desired_state_etag: None,
         })
     }
 
-    /// Reports to every control-plane node, and saves the desired state from the first response. `desired_state_tag`
+    /// Reports to every control-plane node, and saves the desired state from the first response. `desired_state_etag`
     /// identifies the last desired state that was saved.
-    async fn report(&self, desired_state_tag: &mut Option<String>) -> anyhow::Result<()> {
+    async fn report(&self, desired_state_etag: &mut Option<String>) -> anyhow::Result<()> {
         let report = self.current_report()?;
-        let outgoing_report = ServerReport { last_desired_state_etag: desired_state_tag.clone(), ..report.clone() };
+        let outgoing_report = ServerReport { last_desired_state_etag: desired_state_etag.clone(), ..report.clone() };
         let call = |address| {
             self.control_plane_client.client.call_json(
                 Method::POST,
@@ -273,15 +273,15 @@ impl Supervisor {
         let is_outdated = || self.current_report().map_or(true, |latest| latest.differs_ignoring_measurements(&report));
         let mut save_result = Ok(());
         let on_response = |mut desired_state: ServerDesiredState| {
-            let new_tag = desired_state.desired_state_etag.take();
-            save_result = self.save_desired_state(desired_state).map(|()| *desired_state_tag = new_tag);
+            let new_etag = desired_state.desired_state_etag.take();
+            save_result = self.save_desired_state(desired_state).map(|()| *desired_state_etag = new_etag);
         };
 
         if let Some(Err(error)) =
             report::send_to_all(&self.control_plane_addresses, call, is_outdated, on_response).await
         {
-            // Start without a desired state in two cases: the control plane is too old to send one (404), or this is a
-            // control-plane node, which may be the first and have no other node to ask.
+            // Start the server with a default desired state in two cases: the control plane is too old to send one
+            // (404), or the server is a control-plane node, which may be the first and have no other node to ask.
             let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. })
                 || error.status() == Some(StatusCode::NOT_FOUND);
             if !may_start_without_desired_state || self.desired_state.lock().is_some() {

@@ -17,7 +17,7 @@ pub struct CreateAccount {
     /// Limits that are not set take the cell's defaults.
     #[serde(default)]
     pub limits: AccountLimits,
-    /// Bytes and objects that are not set take the cell's defaults, which are not reserved.
+    /// If the byte or object quota is not set, the cell's default applies. No capacity is reserved for a default quota.
     #[serde(default)]
     pub quota: Quota,
     /// The capacity that the cell reserves for the account. If bytes or objects are not set here, the value from
@@ -37,7 +37,7 @@ pub struct CreateAccount {
     pub anti_affinity_group: Option<String>,
 }
 
-/// A new account with its first key.
+/// A new account with its first access key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedAccount {
     pub account_id: AccountId,

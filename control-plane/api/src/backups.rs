@@ -6,7 +6,8 @@ use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The destination and schedule of backups. File paths refer to the control plane's machines.
+/// The backup target: the store to which backups are written, and their schedule. File paths refer to the control
+/// plane's machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupTarget {

@@ -80,11 +80,7 @@ pub struct NodeReplacement {
     pub step_entered_at: Timestamp,
 }
 
-/// The current step of a node replacement.
-///
-/// ```text
-///  Joining ─► Swapping ─► Repairing ─► (done)
-/// ```
+/// The current step of a node replacement. The steps are: joining, taking over from the old node, and repairing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplaceStep {

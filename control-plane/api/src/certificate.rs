@@ -13,17 +13,17 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
-/// The version of the documents that this build writes.
+/// The format version of the certificates that this build writes.
 pub const CERTIFICATE_VERSION: u32 = 1;
-/// The largest document that is read, in bytes.
+/// The maximum size of a certificate file, in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 /// How far the clocks of signer and verifier may differ.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// The metrics that must stay within a tolerance of those in the blueprint's reference certificate. They are the
-/// request rate at which the cell saturates (`knee_per_second`), and the throughput and median latency at the declared
-/// capacity. Tail latency is not included, because it has its own objective, and because two runs on one machine differ
-/// by more than any useful tolerance.
+/// request rate at which the cell saturates (`knee_per_second`), and the throughput (`done_per_second`) and median
+/// latencies at the declared capacity. Tail latency is not included, because it has its own objective, and because two
+/// load tests on one machine differ by more than any useful tolerance.
 pub const TOLERANCE_METRICS: [(Phase, &str); 4] = [
     (Phase::Ramp, "knee_per_second"),
     (Phase::SteadyLoad, "done_per_second"),
@@ -72,7 +72,7 @@ pub struct MachineInfo {
     pub shared_with_load_test: bool,
 }
 
-/// The measurements of a phase.
+/// The measurements of one phase of the load test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PhaseMeasurements {
@@ -87,7 +87,7 @@ pub struct PhaseMeasurements {
     pub measurements: BTreeMap<String, u64>,
 }
 
-/// A requirement of a phase, and the measured value.
+/// A requirement that one phase of the load test must meet, and the measured value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Criterion {
@@ -324,10 +324,10 @@ impl CertificateStatement {
 }
 
 impl Certificate {
-    /// Parses a document. Does not check whether it is valid: see [`verify`].
+    /// Parses a certificate from JSON. Does not check whether it is valid: see [`verify`].
     ///
     /// # Errors
-    /// Fails if the document is too large, is not valid JSON, or has a missing or unknown field.
+    /// Fails if the JSON is too large or malformed, or has a missing or unknown field.
     pub fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
         if bytes.len() > CERTIFICATE_BYTES_MAX {
             return Err(ParseError::TooLarge(bytes.len()));
@@ -335,7 +335,7 @@ impl Certificate {
         Ok(serde_json::from_slice(bytes)?)
     }
 
-    /// The document as indented JSON.
+    /// Returns the certificate as indented JSON.
     pub fn to_json(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).expect("a certificate has only string keys and plain values");
         text.push('\n');

@@ -29,7 +29,7 @@ fn statement() -> CertificateStatement {
         blueprint: "dev".into(),
         blueprint_hash: "h1".into(),
         build: "0.1.0".into(),
-        cell: "c1".parse().expect("a label"),
+        cell: "c1".parse().expect("a valid name"),
         machine: MachineInfo {
             cpus: 2,
             cpu_model: "some".into(),
@@ -141,7 +141,7 @@ fn mismatched_certificate_error_reports_the_mismatch() {
         "it was issued for another build, 0.1.0; expected 0.2.0"
     );
 
-    let c2 = "c2".parse().expect("a label");
+    let c2 = "c2".parse().expect("a valid name");
     assert_eq!(
         error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.cell = Some(&c2))),
         "it was issued for another cell, c1; expected c2"
@@ -227,7 +227,7 @@ fn signature_of_fixed_statement_is_stable() {
     assert!(certificate.signature.ed25519.starts_with(EXPECTED_SIGNATURE_PREFIX), "{}", certificate.signature.ed25519);
 }
 
-/// The first half of the signature.
+/// The first half of the expected signature of the test statement, in hex.
 const EXPECTED_SIGNATURE_PREFIX: &str = "402090502de421ce6e48e8532ac84660aeb8408df670f5e66f166796b7d7f4ba";
 
 #[test]

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// A page of names, ordered by account.
+/// A page of accounts' DNS names, ordered by account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsPage {
     pub zone: String,
@@ -16,7 +16,7 @@ pub struct DnsPage {
     pub next: Option<AccountId>,
 }
 
-/// An account's name, and the routers that serve it.
+/// An account's DNS name, and the addresses to which it resolves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DnsName {
     pub account: AccountId,

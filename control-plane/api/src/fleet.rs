@@ -30,7 +30,8 @@ pub enum CellCertificate {
 #[schemars(rename = "Considered")]
 pub struct PlacementCandidate {
     pub cell: CellId,
-    /// The resource with the least free capacity. `free_permille` is that capacity in thousandths of the soft limit.
+    /// The resource with the least free capacity. `free_permille` is that free capacity, in thousandths of the soft
+    /// limit.
     #[serde(rename = "scarcest")]
     pub scarcest_dimension: ResourceKind,
     pub free_permille: u64,
@@ -44,7 +45,8 @@ pub struct PlacementCandidate {
 #[schemars(rename = "Placed")]
 pub struct PlacementDecision {
     pub at: Timestamp,
-    /// The candidate cells, in hash ring order. The first cell with the most headroom was chosen.
+    /// The candidate cells, in the order of the consistent hash ring. The first of the cells with the most free
+    /// capacity was chosen.
     #[serde(rename = "considered")]
     pub candidates: Vec<PlacementCandidate>,
     /// Cells that were not candidates, each with the reason: closed, not certified, in another region, or too far away
@@ -130,7 +132,8 @@ pub struct FleetCell {
 #[schemars(rename = "FleetDimension")]
 pub struct DimensionUsage {
     pub dimension: ResourceKind,
-    /// Reservations plus the usage outside them. For requests, the larger of the reserved and the measured rate.
+    /// The capacity that accounts have reserved, plus the usage that no reservation covers. For requests, the larger of
+    /// the reserved and the measured rate.
     pub used: u64,
     pub capacity: u64,
     /// The usage above which the cell accepts no new accounts.

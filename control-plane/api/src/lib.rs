@@ -7,7 +7,7 @@
 //! same key, it is executed only once. A long-running call returns `202` and an [`Operation`] to poll at
 //! `GET /v1/operations/{operation}`.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod accounts;
 mod backups;
@@ -57,7 +57,7 @@ pub use standbys::{AddStandby, Failover, FailoverRequest, SetRegions, Standby, S
 pub use status::{ControlPlaneStatus, MetricsTarget};
 pub use tls::{ExpiringTlsCertificate, TlsStatus};
 pub use unsent::{
-    AbandonedVersions, CellPendingCopy, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    AbandonedVersions, CellWithUnsentVersions, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
     UnsentMergeResult, UnsentVersions,
 };
 pub use write_off::{AffectedAccount, AffectedCopy, WriteOffImpact, WrittenOffAccount};

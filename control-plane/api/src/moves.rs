@@ -60,7 +60,8 @@ pub struct AccountMove {
     pub pause_ms: Option<u64>,
     /// Whether the move is a failover. The source was not contacted, and may have changes that the target is missing.
     #[serde(default)]
-    pub is_failover: bool,
+    #[serde(rename = "is_failover")]
+    pub is_forced_failover: bool,
 }
 
 /// The progress of a move, from counts reported by both cells.
@@ -78,7 +79,7 @@ pub struct MoveProgress {
     pub remaining_seconds: u64,
 }
 
-/// A copy of an account in a cell that does not serve it.
+/// A copy of an account that stays in the source cell for some days after a move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeptCopy {
     pub account_id: AccountId,

@@ -1,4 +1,5 @@
-//! Long-running operations, tokens and their roles, and the audit log.
+//! API types for long-running operations, API tokens and their roles, operator sessions, the audit log, and the status
+//! of a directory recovery.
 
 use bulkhead_model::{CellId, FleetId, Timestamp};
 use schemars::JsonSchema;

@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The cells that a value applies to. A cell's own value overrides that of its wave, which overrides the fleet's. The
-/// order of the variants is part of a stored format.
+/// The cells that a setting's value applies to. A value that was set for one cell overrides a value that was set for a
+/// wave (a list of cells), which overrides the fleet's value. The order of the variants is part of a stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "Target")]

@@ -52,8 +52,8 @@ pub struct Standby {
     pub stalled_reason: Option<String>,
 }
 
-/// The last time that the digests of an account and its standby were equal. The directory stores this type, so its
-/// format must not change.
+/// The last time that checksums showed an account and its standby to have the same contents. The directory stores this
+/// type, so its format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "InSync")]
 pub struct SyncPoint {

@@ -1,4 +1,4 @@
-//! The status of the control plane, and the targets for metrics.
+//! The status of the control plane, and the processes from which Prometheus collects metrics.
 
 use crate::TlsStatus;
 use bulkhead_model::NodeId;

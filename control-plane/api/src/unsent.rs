@@ -1,5 +1,5 @@
-//! API types for unsent versions, which a cell acknowledged but had not copied to the standby before a failover. They
-//! are kept with their account until they are merged or expire.
+//! API types for unsent versions: object versions that a cell acknowledged but had not copied to the standby before a
+//! failover. They are kept with their account until they expire or are merged into their original buckets.
 
 use bulkhead_model::{CellId, api::control_plane::SavedUnsentVersion};
 use schemars::JsonSchema;
@@ -13,12 +13,12 @@ pub struct UnsentVersions {
     pub has_more: bool,
     /// Cells that lost the account in a failover and may still have unsent versions that are not listed here.
     #[serde(rename = "awaited")]
-    pub awaited_cells: Vec<CellPendingCopy>,
+    pub cells_pending_copy: Vec<CellWithUnsentVersions>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AwaitedCell")]
-pub struct CellPendingCopy {
+pub struct CellWithUnsentVersions {
     pub cell: CellId,
     /// The reason that the cell's versions have not been copied yet.
     #[serde(rename = "why")]

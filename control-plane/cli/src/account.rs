@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     account_limits::{self, StorageUsage},
+    account_names::account_label,
     endpoints::{accounts, membership},
-    names::account_label,
     rewind,
 };
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, MoveRequest, PlacementExplanation};
@@ -163,7 +163,7 @@ pub enum Command {
     /// Unsent writes are those that had not reached the standby at the time of a forced failover. They become available
     /// when the original cell is back online. Requires the admin role.
     #[command(after_help = "Example: bulkhead account unsent team-a --merge")]
-    Unsent(super::unsent::Unsent),
+    Unsent(super::unsent_writes::Unsent),
     /// Block all requests from an account, but keep its data.
     #[command(after_help = "Example: bulkhead account suspend team-a")]
     Suspend {
@@ -249,7 +249,7 @@ impl Command {
         match self {
             Self::Create { name, email, limits, quota, reserve, regions, apart } => {
                 let limits = limits.apply_to(AccountLimits::default());
-                let unlimited_dimensions = quota.unlimited_dimensions();
+                let unlimited_resources = quota.unlimited_resources();
                 let quota = quota.apply_to(Quota::default());
                 let reserve = reserve.into();
                 let request = CreateAccount {
@@ -258,7 +258,7 @@ impl Command {
                     limits,
                     quota,
                     reserve,
-                    unlimited: unlimited_dimensions,
+                    unlimited: unlimited_resources,
                     regions,
                     anti_affinity_group: apart,
                 };
@@ -342,7 +342,7 @@ impl Command {
 async fn show(api: &Connection, account: &Account, json: bool) -> Result<Output, CliError> {
     let storage_usage =
         if json { StorageUsage::NotRequested } else { StorageUsage::fetch(api, account.account_id).await };
-    Ok(Output::new(format_details(account, storage_usage), account))
+    Ok(Output::new(format_account_with_usage(account, storage_usage), account))
 }
 
 /// Rewrites flag names in an error message for `account reserve`. The message uses the flags of `account create`, such
@@ -412,7 +412,7 @@ fn placement_text(account_label: String, explanation: &PlacementExplanation) -> 
         return format!("{summary}\nNo placement details were recorded for this account.\n");
     };
     let format_row = |candidate: &bulkhead_api::PlacementCandidate| {
-        let headroom = format!(
+        let free_capacity = format!(
             "{}.{}% of {}",
             candidate.free_permille / 10,
             candidate.free_permille % 10,
@@ -423,7 +423,7 @@ fn placement_text(account_label: String, explanation: &PlacementExplanation) -> 
             None if candidate.cell == explanation.cell => "chosen: most free capacity".into(),
             None => "less free capacity, or lost a tie".into(),
         };
-        [candidate.cell.to_string(), headroom, verdict]
+        [candidate.cell.to_string(), free_capacity, verdict]
     };
 
     let rows = placement.candidates.iter().map(format_row);
@@ -484,10 +484,10 @@ fn format_account_list(accounts: &[Account]) -> String {
 }
 
 fn format_account(account: &Account) -> String {
-    format_details(account, StorageUsage::NotRequested)
+    format_account_with_usage(account, StorageUsage::NotRequested)
 }
 
-fn format_details(account: &Account, storage_usage: StorageUsage) -> String {
+fn format_account_with_usage(account: &Account, storage_usage: StorageUsage) -> String {
     let [storage, objects, buckets] = storage_usage.format_with_quota(account);
     key_value_lines(&[
         ("account", account_label(&account.display_name, account.account_id)),

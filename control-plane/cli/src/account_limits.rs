@@ -116,14 +116,14 @@ impl FromStr for QuotaValue {
 }
 
 impl QuotaOptions {
-    /// Returns the dimensions for which the user specified `none`. A new account has no quota for them, not even its
-    /// cell's default.
-    pub fn unlimited_dimensions(&self) -> Vec<ResourceKind> {
+    /// Returns the resources (bytes or objects) for which the user specified `none`. A new account has no quota for
+    /// them, not even its cell's default.
+    pub fn unlimited_resources(&self) -> Vec<ResourceKind> {
         let options = [(ResourceKind::Bytes, self.bytes), (ResourceKind::Objects, self.objects)];
         options
             .into_iter()
             .filter(|(_, option)| *option == Some(QuotaValue(None)))
-            .map(|(dimension, _)| dimension)
+            .map(|(resource, _)| resource)
             .collect()
     }
 
@@ -279,9 +279,9 @@ mod tests {
     fn quota_is_unlimited_only_if_none_is_specified() {
         let quota_value = |text: &str| Some(text.parse().expect("a valid quota"));
         let options = |bytes, objects| QuotaOptions { bytes, objects, buckets: quota_value("none") };
-        assert_eq!(options(None, quota_value("7")).unlimited_dimensions(), []);
+        assert_eq!(options(None, quota_value("7")).unlimited_resources(), []);
         assert_eq!(
-            options(quota_value("none"), quota_value("none")).unlimited_dimensions(),
+            options(quota_value("none"), quota_value("none")).unlimited_resources(),
             [ResourceKind::Bytes, ResourceKind::Objects]
         );
     }

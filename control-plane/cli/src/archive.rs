@@ -4,7 +4,7 @@ use crate::{
     CliError, Output,
     output::{format_time, render_table},
     prompt::Confirmation,
-    tenant::{S3CommandContext, S3Options, print_rows},
+    s3_command::{S3CommandContext, S3Options, print_rows},
 };
 use bulkhead_archive::{
     self as archive, Archive, Change, DeleteScope, Error, S3Url,
@@ -129,7 +129,7 @@ impl Command {
 }
 
 fn open(cx: &S3CommandContext) -> Result<Archive<'_>, Error> {
-    Archive::open(&cx.bucket, &cx.url.path)
+    Archive::open(&cx.bucket_client, &cx.url.path)
 }
 
 fn format_totals(totals: FileTotals) -> String {
@@ -137,7 +137,7 @@ fn format_totals(totals: FileTotals) -> String {
 }
 
 fn create(cx: &S3CommandContext, directory: &Path, previous: Option<&S3Url>) -> Result<Output, Error> {
-    let S3CommandContext { bucket, url, .. } = cx;
+    let S3CommandContext { bucket_client: bucket, url, .. } = cx;
     if previous.is_some_and(|previous| previous.bucket != url.bucket) {
         return Err(Error::Usage(format!("--previous must be an archive in the bucket {}", url.bucket)));
     }
@@ -162,7 +162,7 @@ fn list(cx: &S3CommandContext) -> Result<Output, Error> {
         totals: Option<FileTotals>,
     }
 
-    let rows = archive::list(&cx.bucket, &cx.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
+    let rows = archive::list(&cx.bucket_client, &cx.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
         url,
         state: match &header.summary {
             None => "unfinished",
@@ -216,7 +216,7 @@ fn diff(cx: &S3CommandContext, other: &Path, json: bool) -> Result<Output, Error
         return print_rows(json, format_change, |print| archive::diff_directory(&old, other, print));
     };
     let url: S3Url = url.parse().map_err(|error| Error::Usage(format!("{url}: {error}")))?;
-    let bucket = cx.bucket.with_bucket_name(&url.bucket);
+    let bucket = cx.bucket_client.with_bucket_name(&url.bucket);
     let new = Archive::open(&bucket, &url.path)?;
     print_rows(json, format_change, |print| archive::diff_archives(&old, &new, print))
 }
@@ -227,7 +227,7 @@ fn verify(cx: &S3CommandContext) -> Result<Output, Error> {
 }
 
 fn delete(cx: &S3CommandContext, scope: DeleteScope) -> Result<Output, Error> {
-    let result = archive::delete(&cx.bucket, &cx.url.path, scope)?;
+    let result = archive::delete(&cx.bucket_client, &cx.url.path, scope)?;
     let mut text = format!("Deleted {}.\n", cx.url);
     if result.versions_remain {
         text += "The bucket has versioning, so the files remain as old versions until a lifecycle rule expires them.\n";

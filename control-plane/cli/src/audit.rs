@@ -5,7 +5,7 @@ use super::{
     account_ref::AccountRef,
     output::{format_time, render_table},
 };
-use crate::{endpoints::access, names::mentioned_accounts};
+use crate::{account_names::mentioned_accounts, endpoints::access};
 use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::{directory::caller::INTERNAL_CALLER, limits::HISTORY_ENTRIES_PER_RESPONSE};
 use bulkhead_model::api::audit::{AuditQueryResult, AuditedChange};
@@ -68,8 +68,8 @@ impl Audit {
         .map(|(name, value)| (name, value.clone()))
     }
 
-    /// Fetches pages of the audit log until one page's worth of entries has passed the filter, or the log ends. Also
-    /// returns the number of internal entries that were filtered out.
+    /// Fetches the audit log until it has `HISTORY_ENTRIES_PER_RESPONSE` entries to show, or the log ends. Also returns
+    /// the number of entries that it left out because they are internal (see [`is_internal`]).
     async fn fetch_entries(&self, api: &Connection, show_internal: bool) -> Result<(Vec<AuditEntry>, usize), CliError> {
         let mut entries = Vec::new();
         let mut hidden_count = 0;
@@ -125,7 +125,7 @@ impl Audit {
                 format_time(entry.at),
                 entry.author.clone(),
                 action_name(entry),
-                names.annotate(&entry.target),
+                names.add_names_to_text(&entry.target),
                 summarize_change(entry),
             ]
         };
@@ -169,8 +169,8 @@ impl Audit {
 fn is_internal(entry: &AuditEntry) -> bool {
     let is_follow_up = match entry.action.as_str() {
         "ActivateAccount" | "ActivateKey" | "LimitsInForce" | "SettingsInForce" => true,
-        // These actions either finish a deletion or roll back a failed creation. Hide only the former, which is
-        // recognized by the record's previous state.
+        // These actions either finish a deletion or roll back a failed creation. Only the former is a follow-up. It is
+        // recognized by the previous state of the account or key.
         "ForgetAccount" | "ForgetKey" => {
             entry.before.as_ref().is_some_and(|record| record.contains(r#""state":"deleting""#))
         }

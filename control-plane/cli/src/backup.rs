@@ -13,8 +13,8 @@ use super::{
     restore_report::{describe_restore, wait_and_report, watch},
 };
 use crate::{
+    account_names::AccountNames,
     endpoints::{accounts, backups},
-    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
@@ -251,7 +251,7 @@ impl Command {
                 Ok(backups_output(api, api.call_with_body(backups::STOP, &scope.resolve(api).await?).await?).await)
             }
             Self::List { account: None, stored: false } => {
-                Ok(backups_output(api, api.call(backups::LIST).await?).await)
+                Ok(backups_output(api, api.call(backups::OVERVIEW).await?).await)
             }
             Self::List { account, .. } => {
                 let stored_backups = match account {
@@ -358,7 +358,7 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
 
         progress.update("Backing up", progress_amount);
         tokio::time::sleep(RECONCILE_INTERVAL).await;
-        overview = api.call(backups::LIST).await?;
+        overview = api.call(backups::OVERVIEW).await?;
         overview.accounts.retain(|backup| due_time_by_account.contains_key(&backup.account_id));
     }
 
@@ -378,7 +378,8 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
     super::damage::fail_if_damaged(api, &ids, output).await
 }
 
-/// Returns the progress of a running backup. All nodes are queried, because only the leader knows the progress.
+/// Returns the progress of a running backup. All control-plane nodes are queried, because only the leader knows the
+/// progress.
 async fn fetch_progress(api: &Connection, account: AccountId) -> ProgressAmount {
     let calls: Vec<_> = api
         .per_node_connections()
@@ -462,12 +463,12 @@ impl Restore {
         if restores.is_empty() && errors.is_empty() {
             return Err(CliError::Failed(format!(
                 "there is no account to restore; list the available backups with `bulkhead backup list --stored`\n{}",
-                selection.notes
+                selection.skip_messages
             )));
         }
 
         let start_errors = api.add_account_names(&errors).await;
-        Ok(wait_and_report(api, restores, start_errors, self.wait).await?.append_text(&selection.notes))
+        Ok(wait_and_report(api, restores, start_errors, self.wait).await?.append_text(&selection.skip_messages))
     }
 }
 

@@ -12,13 +12,15 @@ pub struct RestoreSelection {
     /// One line of output for each lost account that cannot be restored.
     pub failures: String,
     /// One line of output for each account that is skipped, for example because it still exists.
-    pub notes: String,
+    pub skip_messages: String,
 }
 
 /// Formats the account's name and id. The name is taken from the backup, because the account may no longer be in the
 /// fleet.
 pub fn account_label_from_backup(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> String {
-    display_name.as_ref().map_or_else(|| account_id.to_string(), |name| crate::names::account_label(name, *account_id))
+    display_name
+        .as_ref()
+        .map_or_else(|| account_id.to_string(), |name| crate::account_names::account_label(name, *account_id))
 }
 
 /// Lists the backups of all accounts in the target.
@@ -30,7 +32,7 @@ pub async fn list_stored_backups(api: &Connection) -> Result<Vec<StoredBackups>,
 /// fleet. This happens if the restore was only a test and the original fleet kept running.
 pub async fn newer_backup_warnings(api: &Connection) -> Result<String, CliError> {
     let backed_up_accounts =
-        api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last_backup.is_some());
+        api.call(backups::OVERVIEW).await?.accounts.into_iter().filter(|backup| backup.last_backup.is_some());
     let backed_up_accounts: Vec<_> = backed_up_accounts.map(|backup| backup.account_id).collect();
 
     let mut lines = String::new();
@@ -76,7 +78,9 @@ pub async fn select_accounts_to_restore(
         if *state == CellState::Lost {
             return Err(CliError::Failed(format!("cell {cell} is still being written off; try again in a moment")));
         }
-        lost_accounts.extend(write_off::fetch_accounts(api, cell).await?.into_iter().map(|account| account.account_id));
+        lost_accounts.extend(
+            write_off::fetch_written_off_accounts(api, cell).await?.into_iter().map(|account| account.account_id),
+        );
     }
 
     let mut backups_by_account: BTreeMap<_, _> =
@@ -90,11 +94,11 @@ pub async fn select_accounts_to_restore(
     }
 
     // If the cell was written off (declared permanently lost) in this fleet, the control plane has the exact list of
-    // its accounts, so restore only those. A backup is less reliable, because the account may have moved since it was
-    // taken.
+    // its accounts, so restore only those. The cell that a backup records is less reliable, because the account may
+    // have moved since the backup was taken.
     let is_removed = |cell: &Cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired);
     let has_write_off_list = only_cell.is_some() && cells.iter().any(is_removed);
-    let mut not_written_off_notes = String::new();
+    let mut not_written_off_messages = String::new();
 
     for backups in backups_by_account
         .into_values()
@@ -105,7 +109,7 @@ pub async fn select_accounts_to_restore(
         } else if backups.cell.is_none() {
             let id = backups.account_id;
             let name = account_label_from_backup(&backups);
-            not_written_off_notes += &format!(
+            not_written_off_messages += &format!(
                 "Account {name} was not written off with this cell. If it is lost, run `bulkhead backup restore \
                  {id}`.\n"
             );
@@ -113,7 +117,7 @@ pub async fn select_accounts_to_restore(
     }
 
     let selection = select_restorable(candidates.iter());
-    Ok(RestoreSelection { notes: selection.notes + &not_written_off_notes, ..selection })
+    Ok(RestoreSelection { skip_messages: selection.skip_messages + &not_written_off_messages, ..selection })
 }
 
 /// Returns whether the account's last backup was made in the cell. Also returns true if all its backups are damaged,
@@ -128,9 +132,10 @@ fn select_restorable<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) ->
         let StoredBackups { account_id, points, damaged_files, purged, cell, .. } = account_backups;
         let account = format!("Account {}", account_label_from_backup(account_backups));
         if let Some(cell) = cell {
-            selection.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
+            selection.skip_messages +=
+                &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
         } else if *purged {
-            selection.notes +=
+            selection.skip_messages +=
                 &format!("{account} was deleted. To restore it anyway, run `bulkhead backup restore {account_id}`.\n");
         } else if points.is_empty() {
             let reason = damaged_files.first().map_or("it has no complete backup", String::as_str);
@@ -194,10 +199,16 @@ mod tests {
             "the cell of the newest chain must be used, even if an older chain has a later timestamp"
         );
 
-        let RestoreSelection { accounts, failures, notes } = select_restorable(candidates.iter());
+        let RestoreSelection { accounts, failures, skip_messages } = select_restorable(candidates.iter());
         assert_eq!(accounts, [candidates[0].account_id]);
-        assert!(notes.contains(&format!("erased ({}) was deleted", candidates[1].account_id)), "{notes}");
-        assert!(notes.contains(&format!("alive ({}) exists in cell c1", candidates[2].account_id)), "{notes}");
+        assert!(
+            skip_messages.contains(&format!("erased ({}) was deleted", candidates[1].account_id)),
+            "{skip_messages}"
+        );
+        assert!(
+            skip_messages.contains(&format!("alive ({}) exists in cell c1", candidates[2].account_id)),
+            "{skip_messages}"
+        );
         assert_eq!(
             failures,
             format!("Account unprotected ({}) was not restored: it has no complete backup\n", candidates[3].account_id)

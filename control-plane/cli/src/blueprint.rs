@@ -7,7 +7,7 @@ use super::{
 };
 use crate::endpoints::hosts;
 use bulkhead_control_plane::{
-    hosts::rules::fit,
+    hosts::rules::blueprint_proposal,
     provision::blueprints::{BUILT_IN, built_in},
 };
 use bulkhead_hosting::files::to_toml;
@@ -112,8 +112,9 @@ impl Command {
         match self {
             Self::Fit { name, nodes_per_az, erasure } => {
                 let hosts = options.connect()?.call(hosts::LIST).await?;
-                let blueprint = fit::propose_blueprint_with_scheme(name.as_str(), &hosts, nodes_per_az, erasure)
-                    .map_err(CliError::Failed)?;
+                let blueprint =
+                    blueprint_proposal::propose_blueprint_with_scheme(name.as_str(), &hosts, nodes_per_az, erasure)
+                        .map_err(CliError::Failed)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
                 Ok(Output::new(text, &BlueprintSummary::new(&blueprint)))

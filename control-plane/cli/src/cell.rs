@@ -1,11 +1,11 @@
 //! `bulkhead cell`: creates, inspects and removes cells. Creating a cell from a blueprint is called stamping.
 
 use super::{
-    CliError, Connection, Output, cell_recovery, damage, fleet, jobs, lifecycle, load, moves,
+    CliError, Connection, Output, cell_load, cell_recovery, cell_storage, damage, fleet, jobs, lifecycle, moves,
     operation::{self, WaitOption},
     output::{format_time, key_value_lines, render_table},
     prompt::{Confirmation, TypedConfirmation},
-    quarantine, replace, storage, write_off,
+    quarantine, replace_node, write_off,
 };
 use crate::endpoints::cells;
 use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
@@ -172,7 +172,7 @@ pub enum Command {
     },
     /// Replace a node (same as `bulkhead node replace`).
     #[command(after_help = "Example: bulkhead cell replace-node c1-2")]
-    ReplaceNode(replace::ReplaceNodeCommand),
+    ReplaceNode(replace_node::ReplaceNodeCommand),
     /// Show the load on each node and the most throttled accounts.
     #[command(after_help = "Example: bulkhead cell load c1")]
     Load {
@@ -275,7 +275,7 @@ impl Command {
                 .await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
-            Self::Load { cell } => load::show(api, &cell).await,
+            Self::Load { cell } => cell_load::show(api, &cell).await,
             Self::Jobs { cell } => {
                 let nodes = api.call(cells::JOBS.with_ids(&cell)).await?;
                 Ok(Output::new(jobs::format_cell_jobs(cell.as_str(), &nodes), &nodes))
@@ -295,7 +295,7 @@ fn cell_output(cell: Cell) -> Result<Output, CliError> {
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let details = api.call(cells::SHOW.with_ids(&cell)).await?;
     let storage = api.call(cells::STORAGE.with_ids(&cell)).await?;
-    let text = format!("{}\n{}", format_cell(&details), storage::format_storage(cell, &storage));
+    let text = format!("{}\n{}", format_cell(&details), cell_storage::format_storage(cell, &storage));
     Ok(Output::new(text, &CellWithStorage { cell: details, storage }))
 }
 
@@ -370,7 +370,7 @@ pub fn format_cell(cell: &Cell) -> String {
         rows.push(("cause", reason.clone()));
     }
     if let Some(replacement) = &cell.replacement {
-        rows.push(("replacement", replace::describe_progress(&cell.cell, replacement).trim_end().into()));
+        rows.push(("replacement", replace_node::describe_progress(&cell.cell, replacement).trim_end().into()));
     }
     format!("{}\n{}", key_value_lines(&rows), nodes_text(cell))
 }

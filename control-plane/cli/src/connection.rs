@@ -91,7 +91,7 @@ pub struct GlobalOptions {
 
 impl GlobalOptions {
     /// Replaces the default data directory with the host agent's directory if this machine has joined a fleet as a
-    /// host, or is about to (`becomes_host`).
+    /// host, or is about to join one (`becomes_host`).
     pub fn with_host_data_dir_default(self, becomes_host: bool) -> Self {
         let is_host = || !self.data.exists() && HostDir::exists_at(Path::new(host_dir::DEFAULT_DIR));
         if self.data == Path::new(DEFAULT_DATA_DIR) && (becomes_host || is_host()) {
@@ -124,7 +124,7 @@ impl GlobalOptions {
             // With a login session, requests go through the web console, which chooses the control plane node. This
             // address is only a placeholder.
             let placeholder_addresses = vec![(Ipv4Addr::UNSPECIFIED, 0).into()];
-            let connection = Connection::new(session.client.clone(), placeholder_addresses, &session.file);
+            let connection = Connection::new(session.client.clone(), placeholder_addresses, &session.logins_file);
             let idempotency_key = self.idempotency_key.clone();
             let session = Some(Arc::new(session));
             return Ok(Connection { idempotency_key, session, ..connection });
@@ -142,8 +142,8 @@ impl GlobalOptions {
         let tls = self.mutual_tls()?;
         let client = Client::new(Some(&token), tls.as_ref().map(MutualTls::client_config));
         let connection = Connection::new(client, addresses, &token_file);
-        let certificates_in_use = tls.iter().flat_map(MutualTls::active_certificates).collect();
-        Ok(Connection { idempotency_key: self.idempotency_key.clone(), certificates_in_use, ..connection })
+        let tls_certificates_in_use = tls.iter().flat_map(MutualTls::active_certificates).collect();
+        Ok(Connection { idempotency_key: self.idempotency_key.clone(), tls_certificates_in_use, ..connection })
     }
 
     /// Returns the CLI's client certificate for mutual TLS, or `None` if the connection does not use TLS.
@@ -184,7 +184,7 @@ impl GlobalOptions {
             return Ok(host_dir
                 .control_plane_addresses(&identity)?
                 .into_iter()
-                .map(|address| (address, ports::API).into())
+                .map(|address| (address, ports::CONTROL_PLANE_API).into())
                 .collect());
         }
 
@@ -225,14 +225,14 @@ pub struct Connection {
     client: Client,
     /// The addresses of the control plane nodes. Never empty.
     addresses: Vec<SocketAddr>,
-    /// The index in `addresses` of the node that responded last.
+    /// The index in `addresses` of the node that most recently handled a request successfully. It is tried first.
     preferred_index: Arc<AtomicUsize>,
     token_file: PathBuf,
     /// The session from `bulkhead login`. If it is set, requests are sent through the web console.
     session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
     /// The TLS certificates that the CLI itself uses.
-    pub certificates_in_use: Vec<TlsCertificateInfo>,
+    pub tls_certificates_in_use: Vec<TlsCertificateInfo>,
 }
 
 impl Connection {
@@ -247,7 +247,7 @@ impl Connection {
             token_file,
             session: None,
             idempotency_key: None,
-            certificates_in_use: Vec::new(),
+            tls_certificates_in_use: Vec::new(),
         }
     }
 
@@ -368,8 +368,8 @@ impl Connection {
         }
     }
 
-    /// Tries the addresses in order, starting with the one that responded last. A change is sent to the next address
-    /// only if the previous node certainly did not execute it, and it keeps the same idempotency key.
+    /// Tries the addresses in order, starting at `preferred_index`. A request that changes something is sent to the
+    /// next address only if the previous node certainly did not execute it. All attempts use the same idempotency key.
     async fn send_to_any_node(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let idempotency_key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
         let idempotency_key =

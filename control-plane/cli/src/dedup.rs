@@ -3,7 +3,7 @@
 use crate::{
     CliError, Output,
     output::key_value_lines,
-    tenant::{S3CommandContext, S3Options},
+    s3_command::{S3CommandContext, S3Options},
 };
 use bulkhead_archive::{Error, S3Url, dedup};
 use bulkhead_model::text::format_bytes;
@@ -64,7 +64,7 @@ fn state_label(enabled: bool) -> &'static str {
 }
 
 fn set_enabled(cx: &S3CommandContext, enabled: bool) -> Result<Output, Error> {
-    dedup::set_enabled(&cx.bucket, enabled)?;
+    dedup::set_enabled(&cx.bucket_client, enabled)?;
     Ok(Output::message(format!(
         "Deduplication is {} for new objects in {}. Existing objects are unchanged.",
         state_label(enabled),
@@ -73,7 +73,7 @@ fn set_enabled(cx: &S3CommandContext, enabled: bool) -> Result<Output, Error> {
 }
 
 fn status(cx: &S3CommandContext) -> Result<Output, Error> {
-    let status = dedup::status(&cx.bucket)?;
+    let status = dedup::status(&cx.bucket_client)?;
     let mut rows = vec![("deduplication", state_label(status.enabled).to_owned())];
     if let Some((logical_size, stored_size)) = status.logical_bytes.zip(status.stored_bytes) {
         rows.extend([
@@ -87,7 +87,7 @@ fn status(cx: &S3CommandContext) -> Result<Output, Error> {
 }
 
 fn estimate(cx: &S3CommandContext) -> Result<Output, Error> {
-    let estimate = dedup::estimate(&cx.bucket, &cx.url.path)?;
+    let estimate = dedup::estimate(&cx.bucket_client, &cx.url.path)?;
     let text = key_value_lines(&[
         ("objects", estimate.objects.to_string()),
         ("logical", format_bytes(estimate.logical_bytes)),

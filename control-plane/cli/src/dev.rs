@@ -47,7 +47,7 @@ impl Command {
                 let stop_result = local_fleet::down(data_dir).await;
                 result.and(stop_result)
             }
-            Self::Console => local_fleet::new_console_link(global_options).await,
+            Self::Console => local_fleet::run_dev_console(global_options).await,
             Self::Down => local_fleet::down(&global_options.data).await,
         }
     }

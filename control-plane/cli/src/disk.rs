@@ -3,7 +3,7 @@
 use super::{CliError, Connection, Output, output::render_table, prompt::Confirmation};
 use crate::endpoints::cells;
 use bulkhead_api::CellNodeStorage;
-use bulkhead_control_plane::monitoring::rules::disks::{describe_repair_progress, shard_disk_shortage};
+use bulkhead_control_plane::monitoring::rules::disks::{describe_repair_progress, describe_shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
     api::cell::{
@@ -149,24 +149,24 @@ struct NodeDisks {
     node: String,
     disks: Vec<NodeDisk>,
     #[serde(rename = "redundancy")]
-    repair_status: Option<RepairProgress>,
+    repair_progress: Option<RepairProgress>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_disks: Option<ShardDiskCounts>,
     /// The reason that the node's disks are not listed.
     #[serde(rename = "unreachable")]
-    unreachable_reason: Option<String>,
+    no_disk_report_reason: Option<String>,
 }
 
 impl NodeDisks {
     fn from_report(cell: &CellId, report: CellNodeStorage) -> Self {
-        let (disks, repair_status, shard_disks) = report
+        let (disks, repair_progress, shard_disks) = report
             .storage
             .map(|storage| (storage.disks, storage.repair_progress, storage.shard_disks))
             .unwrap_or_default();
         let older_build_message =
             || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
-        let unreachable_reason = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
-        Self { node: format!("{cell}-{}", report.node), disks, repair_status, shard_disks, unreachable_reason }
+        let no_disk_report_reason = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
+        Self { node: format!("{cell}-{}", report.node), disks, repair_progress, shard_disks, no_disk_report_reason }
     }
 }
 
@@ -191,23 +191,23 @@ async fn list(api: &Connection, name: Option<&str>) -> Result<Output, CliError> 
         return Err(CliError::Failed(format!("no running cell or node is named {name}; run `bulkhead cell list`")));
     }
 
-    let is_incomplete = nodes.iter().any(|node| node.unreachable_reason.is_some());
+    let is_incomplete = nodes.iter().any(|node| node.no_disk_report_reason.is_some());
     Ok(Output::formatted(format_disks, nodes.as_slice()).with_exit_status(is_incomplete.into()))
 }
 
 fn format_disks(nodes: &[NodeDisks]) -> String {
     let mut rows = Vec::new();
     let mut notes = String::new();
-    for NodeDisks { node, disks, repair_status, shard_disks, unreachable_reason } in nodes {
+    for NodeDisks { node, disks, repair_progress, shard_disks, no_disk_report_reason } in nodes {
         for disk in disks {
             rows.push(disk_row(node, disk));
             notes.extend(disk.reason.iter().map(|reason| format!("{node}: {}: {reason}\n", disk.path)));
         }
         notes.extend(
-            repair_status.map(|repair_status| format!("{node}: {}\n", describe_repair_progress(repair_status))),
+            repair_progress.map(|repair_progress| format!("{node}: {}\n", describe_repair_progress(repair_progress))),
         );
-        notes.extend(shard_disks.and_then(shard_disk_shortage).map(|reason| format!("{node} {reason}\n")));
-        notes.extend(unreachable_reason.iter().map(|reason| format!("{node} did not report its disks: {reason}\n")));
+        notes.extend(shard_disks.and_then(describe_shard_disk_shortage).map(|reason| format!("{node} {reason}\n")));
+        notes.extend(no_disk_report_reason.iter().map(|reason| format!("{node} did not report its disks: {reason}\n")));
     }
 
     let headings = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];

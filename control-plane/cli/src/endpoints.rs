@@ -1,4 +1,4 @@
-//! Short names for the control plane's endpoint modules.
+//! Short names for the modules that define the control plane's API endpoints.
 
 pub use bulkhead_control_plane::{
     access::endpoints as access, accounts::endpoints as accounts, cell_recovery::endpoints as cell_recovery,

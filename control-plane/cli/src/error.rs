@@ -1,7 +1,9 @@
 //! The errors of the command line. Each message gives the cause and what to do next.
 
-use crate::local_fleet::DevError;
-use bulkhead_control_plane::{authority::RenewalError, provision::ProvisionError, recovery::snapshot::SnapshotError};
+use crate::local_fleet::LocalFleetError;
+use bulkhead_control_plane::{
+    certificate_authority::RenewalError, provision::ProvisionError, recovery::snapshot::SnapshotError,
+};
 use bulkhead_hosting::{bootstrap::BootstrapError, process::ProcessError};
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use serde_json::Value;
@@ -61,7 +63,7 @@ pub enum CliError {
     #[error(transparent)]
     Host(#[from] bulkhead_hosting::error::HostError),
     #[error(transparent)]
-    DevFleet(#[from] DevError),
+    DevFleet(#[from] LocalFleetError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
@@ -119,7 +121,8 @@ impl CliError {
     }
 }
 
-/// If `message` starts with an API field, replaces the field with the flag that sets it.
+/// If `message` starts with the name of an API request field, replaces that name with the command-line flag that sets
+/// the field.
 fn replace_field_with_flag(message: String) -> String {
     let Some((field, rest)) = bulkhead_model::error_text::split_invalid_field_error(&message) else {
         return message;

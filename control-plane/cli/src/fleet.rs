@@ -131,7 +131,8 @@ fn format_percent(usage: &DimensionUsage) -> String {
     format!("{}%", u128::from(usage.used) * 100 / u128::from(usage.capacity.max(1)))
 }
 
-/// Returns the start of the certificate's digest and its expiry time, or the reason that there is no certificate.
+/// Returns the start of the digest of a cell's load test certificate and its expiry time, or the reason that there is
+/// no certificate.
 pub fn format_certificate(certificate: &CellCertificate) -> String {
     match certificate {
         CellCertificate::None => "none".into(),
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn fleet_text_shows_declared_dimensions_and_next_step() {
+    fn fleet_text_shows_resources_with_capacity_and_next_step() {
         let dimension = |dimension, capacity| DimensionUsage { dimension, used: 1, capacity, soft_limit: capacity };
         let cell = FleetCell {
             cell: "c1".parse().expect("a valid cell name"),

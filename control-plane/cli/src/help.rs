@@ -19,7 +19,8 @@ const OVERVIEW_FOOTER: &str = "To try Bulkhead, run `bulkhead dev up`. For detai
 const COMMAND_FOOTER: &str = "For global options such as --json and --endpoint, see `bulkhead --help`.";
 const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
-/// Groups the commands of `root`, lists its global options only once, and puts each option beside its description.
+/// Groups the commands of `root`, lists its global options only once, and puts each option on the same line as its
+/// description.
 pub fn with_compact_help(root: Command) -> Command {
     // clap copies each global option into every subcommand that has no option with the same ID. Adding hidden copies
     // first keeps the global options out of the subcommands' help.

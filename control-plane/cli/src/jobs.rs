@@ -1,7 +1,7 @@
 //! `bulkhead cell jobs` and `bulkhead control-plane jobs`: list the background jobs of each node, followed by their
 //! recent errors.
 
-use super::{output::render_table, storage::format_age};
+use super::{cell_storage::format_age, output::render_table};
 use crate::{CliError, Connection, Output, endpoints::membership};
 use bulkhead_api::CellNodeJobs;
 use bulkhead_model::{
@@ -79,14 +79,14 @@ fn job_row(node_name_prefix: &str, node: &NodeJobs, job: &JobStatus) -> [String;
 
     let next_step_text =
         job.next_step_at.map_or_else(|| "-".to_owned(), |next_step_at| time_until(node.now, next_step_at));
-    let step_duration =
+    let last_step_duration =
         job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| format_duration(Duration::from_millis(ms)));
     [
         format!("{node_name_prefix}-{}", node.node),
         job.job.clone(),
         state.to_owned(),
         format_age(node.now, job.last_step_at),
-        step_duration,
+        last_step_duration,
         next_step_text,
         format_progress(job),
     ]

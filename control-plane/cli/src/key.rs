@@ -6,7 +6,7 @@ use super::{
     output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
-use crate::{endpoints::accounts, names::account_label};
+use crate::{account_names::account_label, endpoints::accounts};
 use bulkhead_api::{AccessKeyInfo, CreatedKey, KeyOwner};
 use bulkhead_model::AccessKeyId;
 use clap::Subcommand;

@@ -6,6 +6,7 @@
 mod access;
 mod account;
 pub mod account_limits;
+mod account_names;
 mod account_ref;
 mod amount;
 mod archive;
@@ -14,7 +15,9 @@ mod backup;
 mod backup_selection;
 mod blueprint;
 mod cell;
+mod cell_load;
 mod cell_recovery;
+mod cell_storage;
 mod connection;
 mod control_plane;
 mod damage;
@@ -34,11 +37,9 @@ mod jobs;
 mod key;
 mod lifecycle;
 mod limits;
-mod load;
 pub mod local_fleet;
 mod login;
 mod moves;
-mod names;
 mod node;
 mod operation;
 mod output;
@@ -46,19 +47,18 @@ mod paused_actions;
 mod progress;
 mod prompt;
 mod quarantine;
-mod replace;
+mod replace_node;
 mod restore_report;
 pub mod rewind;
 pub(crate) mod rollout;
+mod s3_command;
 mod setting;
 mod slo;
 mod standby;
 mod status;
-mod storage;
-mod tenant;
 mod tls;
 mod token;
-mod unsent;
+mod unsent_writes;
 mod usage;
 mod user;
 mod worker;
@@ -218,7 +218,7 @@ enum Command {
     Logout(login::Logout),
     /// Manage the processes on this machine, and replace nodes.
     ///
-    /// Only `replace` requires a running control plane.
+    /// Only `replace_node` requires a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead node list --json")]
     Node(node::Command),
     /// List, add and replace the disks of running nodes.
@@ -275,7 +275,7 @@ pub async fn main() -> ExitCode {
     let options = arguments.settings.clone();
 
     // The global options are needed to connect and look up the names of the accounts in an error message. Skip that
-    // lookup for `login`, whose errors may refer to a different fleet.
+    // lookup for `login`, whose errors may refer to a fleet other than the one that the options select.
     let options = (!matches!(arguments.command, Command::Login(_))).then_some(options);
     let error = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
@@ -285,7 +285,7 @@ pub async fn main() -> ExitCode {
         Err(error) => error,
     };
 
-    eprintln!("{}", error_report(&error, options, json).await);
+    eprintln!("{}", format_error_message(&error, options, json).await);
     ExitCode::from(failure_status)
 }
 
@@ -304,14 +304,14 @@ fn usage_error_json(args: &[OsString], error: &clap::Error) -> Option<String> {
 }
 
 /// Returns the text that a failed command prints on standard error.
-async fn error_report(error: &CliError, options: Option<GlobalOptions>, json: bool) -> String {
+async fn format_error_message(error: &CliError, options: Option<GlobalOptions>, json: bool) -> String {
     let mut message = error.to_string();
     if json {
         return error::format_json_error(error.code(), &message);
     }
 
     if matches!(error, CliError::Failed(_))
-        && !names::mentioned_accounts(&message).is_empty()
+        && !account_names::mentioned_accounts(&message).is_empty()
         && let Some(options) = options
         && let Ok(api) = options.with_host_data_dir_default(false).connect()
     {

@@ -5,7 +5,7 @@ use super::{
     CliError, Connection, Output,
     output::{format_time, render_table},
 };
-use crate::{endpoints::cells, names::AccountNames};
+use crate::{account_names::AccountNames, endpoints::cells};
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{BucketLifecycle, CellLifecycle, LifecyclePass, RuleOutcome},
@@ -14,8 +14,8 @@ use bulkhead_model::{
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let lifecycle = api.call(cells::LIFECYCLE_RULE_RESULTS.with_ids(&cell)).await?;
-    let ids: Vec<_> = lifecycle.buckets.iter().map(|bucket| bucket.account).collect();
-    let names = api.account_names(ids).await;
+    let account_ids: Vec<_> = lifecycle.buckets.iter().map(|bucket| bucket.account).collect();
+    let names = api.account_names(account_ids).await;
     Ok(Output::new(format_lifecycle(cell.as_str(), &lifecycle, &names), &lifecycle))
 }
 

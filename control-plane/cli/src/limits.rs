@@ -6,20 +6,20 @@ use std::time::Duration;
 pub const REWIND_PREVIEW_EXAMPLES_MAX: u64 = 3;
 /// How often the CLI polls a running rewind.
 pub const REWIND_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the CLI waits by default for a recovery, or for the replacement of a control plane node.
-pub const RECOVERY_WAIT_SECONDS: u64 = 300;
+/// How long the CLI waits by default for a recovery of the control plane, or for the replacement of one of its nodes.
+pub const CONTROL_PLANE_RECOVERY_WAIT_SECONDS: u64 = 300;
 /// Maximum size of an API response.
 pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long the CLI waits by default for an operation to finish.
 pub const OPERATION_WAIT_SECONDS: u64 = 3_600;
-/// How long the CLI waits by default for a node to be replaced.
-pub const REPLACE_WAIT_SECONDS: u64 = 3_600;
-/// How long `dev up` waits for its cells to be created. This allows for two consecutive load tests (certifications) on
-/// a busy machine.
-pub const DEV_STAMP_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the CLI waits by default for a cell's node to be replaced.
+pub const NODE_REPLACEMENT_WAIT_SECONDS: u64 = 3_600;
+/// How long `dev up` waits for the creation of a cell or for an upgrade. This allows for two consecutive load tests
+/// (certifications) on a busy machine.
+pub const DEV_OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long `dev up` waits for each process to become ready.
 pub const DEV_READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Validity of the certificates of a development fleet, which are never renewed.
+/// Validity of the TLS certificates of a development fleet, which are never renewed.
 pub const DEV_CERTIFICATE_VALIDITY_DAYS: u32 = 3_650;
 /// Default validity of a CA that an operator creates, and of the certificates that it issues.
 pub const DEFAULT_CA_VALIDITY_DAYS: u32 = 3_650;
@@ -41,7 +41,7 @@ pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 pub const INVITATION_VALIDITY_SECONDS: u64 = 15 * 60;
 /// How long `host join` retries if the control plane is unreachable.
 pub const HOST_JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Validity of the CA that `init` creates.
+/// Validity of the CA that `bulkhead init` creates.
 pub const INIT_CA_VALIDITY_DAYS: u32 = 20 * 365;
 /// Defaults for the bake after each wave of a rollout: how long the updated processes are monitored, and how many
 /// requests of each kind they must serve.
@@ -52,18 +52,18 @@ pub const DEV_BAKE_SECONDS: u64 = 2;
 pub const DEV_BAKE_REQUESTS: u64 = 100;
 /// How long `login` waits for the user to sign in, and then for the browser to receive the page that shows the result.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
-pub const LOGIN_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of each request that `login` sends to the console.
+pub const LOGIN_RESULT_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of each request that `login` sends to the fleet's web console.
 pub const CONSOLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a command waits for the lock on the saved logins, and the interval between attempts. The lock's holder may
-/// be renewing a login, which takes two requests.
+/// How long a command waits for the lock on the file of saved logins, and the interval between attempts. The lock's
+/// holder may be renewing a login, which takes two requests.
 pub const LOGIN_LOCK_TIMEOUT: Duration = CONSOLE_TIMEOUT.saturating_mul(3);
 pub const LOGIN_LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The duration requested for a role session that can be renewed. Every IAM role allows sessions of at least this
 /// length.
 pub const RENEWABLE_SESSION_SECONDS: u32 = 3_600;
-/// Credentials are renewed this long before they expire. botocore uses the same margin, and would otherwise request new
-/// credentials before every request.
+/// A saved login's credentials are renewed this long before they expire. botocore uses the same margin, and would
+/// otherwise request new credentials before every request.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(15 * 60);
 /// If renewal fails, the old credentials are used provided that they remain valid for at least this long.
 pub const CREDENTIALS_VALIDITY_MIN: Duration = Duration::from_secs(60);
@@ -71,7 +71,7 @@ pub const CREDENTIALS_VALIDITY_MIN: Duration = Duration::from_secs(60);
 pub const SESSION_NAME_LENGTH_BOUNDS: (usize, usize) = (2, 64);
 /// The number of unsent writes that the CLI concurrently merges into the account after a failover.
 pub const CONCURRENT_UNSENT_MERGES_MAX: usize = 8;
-/// When an unsent write is downloaded, at most this many characters of its key are used in the file name.
+/// When an unsent write is downloaded, at most this many characters of its object key are used in the file name.
 pub const KEY_CHARS_IN_FILE_NAME_MAX: usize = 180;
 /// The number of cells whose usage is fetched concurrently.
 pub const CONCURRENT_USAGE_FETCHES_MAX: usize = 16;

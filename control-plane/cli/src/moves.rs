@@ -10,8 +10,8 @@ use super::{
     prompt::Confirmation,
 };
 use crate::{
+    account_names::AccountNames,
     endpoints::{cells, moves},
-    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveRequest, MoveState, ProposedMove};
@@ -69,9 +69,9 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
     match command {
         None => {
             let overview = api.call(moves::LIST).await?;
-            let mut ids: Vec<_> = overview.moves.iter().map(|entry| entry.account_id).collect();
-            ids.extend(overview.copies.iter().map(|entry| entry.account_id));
-            let names = api.account_names(ids).await;
+            let mut account_ids: Vec<_> = overview.moves.iter().map(|entry| entry.account_id).collect();
+            account_ids.extend(overview.copies.iter().map(|entry| entry.account_id));
+            let names = api.account_names(account_ids).await;
             Ok(Output::new(format_move_overview(&overview, &names), &overview))
         }
         Some(Command::Cancel { account, wait }) => {
@@ -178,7 +178,7 @@ pub(super) async fn watch(
         show_progress(&mut progress, &account_move, names);
         tokio::time::sleep(POLL_INTERVAL).await;
         let latest = api.call(moves::SHOW.with_ids(&account_move.account_id)).await?;
-        account_move = updated_move(account_move, latest)?;
+        account_move = refresh_watched_move(account_move, latest)?;
     }
 
     Ok(account_move)
@@ -199,11 +199,14 @@ fn show_progress(progress: &mut Progress, account_move: &AccountMove, names: &Ac
     progress.update(&format!("{verb} {}{reason}", format_account_and_cells(account_move, names)), amount);
 }
 
-/// Returns the updated state of a watched move. The control plane reports only an account's latest move. If that is a
-/// later move out of the watched move's destination, the watched move must have completed.
-fn updated_move(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, CliError> {
+/// Returns the updated state of a watched move. The control plane reports only an account's latest move. If the latest
+/// move is a different one that starts from the watched move's destination, the watched move must have completed.
+fn refresh_watched_move(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, CliError> {
     if (&latest.from, &latest.to) == (&watched.from, &watched.to) && latest.started_at >= watched.started_at {
-        return Ok(AccountMove { is_failover: watched.is_failover || latest.is_failover, ..latest });
+        return Ok(AccountMove {
+            is_forced_failover: watched.is_forced_failover || latest.is_forced_failover,
+            ..latest
+        });
     }
     if watched.to.as_ref() == Some(&latest.from) && latest.started_at >= watched.started_at {
         return Ok(AccountMove { state: MoveState::Done, progress: None, reason: None, ..watched });
@@ -302,7 +305,8 @@ fn describe_move(account_move: &AccountMove, names: &AccountNames) -> String {
     }
 }
 
-/// Formats the move's progress, lag, cutover pause and last error, omitting any that are unknown.
+/// Formats the move's progress, the number of changes still to be copied, the cutover pause and the last error,
+/// omitting any that are unknown.
 fn format_details(account_move: &AccountMove) -> String {
     let mut parts = Vec::new();
     if let Some(progress) = &account_move.progress {

@@ -2,7 +2,7 @@
 //! PID and command line. Only `replace` needs the control plane.
 
 use super::{CliError, GlobalOptions, Output, control_plane, output::render_table};
-use crate::local_fleet::DevError;
+use crate::local_fleet::LocalFleetError;
 use bulkhead_control_plane::{config::Config, provision::local::rollouts};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
@@ -58,7 +58,7 @@ pub enum Command {
     /// Creates a node with a new number in the same availability zone and waits until its data has been copied. Run the
     /// command again to keep waiting. Requires a running control plane.
     #[command(after_help = "Example: bulkhead node replace c1-2")]
-    Replace(super::replace::ReplaceNodeCommand),
+    Replace(super::replace_node::ReplaceNodeCommand),
     /// Restart a process with another build.
     ///
     /// The control plane uses this command to restart itself during a rollout.
@@ -83,7 +83,7 @@ pub struct ProcessInfo {
     node: NodeId,
     pid: Option<u32>,
     alive: bool,
-    /// An operator stopped the process, so it is not restarted automatically.
+    /// Whether an operator stopped the process, in which case it is not restarted automatically.
     #[serde(rename = "held")]
     is_stopped_by_operator: bool,
     addresses: BTreeMap<String, SocketAddr>,
@@ -117,20 +117,21 @@ impl From<ProcessRecord> for ProcessInfo {
 
 impl Command {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
-        let processes = &options.process_manager();
+        let process_manager = &options.process_manager();
         match self {
             Self::List => {
-                let process_infos: Vec<ProcessInfo> = processes.list()?.into_iter().map(ProcessInfo::from).collect();
+                let process_infos: Vec<ProcessInfo> =
+                    process_manager.list()?.into_iter().map(ProcessInfo::from).collect();
                 Ok(Output::formatted(format_process_list, &process_infos))
             }
             // On a host, let the host agent start the processes, so that they inherit its user and resource limits.
             Self::Start { names, .. } if HostDir::exists_at(&options.data) => {
-                names.iter().try_for_each(|name| processes.clear_operator_stop(name))?;
+                names.iter().try_for_each(|name| process_manager.clear_operator_stop(name))?;
                 Ok(Output::message(format!("Asked the host's agent to start {}.", names.join(", "))))
             }
-            Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
-            Self::Stop { names } => stop_processes(processes, names, StopMode::Graceful).await,
-            Self::Kill { names } => stop_processes(processes, names, StopMode::Kill).await,
+            Self::Start { names, wait } => start(process_manager, names, Duration::from_secs(wait.into())).await,
+            Self::Stop { names } => stop_processes(process_manager, names, StopMode::Graceful).await,
+            Self::Kill { names } => stop_processes(process_manager, names, StopMode::Kill).await,
             Self::Switch { run, name, to } => {
                 match rollouts::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
                     true => Ok(Output::message(format!("Restarted {name} with {}.", to.display()))),
@@ -156,14 +157,14 @@ pub fn parse_address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
 }
 
 /// Starts processes. If one exits within `wait`, the error includes the end of its log.
-async fn start(processes: &ProcessManager, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
+async fn start(process_manager: &ProcessManager, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
     let mut lines = Vec::new();
     let mut started_processes = Vec::new();
     for name in names {
-        let process_record = processes.get(&name)?;
+        let process_record = process_manager.get(&name)?;
         check_control_plane_data_exists(&process_record)?;
-        let was_started = processes.force_start(process_record)? == StartOutcome::Started;
-        started_processes.extend(was_started.then(|| processes.get(&name)).transpose()?);
+        let was_started = process_manager.force_start(process_record)? == StartOutcome::Started;
+        started_processes.extend(was_started.then(|| process_manager.get(&name)).transpose()?);
         lines.push(if was_started { format!("Started {name}.") } else { format!("{name} is already running.") });
     }
 
@@ -172,7 +173,7 @@ async fn start(processes: &ProcessManager, names: Vec<String>, wait: Duration) -
     while !started_processes.is_empty() && clock.now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some(exited_process) = started_processes.iter().find(|process| !process.is_alive()) {
-            return Err(DevError::ProcessExited {
+            return Err(LocalFleetError::ProcessExited {
                 name: exited_process.name.clone(),
                 log_tail: log_tail(&exited_process.log_file),
             }
@@ -198,12 +199,12 @@ fn check_control_plane_data_exists(process_record: &ProcessRecord) -> Result<(),
 
 /// Stops the processes concurrently, so that the command can simulate a fault that affects several nodes at once.
 async fn stop_processes(
-    processes: &ProcessManager,
+    process_manager: &ProcessManager,
     names: Vec<String>,
     stop_mode: StopMode,
 ) -> Result<Output, CliError> {
     let clock = Clock::system();
-    let terminations = names.iter().map(|name| processes.stop(name, stop_mode, &clock));
+    let terminations = names.iter().map(|name| process_manager.stop(name, stop_mode, &clock));
     futures::future::try_join_all(terminations).await?;
 
     let verb = match stop_mode {

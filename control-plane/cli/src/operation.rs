@@ -6,9 +6,9 @@ use super::{
     output::{format_time, render_table},
 };
 use crate::{
+    account_names::AccountNames,
     endpoints::{cells, operations},
     limits::OPERATION_WAIT_SECONDS,
-    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
@@ -68,18 +68,18 @@ impl Command {
         match self {
             Self::List => {
                 let all_operations = api.call(operations::LIST).await?;
-                let ids: Vec<_> = all_operations.iter().filter_map(target_account).collect();
-                let names = api.account_names(ids).await;
+                let account_ids: Vec<_> = all_operations.iter().filter_map(target_account).collect();
+                let names = api.account_names(account_ids).await;
                 Ok(Output::new(format_operation_list(&all_operations, &names), &all_operations))
             }
             Self::Show { operation } => {
-                let details = api.call(operations::SHOW.with_ids(&operation)).await?;
-                let text = api.add_account_names(&format_with_steps(&details)).await;
-                Ok(Output::new(text, &details))
+                let operation_details = api.call(operations::SHOW.with_ids(&operation)).await?;
+                let text = api.add_account_names(&format_with_steps(&operation_details)).await;
+                Ok(Output::new(text, &operation_details))
             }
             Self::Watch { operation, wait } => {
-                let details = api.call(operations::SHOW.with_ids(&operation)).await?;
-                let final_operation = watch(api, details, wait, "").await?;
+                let operation_details = api.call(operations::SHOW.with_ids(&operation)).await?;
+                let final_operation = watch(api, operation_details, wait, "").await?;
                 Ok(Output::formatted(format_after_watch, &final_operation))
             }
         }
@@ -145,7 +145,7 @@ pub async fn watch(
     }
 }
 
-/// Returns how long it last took to stamp (create) a cell from the same blueprint as this cell.
+/// Returns how long it took to stamp (create) the most recent cell that has the same blueprint as `cell`.
 async fn last_stamp_duration(api: &Connection, cell: &str) -> Option<Duration> {
     let cells = api.call(cells::LIST).await.ok()?;
     let all_operations = api.call(operations::LIST).await.ok()?;

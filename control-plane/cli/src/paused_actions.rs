@@ -2,8 +2,8 @@
 //! earlier state.
 //!
 //! These actions are lifecycle rules, replication rules, webhooks and scheduled KMS key deletions. They are paused so
-//! that outdated rules do not delete or send data. The command also lists the access and protection settings that the
-//! tenant must review. Rewinds, restores and forced failovers print the same list.
+//! that outdated rules do not delete or send data. The command also lists the permissions, KMS keys and object locks
+//! that may be outdated, which the tenant must review. Rewinds, restores and forced failovers print the same list.
 
 use super::{
     CliError, Connection, Output,
@@ -11,11 +11,11 @@ use super::{
     prompt::Confirmation,
     standby::AccountSelection,
 };
-use crate::{endpoints::rewind, names::AccountNames};
+use crate::{account_names::AccountNames, endpoints::rewind};
 use bulkhead_control_plane::limits::standbys::CONCURRENT_ACCOUNT_REQUESTS;
 use bulkhead_model::{
     AccountId,
-    api::cell::{PausedActions, PausedRules, ResumePausedActions},
+    api::cell::{PausedActions, PausedLifecycleRules, ResumePausedActions},
 };
 use clap::Args;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -53,7 +53,7 @@ struct AccountPausedActions {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let accounts = self.accounts.find(api).await?;
+        let accounts = self.accounts.resolve(api).await?;
         if self.object_access {
             self.yes
                 .confirm("This lets the ACLs and tags of objects grant access again, even if they are outdated.")?;
@@ -100,7 +100,7 @@ impl Command {
 }
 
 /// Returns the notice that is printed after a rewind, a restore or a forced failover of these accounts. It is empty if
-/// they have no paused actions and no access or protection settings to review.
+/// they have no paused actions and nothing for the tenant to review.
 pub async fn paused_actions_notice(api: &Connection, accounts: Vec<AccountId>) -> String {
     let actions_by_account = fetch_or_resume_actions(api, accounts, None).await;
     let mut text = describe_paused_actions(api, &actions_by_account).await;
@@ -146,22 +146,22 @@ async fn fetch_or_resume_account_actions(
 }
 
 async fn describe_paused_actions(api: &Connection, actions_by_account: &[AccountPausedActions]) -> String {
-    let ids: Vec<_> = actions_by_account
+    let account_ids: Vec<_> = actions_by_account
         .iter()
         .filter(|entry| entry.error.is_some() || entry.paused_actions != PausedActions::default())
         .map(|entry| entry.account_id)
         .collect();
-    let names = api.account_names(ids).await;
+    let names = api.account_names(account_ids).await;
     format_paused_actions(actions_by_account, &names)
 }
 
 fn format_paused_actions(actions_by_account: &[AccountPausedActions], names: &AccountNames) -> String {
-    let mut rule_rows = Vec::new();
-    let mut key_rows = Vec::new();
+    let mut lifecycle_rule_rows = Vec::new();
+    let mut key_deletion_rows = Vec::new();
     let mut errors = String::new();
     for AccountPausedActions { account_id, paused_actions, error } in actions_by_account {
         let account_label = || names.label_for(*account_id);
-        rule_rows.extend(
+        lifecycle_rule_rows.extend(
             paused_actions
                 .paused_rules
                 .iter()
@@ -169,7 +169,7 @@ fn format_paused_actions(actions_by_account: &[AccountPausedActions], names: &Ac
                 .map(|paused_rules| [account_label(), paused_rules.bucket.clone(), format_rule_ids(paused_rules)]),
         );
 
-        key_rows.extend(
+        key_deletion_rows.extend(
             paused_actions
                 .key_deletions
                 .iter()
@@ -190,14 +190,14 @@ fn format_paused_actions(actions_by_account: &[AccountPausedActions], names: &Ac
         if let [only_entry] = affected_accounts[..] { only_entry.account_id.to_string() } else { "ACCOUNT".into() };
     let confirm_command = format!("bulkhead account timers {account_argument} --confirm");
 
-    if !rule_rows.is_empty() {
+    if !lifecycle_rule_rows.is_empty() {
         text.push_str("These lifecycle rules are paused because the tenant may have removed them since:\n");
-        text.push_str(&render_table(["account", "bucket", "rules"], rule_rows, ""));
+        text.push_str(&render_table(["account", "bucket", "rules"], lifecycle_rule_rows, ""));
         text.push_str(&format!("To resume them, run `{confirm_command}`.\n"));
     }
 
     for entry in actions_by_account {
-        for PausedRules { bucket, .. } in
+        for PausedLifecycleRules { bucket, .. } in
             entry.paused_actions.paused_rules.iter().filter(|paused_rules| is_unsent_writes_bucket(paused_rules))
         {
             text.push_str(&format!(
@@ -215,11 +215,11 @@ fn format_paused_actions(actions_by_account: &[AccountPausedActions], names: &Ac
     }
 
     text += &format_access_review(actions_by_account, names, &account_argument, &confirm_command);
-    if !key_rows.is_empty() {
+    if !key_deletion_rows.is_empty() {
         text.push_str(
             "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",
         );
-        text.push_str(&render_table(["account", "key", "destroyed after"], key_rows, ""));
+        text.push_str(&render_table(["account", "key", "destroyed after"], key_deletion_rows, ""));
     }
 
     if let Some(table) =
@@ -243,8 +243,8 @@ fn format_paused_actions(actions_by_account: &[AccountPausedActions], names: &Ac
     text + &errors
 }
 
-/// Describes the access permissions and data protection settings that the tenant must review. `confirm_command` is the
-/// command line that marks the review as complete.
+/// Describes the permissions, KMS keys and object locks that may be outdated, which the tenant must review.
+/// `confirm_command` is the command line that marks the review as complete.
 fn format_access_review(
     actions_by_account: &[AccountPausedActions],
     names: &AccountNames,
@@ -310,11 +310,11 @@ fn resource_table(
     (!rows.is_empty()).then(|| render_table(["account", "resource"], rows, ""))
 }
 
-fn is_unsent_writes_bucket(paused_rules: &PausedRules) -> bool {
+fn is_unsent_writes_bucket(paused_rules: &PausedLifecycleRules) -> bool {
     paused_rules.bucket.starts_with(".unsent-")
 }
 
-fn format_rule_ids(PausedRules { count, rules, .. }: &PausedRules) -> String {
+fn format_rule_ids(PausedLifecycleRules { count, rules, .. }: &PausedLifecycleRules) -> String {
     // Tenants choose these ids, so escape them to keep control characters from reaching the operator's terminal.
     let ids: Vec<_> = rules.iter().map(|id| id.escape_debug().to_string()).collect();
     match count.saturating_sub(rules.len() as u64) {

@@ -28,7 +28,7 @@ pub enum ProgressAmount {
         done: u64,
         total: u64,
     },
-    /// Steps differ in length, so the caller estimates the remaining time if it can.
+    /// A number of steps. Steps differ in duration, so the caller estimates the remaining time if it can.
     Steps {
         done: u64,
         total: u64,
@@ -38,8 +38,8 @@ pub enum ProgressAmount {
 }
 
 impl ProgressAmount {
-    /// Returns the amount done and the total. The total is an estimate, so it is returned as `None` if the amount done
-    /// exceeds it.
+    /// Returns the amount done and the total. The total is only an estimate, so it is `None` if it is zero or less than
+    /// the amount done.
     fn done_and_total(self) -> Option<(u64, Option<u64>)> {
         let (done, total) = match self {
             Self::Unknown => return None,
@@ -49,22 +49,22 @@ impl ProgressAmount {
         Some((done, total.filter(|total| *total >= done.max(1))))
     }
 
-    /// Formats the amount, the rate and the remaining time. `rate` is per second.
+    /// Formats the amount, the rate, and the remaining or elapsed time. `rate` is per second.
     fn format_stats(self, rate: Option<f64>, elapsed: Duration) -> String {
         let (done, total) = self.done_and_total().unwrap_or_default();
-        let format_amount = |format_number: fn(u64) -> String| match total {
+        let format_done_of_total = |format_number: fn(u64) -> String| match total {
             Some(total) => format!("{} of {}", format_number(done), format_number(total)),
             None => format_number(done),
         };
 
         let format_labelled_count =
-            |label: &str| Some(format!("{label}: {}", format_amount(|number| number.to_string())));
+            |label: &str| Some(format!("{label}: {}", format_done_of_total(|number| number.to_string())));
         let estimated_remaining_time =
             total.zip(rate).map(|(total, rate)| Duration::from_secs(((total - done) as f64 / rate) as u64));
         let (amount, speed, remaining_time) = match self {
             Self::Unknown => (None, None, None),
             Self::Bytes { .. } => (
-                Some(format_amount(format_bytes)),
+                Some(format_done_of_total(format_bytes)),
                 rate.map(|rate| format!("{}/s", format_bytes(rate as u64))),
                 estimated_remaining_time,
             ),
@@ -130,7 +130,7 @@ impl Progress {
             return self.update_bar_only(message, amount);
         }
 
-        let stats = self.update_rate_and_format(amount);
+        let stats = self.measure_rate_and_format_stats(amount);
         let now = self.clock.now();
         if now >= self.last_line_at + PROGRESS_LINE_INTERVAL {
             self.last_line_at = now;
@@ -146,7 +146,7 @@ impl Progress {
         let template = if total.is_some() { BAR_TEMPLATE } else { SPINNER_TEMPLATE };
         bar.set_style(ProgressStyle::with_template(template).expect("both templates are valid"));
         bar.set_message(message.to_owned());
-        bar.set_prefix(self.update_rate_and_format(amount));
+        bar.set_prefix(self.measure_rate_and_format_stats(amount));
         bar.update(|state| {
             state.set_len(total.unwrap_or(done));
             state.set_pos(done);
@@ -157,7 +157,7 @@ impl Progress {
         bar.force_draw();
     }
 
-    fn update_rate_and_format(&mut self, amount: ProgressAmount) -> String {
+    fn measure_rate_and_format_stats(&mut self, amount: ProgressAmount) -> String {
         let now = self.clock.now();
         let rate = amount.done_and_total().and_then(|(done, _)| self.rate(now, done));
         amount.format_stats(rate, now - self.started_at)

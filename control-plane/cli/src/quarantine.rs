@@ -7,14 +7,14 @@ use super::{
     CliError, Connection, Output,
     output::{format_time, render_table},
 };
-use crate::{endpoints::cells, names::AccountNames};
+use crate::{account_names::AccountNames, endpoints::cells};
 use bulkhead_api::NodeQuarantine;
 use bulkhead_model::{CellId, api::cell::QuarantineScope};
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let nodes = api.call(cells::QUARANTINE.with_ids(&cell)).await?;
-    let ids: Vec<_> = nodes.iter().flat_map(|node| &node.quarantined).map(|entry| entry.account).collect();
-    let names = api.account_names(ids).await;
+    let account_ids: Vec<_> = nodes.iter().flat_map(|node| &node.quarantined).map(|entry| entry.account).collect();
+    let names = api.account_names(account_ids).await;
     Ok(Output::new(format_quarantine(cell.as_str(), &nodes, &names), &nodes))
 }
 

@@ -2,8 +2,8 @@
 
 use super::{CliError, Connection, Output, operation::WaitOption, output::format_time};
 use crate::{
+    account_names::AccountNames,
     endpoints::{accounts, backups},
-    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{BackupRestore, RestoreKind};
@@ -24,8 +24,8 @@ pub async fn watch(
 ) -> Result<AccountNames, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let ids: Vec<_> = restores.iter().map(|restore| restore.account_id).collect();
-    let names = api.account_names(ids).await;
+    let account_ids: Vec<_> = restores.iter().map(|restore| restore.account_id).collect();
+    let names = api.account_names(account_ids).await;
     for restore in restores {
         let mut progress = Progress::start();
         while restore.finished_at.is_none() && clock.now() < deadline {
@@ -55,7 +55,7 @@ fn show_progress(progress: &mut Progress, restore: &BackupRestore, names: &Accou
         (None, None) => format!("Restoring {account}"),
     };
 
-    // A backup records the size of the whole account, but not the size of a bucket or prefix.
+    // A backup records only the size of the whole account, so the total is unknown when a bucket or prefix is restored.
     let total = (!matches!(restore.kind, RestoreKind::Objects { .. })).then_some(restore.backup_point.bytes);
     progress.update(&message, ProgressAmount::Bytes { done: restore.outcome.bytes, total });
 }
@@ -126,8 +126,8 @@ pub fn describe_restore(restore: &BackupRestore, names: &AccountNames) -> String
     let format_destination = |to: &Option<CellId>| to.as_ref().map(|to| format!(" into cell {to}")).unwrap_or_default();
     let (kind_label, success_verb, destination) = match restore_kind {
         RestoreKind::Account { to } => ("restore", "Restored", format_destination(to)),
-        RestoreKind::Objects { destination_bucket: into, .. } => {
-            ("restore", "Restored", format!(" into bucket {into}"))
+        RestoreKind::Objects { destination_bucket: bucket, .. } => {
+            ("restore", "Restored", format!(" into bucket {bucket}"))
         }
         RestoreKind::Drill { to } => ("restore drill", "Drill passed: restored", format_destination(to)),
     };

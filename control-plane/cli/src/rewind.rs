@@ -58,16 +58,16 @@ pub struct RewindOptions {
 /// Everything that a rewind would change.
 #[derive(Debug, Default, Serialize)]
 struct Preview {
-    /// The number of changes of each kind and effect.
+    /// The number of changes, by kind of resource (such as `user`) and by what the rewind would do to it.
     counts: BTreeMap<String, BTreeMap<RewindEffect, u64>>,
-    /// The first few changes of each kind and effect.
+    /// The first few changes of each entry in `counts`.
     examples: Vec<PlannedChange>,
     #[serde(rename = "compared")]
     compared_keys: u64,
 }
 
 impl RewindOptions {
-    /// Returns `None` if neither `--at` nor `--cancel` is specified.
+    /// Previews, starts or cancels a rewind. Returns `None` if neither `--at` nor `--cancel` is specified.
     pub async fn run(self, api: &Connection, account: &AccountRef) -> Result<Option<Output>, CliError> {
         if self.cancel {
             return cancel(api, account).await.map(Some);
@@ -91,7 +91,7 @@ impl RewindOptions {
 
         let rewind_id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
         let mut undo_log_status =
-            api.call_with_body(rewind::BEGIN.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
+            api.call_with_body(rewind::START.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         let mut progress = Progress::start();
         loop {
@@ -102,7 +102,7 @@ impl RewindOptions {
 
             if rewind.finished_at.is_some() || env.clock.now() >= deadline {
                 let is_incomplete = rewind.counts.failed > 0 || rewind.finished_at.is_none() && wait.wait > 0;
-                return Ok(Some(report(api, account, &rewind).await.with_exit_status(is_incomplete.into())));
+                return Ok(Some(report_rewind(api, account, &rewind).await.with_exit_status(is_incomplete.into())));
             }
 
             let compared_keys = format_count(rewind.counts.compared, "key");
@@ -124,7 +124,7 @@ async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliErr
         return Err(CliError::Failed(format!("account {account} has no rewind to cancel")));
     };
     let rewind = api.call_with_body(rewind::CANCEL.with_ids(&account), &CancelRewind { id: last_rewind.id }).await?;
-    let output = report(api, account, &rewind).await;
+    let output = report_rewind(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
     }
@@ -133,7 +133,7 @@ async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliErr
 
 /// Reports the changes that a rewind has made, and the lifecycle rules and scheduled KMS key deletions that it has
 /// paused or restarted.
-async fn report(api: &Connection, account: &AccountRef, rewind: &RewindStatus) -> Output {
+async fn report_rewind(api: &Connection, account: &AccountRef, rewind: &RewindStatus) -> Output {
     let paused_actions_text = match api.call(accounts::SHOW.with_ids(&account)).await {
         Ok(details) => paused_actions::paused_actions_notice(api, vec![details.account_id]).await,
         Err(error) => {

@@ -2,7 +2,7 @@
 
 use super::{
     CliError, Connection, Output,
-    host::system,
+    host::agent_service,
     operation::WaitOption,
     output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
@@ -101,7 +101,7 @@ pub enum Command {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let is_waiting = match &self {
+        let should_wait = match &self {
             Self::Start { wait, .. } | Self::Finish { wait, .. } | Self::Rollback { wait } => wait.wait > 0,
             Self::Status { wait } => *wait > 0,
             Self::Pause | Self::Resume => false,
@@ -135,7 +135,7 @@ impl Command {
             }
         };
 
-        let has_timed_out = is_waiting && status.rollout.as_ref().is_some_and(BuildRollout::is_in_progress);
+        let has_timed_out = should_wait && status.rollout.as_ref().is_some_and(BuildRollout::is_in_progress);
         Ok(Output::formatted(format_status, &status).with_exit_status(has_timed_out.into()))
     }
 }
@@ -161,11 +161,11 @@ pub async fn start(
     let path = find_executable(&host_dir, build)?;
     let build_info = BuildInfo::query(&path).await?;
     let program = File::open(&path).map_err(io_error_at(&path))?;
-    system::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
+    agent_service::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
 
     let is_already_deployed = initial_status.processes_by_build.len() == 1
         && initial_status.processes_by_build.contains_key(&build_info.build);
-    api.call_with_body(rollouts::START, &StartRollout { build_info, pace: criteria, certify_in_new_cell }).await?;
+    api.call_with_body(rollouts::START, &StartRollout { build_info, criteria, certify_in_new_cell }).await?;
     if is_already_deployed {
         eprintln!("The fleet already runs this build, so the rollout only checks it. Use --build to select another.");
     }
@@ -203,8 +203,8 @@ fn find_executable(host_dir: &HostDir, path_or_name: &Path) -> Result<PathBuf, C
     Ok(std::path::absolute(&executable).map_err(io_error_at(&executable))?)
 }
 
-/// Follows the rollout until it finishes or the wait expires. Failed requests are retried, because the rollout also
-/// restarts the control plane.
+/// Prints the rollout's steps until it finishes or the wait expires. Failed API requests are retried, because the
+/// rollout also restarts the control plane.
 async fn watch(api: &Connection, wait: WaitOption) -> Result<RolloutStatus, CliError> {
     let clock = Clock::system();
     let mut last_printed = None::<OperationStep>;
@@ -263,7 +263,7 @@ fn format_status(status: &RolloutStatus) -> String {
         [build.clone(), if names.len() > 12 { format!("{} processes", names.len()) } else { names.join(", ") }]
     });
 
-    let tested_build_rows = status
+    let proven_build_rows = status
         .proven_builds
         .iter()
         .filter(|proven_build| status.processes_by_build.contains_key(&proven_build.build))
@@ -279,7 +279,7 @@ fn format_status(status: &RolloutStatus) -> String {
             ]
         });
 
-    let untested_cell_warnings = status
+    let unproven_cell_warnings = status
         .unproven_cells
         .iter()
         .map(|cell| format!("Cell {cell} runs a build that has not been tested with its blueprint.\n"));
@@ -289,10 +289,10 @@ fn format_status(status: &RolloutStatus) -> String {
         render_table(["build", "processes"], build_rows, "No processes are running."),
         render_table(
             ["tested build", "blueprint", "cell", "time", "tested by"],
-            tested_build_rows,
+            proven_build_rows,
             "No running build has been tested yet."
         ),
-        untested_cell_warnings.collect::<String>()
+        unproven_cell_warnings.collect::<String>()
     )
 }
 

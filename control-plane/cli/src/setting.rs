@@ -154,25 +154,25 @@ impl SetCommand {
 async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> Result<Setting, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let Some(change) = initial_setting.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(initial_setting) };
+    let Some(rollout) = initial_setting.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(initial_setting) };
     let expected_values =
-        values_after_change(initial_setting.values.clone(), &change.target, change.new_value.as_ref());
+        values_after_change(initial_setting.values.clone(), &rollout.target, rollout.new_value.as_ref());
     let name = initial_setting.name.clone();
-    let mut current = initial_setting;
+    let mut setting = initial_setting;
     let mut last_printed_version = 0;
 
     loop {
-        if current.version != last_printed_version {
-            eprintln!("{name}: {}", current.last_change_description);
-            last_printed_version = current.version;
+        if setting.version != last_printed_version {
+            eprintln!("{name}: {}", setting.last_change_description);
+            last_printed_version = setting.version;
         }
 
-        if current.rollout.is_none() {
-            let is_applied = current.values == expected_values;
+        if setting.rollout.is_none() {
+            let is_applied = setting.values == expected_values;
             return if is_applied {
-                Ok(current)
+                Ok(setting)
             } else {
-                Err(CliError::Failed(format!("{name} was not changed: {}", current.last_change_description)))
+                Err(CliError::Failed(format!("{name} was not changed: {}", setting.last_change_description)))
             };
         }
 
@@ -185,7 +185,7 @@ async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> 
         }
 
         tokio::time::sleep(POLL_INTERVAL).await;
-        current = api.call(settings::SHOW.with_ids(&name)).await?;
+        setting = api.call(settings::SHOW.with_ids(&name)).await?;
     }
 }
 
@@ -201,7 +201,8 @@ fn setting_row(setting: &Setting) -> [String; 6] {
     ]
 }
 
-/// Formats a value, followed by the values for percentages of accounts, such as `off, 10% reads`.
+/// Formats a setting's value, followed by the overrides that apply to a percentage of the accounts, such as
+/// `off, 10% reads`.
 fn format_value(configured: Option<&SettingValue>, default: &Value) -> String {
     let Some(SettingValue { value, percent_overrides }) = configured else {
         return format!("{default} (default)");

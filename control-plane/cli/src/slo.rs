@@ -5,7 +5,7 @@ use super::{
     account_ref::AccountRef,
     output::{format_time, render_table},
 };
-use crate::{endpoints::monitoring, names::account_label};
+use crate::{account_names::account_label, endpoints::monitoring};
 use bulkhead_api::slo::{ErrorBudget, SloBreach, SloReport};
 
 pub async fn show(api: &Connection, account: Option<AccountRef>) -> Result<Output, CliError> {
@@ -48,28 +48,28 @@ fn format_report(report: &SloReport) -> String {
 }
 
 fn budget_row(
-    source: String,
+    measured_traffic: String,
     objective: &str,
     ErrorBudget {
         allowed_fraction: allowed_bad_fraction,
         requests,
         failed_or_slow: bad_requests,
-        remaining_fraction: remaining,
+        remaining_fraction: remaining_budget_fraction,
     }: ErrorBudget,
 ) -> [String; 6] {
     let format_success_percent = |bad_fraction: f64| format!("{}%", ((1.0 - bad_fraction) * 1e6).round() / 1e4);
-    let actual =
-        remaining.map_or_else(|| "-".to_owned(), |_| format_success_percent(bad_requests as f64 / requests as f64));
-    let remaining = match remaining {
+    let actual_success_percent = remaining_budget_fraction
+        .map_or_else(|| "-".to_owned(), |_| format_success_percent(bad_requests as f64 / requests as f64));
+    let remaining = match remaining_budget_fraction {
         None => "-".to_owned(),
         Some(remaining) if remaining < 0.0 => format!("NONE ({:.1}x the budget used)", 1.0 - remaining),
         Some(remaining) => format!("{:.0}%", remaining * 100.0),
     };
 
     [
-        source,
+        measured_traffic,
         format!("{} {objective}", format_success_percent(allowed_bad_fraction)),
-        actual,
+        actual_success_percent,
         requests.to_string(),
         bad_requests.to_string(),
         remaining,

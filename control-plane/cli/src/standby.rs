@@ -10,8 +10,8 @@ use super::{
     prompt::Confirmation,
 };
 use crate::{
+    account_names::AccountNames,
     endpoints::{accounts, cells, recovery, standbys},
-    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
@@ -43,20 +43,20 @@ pub struct AccountSelection {
 }
 
 impl AccountSelection {
-    /// Returns the selected account's id if the user specified it as an id. Callers use it without a lookup, which
-    /// would fail for an account that was written off (declared lost with its cell).
+    /// Returns the selected account's id if the user specified it as an id. Callers then skip the lookup, which would
+    /// fail for an account that was written off (declared lost with its cell).
     fn explicit_id(&self) -> Option<AccountId> {
         self.account.as_ref()?.to_string().parse().ok()
     }
 
-    /// Like [`Self::find`], but also includes accounts that were lost with their cell and still have a copy in another
-    /// cell.
-    async fn find_including_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
+    /// Like [`Self::resolve`], but also includes accounts that were lost with their cell and still have a copy in
+    /// another cell.
+    async fn resolve_including_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(id) = self.explicit_id() {
             return Ok(vec![id]);
         }
 
-        let mut account_ids = self.find(api).await?;
+        let mut account_ids = self.resolve(api).await?;
         if self.account.is_none() {
             let cells = api.call(cells::LIST).await?;
             let is_serving =
@@ -77,7 +77,7 @@ impl AccountSelection {
         self.cell.as_ref() == Some(&cell.cell) || self.region.as_ref() == Some(&cell.region)
     }
 
-    pub async fn find(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
+    pub async fn resolve(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(account) = &self.account {
             return Ok(vec![api.call(accounts::SHOW.with_ids(&account)).await?.account_id]);
         }
@@ -137,14 +137,14 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
     match command {
         None => {
             let standby_list = api.call(standbys::LIST).await?;
-            let ids: Vec<_> = standby_list.iter().map(|standby| standby.account_id).collect();
-            let names = api.account_names(ids).await;
+            let account_ids: Vec<_> = standby_list.iter().map(|standby| standby.account_id).collect();
+            let names = api.account_names(account_ids).await;
             Ok(Output::new(format_standby_list(&standby_list, &names), &standby_list))
         }
         Some(Command::Add { accounts: account_selection, in_region, to, wait }) => {
             let accounts = match account_selection.explicit_id() {
                 Some(id) => vec![id],
-                None => account_selection.find(api).await?,
+                None => account_selection.resolve(api).await?,
             };
             add(api, &accounts, &AddStandby { region: in_region, cell: to }, wait).await
         }
@@ -203,9 +203,11 @@ async fn add(
             }
 
             let has_failed = !errors.is_empty() || is_copying && wait.wait > 0;
-            let output =
-                Output::new(format_standby_list(&standby_list, &names) + &names.annotate(&errors), &standby_list)
-                    .with_exit_status(has_failed.into());
+            let output = Output::new(
+                format_standby_list(&standby_list, &names) + &names.add_names_to_text(&errors),
+                &standby_list,
+            )
+            .with_exit_status(has_failed.into());
             return super::damage::fail_if_damaged(api, accounts, output).await;
         }
 
@@ -285,7 +287,7 @@ struct FailoverResult {
 
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let accounts = self.accounts.find_including_lost(api).await?;
+        let accounts = self.accounts.resolve_including_lost(api).await?;
         let account_count_text = format_count(accounts.len(), "account");
         self.yes.confirm(&format!(
             "This fails over {account_count_text}. If the current cell is down or you use --force, writes that have \
@@ -336,7 +338,7 @@ impl FailOver {
                 )
                 .await?;
 
-            let warning = account_move.reason.clone().filter(|_| account_move.is_failover);
+            let warning = account_move.reason.clone().filter(|_| account_move.is_forced_failover);
             let result = moves::watch(api, account_move, self.wait, names, Progress::without_bar()).await;
             result.map(|final_move| AccountMove { reason: final_move.reason.or(warning), ..final_move })
         };
@@ -345,7 +347,7 @@ impl FailOver {
             Ok(AccountMove { state: MoveState::Failed, reason, .. }) => {
                 FailoverResult { account_id, to: None, is_forced: false, is_done: false, reason }
             }
-            Ok(AccountMove { state, to, is_failover, reason, .. }) => FailoverResult {
+            Ok(AccountMove { state, to, is_forced_failover: is_failover, reason, .. }) => FailoverResult {
                 account_id,
                 to,
                 is_forced: is_failover,

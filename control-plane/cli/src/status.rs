@@ -41,12 +41,12 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
 
     rows.extend(status.unavailable_reason.clone().map(|reason| ("problem", reason)));
     rows.extend(status.tls.as_ref().map(|tls| ("tls", tls_summary(tls))));
-    let warnings = expiry_warnings(status.tls.as_ref(), &api.certificates_in_use, clock.machine_time());
+    let warnings = expiry_warnings(status.tls.as_ref(), &api.tls_certificates_in_use, clock.machine_time());
     Ok(Output::new(key_value_lines(&rows) + &warnings, &status)
         .append_text(&health::format_most_severe_problems(api).await))
 }
 
-/// Formats the number of processes that have reported their certificates, the earliest expiry, and the processes that
+/// Formats the number of processes that have reported their TLS certificates, the earliest expiry, and the nodes that
 /// have not reported.
 fn tls_summary(tls: &TlsStatus) -> String {
     let earliest_expiry = tls
@@ -74,8 +74,8 @@ fn abbreviated_list(names: &[String]) -> String {
     }
 }
 
-/// Formats a warning for each certificate, of the fleet's processes or of this CLI, that has expired or expires soon.
-/// Processes with an identical warning share one line.
+/// Formats a warning for each TLS certificate that has expired or expires soon, whether it belongs to a process of the
+/// fleet or to this CLI. Processes with an identical warning share one line.
 fn expiry_warnings(tls: Option<&TlsStatus>, cli_certificates: &[TlsCertificateInfo], now: Timestamp) -> String {
     let fleet_warnings = tls.iter().flat_map(|tls| &tls.expiring).map(|certificate| {
         let is_stale = certificate.reported_at.plus(CERTIFICATE_REPORT_INTERVAL * 5) < now;

@@ -1,6 +1,6 @@
-//! Tests of parsing, help and output.
+//! Tests of the CLI's argument parsing, help and output.
 
-mod documented;
+mod documented_commands;
 mod help;
 mod outputs;
 
@@ -65,7 +65,7 @@ fn version_includes_build_id() {
 }
 
 #[test]
-fn usage_errors_are_json_only_on_request() {
+fn argument_errors_are_json_only_with_json_flag() {
     let error_json = |line: &str| {
         let words: Vec<std::ffi::OsString> = line.split(' ').map(Into::into).collect();
         crate::usage_error_json(&words, &Arguments::try_parse_from(&words).expect_err(line))

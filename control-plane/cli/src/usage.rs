@@ -6,9 +6,9 @@ use super::{
     output::{format_time, render_table},
 };
 use crate::{
+    account_names::account_label,
     endpoints::{cells, monitoring},
     limits::CONCURRENT_USAGE_FETCHES_MAX,
-    names::account_label,
 };
 use bulkhead_model::{
     CellId,
@@ -111,7 +111,7 @@ impl Usage {
         let query = [("by", Some(granularity.name().to_owned())), ("from", self.from.clone()), ("to", self.to.clone())];
         let report = match &self.account {
             Some(account) => api.call(monitoring::ACCOUNT_USAGE.with_ids(account).with_queries(&query)).await?,
-            None => fetch_all_accounts(api, self.cell.as_ref(), &query).await?,
+            None => fetch_usage_of_all_accounts(api, self.cell.as_ref(), &query).await?,
         };
 
         // Building either output is slow if there are many accounts, so only the requested one (text or JSON) is built.
@@ -146,7 +146,7 @@ impl Usage {
 }
 
 /// Fetches the usage of all accounts in one cell, or in all cells.
-async fn fetch_all_accounts(
+async fn fetch_usage_of_all_accounts(
     api: &Connection,
     cell: Option<&CellId>,
     query: &[(&str, Option<String>)],
@@ -203,12 +203,12 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
         ]
     };
 
-    let shared_sizes_table = shared_data_sizes_table(report, by_bucket);
+    let sizes_table = logical_and_stored_sizes_table(report, by_bucket);
     let headings = [
         "from",
         if by_bucket { "bucket" } else { "account" },
         "byte-hours",
-        if shared_sizes_table.is_empty() { "stored" } else { "logical" },
+        if sizes_table.is_empty() { "stored" } else { "logical" },
         "objects",
         "versions",
         "uploads",
@@ -219,18 +219,19 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
     ];
 
     let text = render_table(headings, rows.iter().map(format_row), "No usage in this period.")
-        + &shared_sizes_table
+        + &sizes_table
         + &queues_table(report);
-    // If no cell has any accounts, `final_until` is not set, so omit the note about it.
+    // If no cell has any accounts, the report has no time up to which its figures are final, so omit the note about
+    // that time.
     if report.accounts.is_empty() {
         return text;
     }
     format!("{text}\nUsage up to {} is final. Later figures may still increase.\n", format_time(report.final_until))
 }
 
-/// Formats a table of the accounts, or of the buckets, whose logical and stored sizes differ because they share data.
-/// Returns an empty string if there are none.
-fn shared_data_sizes_table(report: &UsageReport, by_bucket: bool) -> String {
+/// Formats a table of the accounts or buckets whose stored size differs from their logical size because their objects
+/// share data. Returns an empty string if there are none.
+fn logical_and_stored_sizes_table(report: &UsageReport, by_bucket: bool) -> String {
     let mut entries = Vec::new();
     for account in &report.accounts {
         let name =
@@ -274,7 +275,7 @@ fn queues_table(report: &UsageReport) -> String {
     format!("\nCurrently in queues:\n{}", render_table(["account", "messages", "size", "quota"], rows, ""))
 }
 
-/// Scripts may read columns by position, so new columns go at the end.
+/// The first line of the CSV output. Scripts may read columns by position, so new columns go at the end.
 const CSV_HEADER: &str = "from,to,name,byte_hours,bytes,objects,versions,uploads,reads,writes,lists,deletes,errors,bytes_in,bytes_out,\
     account_id,account_name\n";
 

@@ -79,12 +79,12 @@ fn format_affected_copies(copies: &[AffectedCopy]) -> String {
 }
 
 /// Lists the accounts that were written off with a cell.
-pub async fn fetch_accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
+pub async fn fetch_written_off_accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
     api.fetch_all_pages(|| recovery::LIST_WRITTEN_OFF_ACCOUNTS.with_ids(cell), |account| account.account_id).await
 }
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let written_off_accounts = fetch_accounts(api, cell).await?;
+    let written_off_accounts = fetch_written_off_accounts(api, cell).await?;
     let format_row = |account: &WrittenOffAccount| {
         let buckets = if account.bucket_names.is_empty() { "-".into() } else { account.bucket_names.join(" ") };
         [

@@ -1,9 +1,9 @@
-//! Decides how a control plane node initializes its database, which is called the *directory*, when it has none.
+//! Decides how a control plane node that has no database initializes one. The database is called the *directory*.
 //!
 //! Such a node does not start unless the operator has chosen a bootstrap mode. Missing data usually means an unmounted
 //! volume, and starting with an empty database could give the existing fleet's bucket names to other accounts.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::files::{create_private_dir, write_atomically};
 use bulkhead_model::CellId;
@@ -120,7 +120,7 @@ impl BootstrapMode {
             return Err(BootstrapError::HasData { data_dir: data_dir.into() });
         }
         let file = mode_file(data_dir);
-        let text = serde_json::to_string(self).expect("plain data with string keys");
+        let text = serde_json::to_string(self).expect("a bootstrap mode always serializes");
         let result = create_private_dir(data_dir).and_then(|()| write_atomically(&file, &text));
         result.map_err(|error| BootstrapError::File { file, reason: io::Error::other(error.to_string()) })
     }
@@ -159,7 +159,7 @@ mod tests {
 
         assert!(!data_dir.exists(), "a check writes nothing");
         BootstrapMode::NewFleet.save(&data_dir).expect("writable");
-        BootstrapMode::check_can_start(&data_dir).expect("a new fleet");
+        BootstrapMode::check_can_start(&data_dir).expect("a node with a saved mode can start");
         assert_eq!(BootstrapMode::load(&data_dir).expect("readable"), Some(BootstrapMode::NewFleet));
         fs::create_dir(database_path(&data_dir)).expect("writable");
         for _ in 0..2 {

@@ -1,7 +1,7 @@
 //! The builds (compiled versions of the program) that are installed on a host. Each has its own directory, which
 //! upgrades of the agent or the package do not change.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     error::{HostError, io_error_at},
@@ -35,8 +35,10 @@ const PROGRAM_NAMES: [&str; 6] = [
 #[schemars(rename = "About")]
 pub struct BuildInfo {
     pub build: String,
-    pub index: FormatRange,
-    pub directory: FormatRange,
+    #[serde(rename = "index")]
+    pub index_formats: FormatRange,
+    #[serde(rename = "directory")]
+    pub directory_formats: FormatRange,
 }
 
 /// The range of format versions that a build can read.
@@ -66,17 +68,17 @@ impl FormatRange {
 }
 
 impl BuildInfo {
-    /// Describes the running program. All builds so far can still read format 1.
+    /// Describes the running program. Every build so far can read storage formats back to version 1.
     pub fn current(newest_index_format: u8, newest_directory_format: u8) -> Self {
         let format_range = |newest| FormatRange { oldest: 1, newest };
         Self {
             build: build::current_build().into(),
-            index: format_range(newest_index_format),
-            directory: format_range(newest_directory_format),
+            index_formats: format_range(newest_index_format),
+            directory_formats: format_range(newest_directory_format),
         }
     }
 
-    /// Runs `bulkhead about` with `program`.
+    /// Runs `program` as `bulkhead about` and parses its output.
     ///
     /// # Errors
     /// Fails if the program cannot be run on this machine, or does not support the command.
@@ -196,7 +198,8 @@ pub fn install_running_program(host_dir: &HostDir, program: File) -> Result<(), 
     install(host_dir, build::current_build(), program)
 }
 
-/// Installs the program of a running process, even if its file was deleted. Returns `false` if the process has exited.
+/// Installs the program of a running process, even if the program's file was deleted. Returns `false` if the process
+/// has exited.
 pub fn install_program_of_process(host_dir: &HostDir, process: &RunningProcess) -> Result<bool, HostError> {
     let program = PathBuf::from(format!("/proc/{}/exe", process.instance.pid));
     let program_file = host_dir::not_found_as_none(File::open(&program)).map_err(io_error_at(&program))?;

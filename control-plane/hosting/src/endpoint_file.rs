@@ -1,8 +1,8 @@
 //! The file that configures a node's cell endpoint: the S3 listeners through which clients reach the node without a
 //! router.
 //!
-//! Older builds reject an `[endpoint]` table in a node's main configuration, so it is kept in a separate file to allow
-//! rollbacks.
+//! Older builds reject an `[endpoint]` table in a node's main configuration, so the table is kept in a separate file to
+//! allow rollbacks.
 
 use crate::{error::HostError, files::write_atomically};
 use std::{
@@ -45,7 +45,8 @@ pub fn write(config_path: &Path, text: Option<&str>) -> Result<(), HostError> {
     }
 }
 
-/// The configured addresses by listener name, for display. Empty if the file is missing or invalid.
+/// Returns the name and address of each S3 listener that the file configures, for display. The list is empty if the
+/// file is missing or invalid.
 pub fn listeners(config_path: &Path) -> Vec<(String, SocketAddr)> {
     let document = read(config_path).ok().flatten().and_then(|text| text.parse::<Table>().ok()).unwrap_or_default();
     let endpoint_table = document.get("endpoint");

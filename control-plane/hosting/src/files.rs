@@ -1,4 +1,4 @@
-//! Writes the private files of a machine: secrets, and the configurations of its processes.
+//! Writes the files that only their owner may read: secrets, and the configurations of a machine's processes.
 
 use crate::error::{HostError, io_error_at};
 use bulkhead_model::{CellId, NodeId};
@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A node's configuration file. Its fields match the configuration that `bulkhead-cell` reads.
+/// A cell node's configuration file. Its fields match the configuration that `bulkhead-cell` reads.
 #[derive(Serialize)]
 pub struct NodeConfig<'a> {
     pub cell: &'a CellId,
@@ -48,7 +48,7 @@ pub fn to_toml<T: Serialize>(value: &T) -> String {
     toml::to_string(value).expect("configurations have string keys and no values that TOML lacks")
 }
 
-/// Creates a directory that only its owner may enter, and its parents.
+/// Creates a directory and its missing parents, accessible only to their owner.
 ///
 /// # Errors
 /// Fails if the directory cannot be created.

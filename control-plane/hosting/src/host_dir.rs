@@ -79,7 +79,7 @@ impl HostDir {
         self.file_path("host-worker.token")
     }
 
-    pub fn tls(&self) -> TlsConfig {
+    pub fn mutual_tls_files(&self) -> TlsConfig {
         tls_files(&self.dir)
     }
 
@@ -96,7 +96,7 @@ impl HostDir {
     }
 
     pub fn process_manager(&self) -> ProcessManager {
-        ProcessManager::dedicated(self.file_path("run"))
+        ProcessManager::for_dedicated_machine(self.file_path("run"))
     }
 
     pub fn node_dir(&self, node: &NodeRef) -> PathBuf {
@@ -144,7 +144,7 @@ impl HostDir {
     }
 
     /// Returns the additional disks that are mounted. A disk whose metadata cannot be read is omitted.
-    pub fn disks(&self) -> Result<Vec<PathBuf>, HostError> {
+    pub fn mounted_disks(&self) -> Result<Vec<PathBuf>, HostError> {
         let device = |dir: &Path| dir.metadata().map(|metadata| metadata.dev());
         let host_dir_device = device(&self.dir).map_err(io_error_at(&self.dir))?;
         Ok(self
@@ -186,7 +186,7 @@ pub fn write_json<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError>
     files::write_atomically(file, &serde_json::to_string_pretty(value).expect("plain data with string keys"))
 }
 
-/// The paths of a fleet's certificates, below its data directory.
+/// Returns the paths of the mutual TLS certificate, key and CA below a data directory.
 pub fn tls_files(data_dir: &Path) -> TlsConfig {
     let file = |name: &str| data_dir.join("tls").join(name);
     TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }

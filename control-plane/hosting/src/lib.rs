@@ -16,4 +16,4 @@ pub mod process;
 pub mod process_record;
 pub mod protocol;
 pub mod readiness;
-pub mod restarts;
+pub mod restart_backoff;

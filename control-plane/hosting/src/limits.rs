@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-/// The host agent's intervals, in order: between reconciliation passes, between checks for a changed status report, and
-/// before retrying a failed download of a build.
+/// Three intervals of the host agent: between its attempts to bring the host to its desired state, between its checks
+/// for a changed status report, and before it retries a failed download of a build.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 pub const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const DOWNLOAD_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Timeout of an HTTP request that the host agent sends.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub const READINESS_RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long the control plane holds a host's report request open while the host's desired state is unchanged. An idle
-/// host therefore reports this often.
+/// A host sends its status reports as long polls. The control plane delays its response for this long while the host's
+/// desired state is unchanged, so an idle host reports this often.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay before a report is sent again to a control plane node after a failed attempt.
+/// The delay before a host resends its status report to a control plane node after a failed attempt.
 pub const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a program may take to check its configuration, and the pause before an invalid configuration is checked
 /// again.
@@ -34,7 +34,7 @@ pub const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// log.
 pub const CRASH_LOOP_THRESHOLD: u32 = 3;
 /// How long a process may take to exit after SIGTERM before it is killed.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+pub const PROCESS_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Clocks that differ by more than this are reported as a problem. S3 rejects a signed request whose time is wrong by
 /// 15 minutes.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);

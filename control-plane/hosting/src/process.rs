@@ -1,12 +1,13 @@
-//! Starts, finds and stops local processes through their process records: files in the run directory that hold each
-//! process's PID and command line. A process that an operator has stopped is not restarted automatically.
+//! Starts, finds and stops local processes through their process records: files that hold each process's PID and
+//! command line. The directory of these files is called the run directory. A process that an operator has stopped is
+//! not restarted automatically.
 //!
 //! Starting or stopping a process locks the run directory, so no process is started twice. A child inherits the lock
 //! until it calls `exec`. If the parent is killed before it records the PID, the next holder of the lock finds the
 //! child by its command line.
 
 use super::process_record::{ProcessInstance, ProcessRecord, ProcessRole};
-use crate::limits::{POLL_INTERVAL, STOP_TIMEOUT};
+use crate::limits::{POLL_INTERVAL, PROCESS_STOP_TIMEOUT};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{durable, env::Clock, fail_point::FailPoint};
 use rustix::process::Signal;
@@ -67,7 +68,7 @@ pub fn path_to_string(path: &Path) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperatorStopPolicy {
     /// Leave the process stopped.
-    Respect,
+    LeaveStopped,
     /// Start the process anyway, because an operator requested it.
     StartAnyway,
 }
@@ -104,7 +105,7 @@ pub enum StartOutcome {
 /// How to stop a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopMode {
-    /// SIGTERM, then SIGKILL after [`STOP_TIMEOUT`].
+    /// SIGTERM, then SIGKILL after [`PROCESS_STOP_TIMEOUT`].
     Graceful,
     /// SIGKILL immediately. Used to simulate a crash, or when the process has no work to finish.
     Kill,
@@ -122,7 +123,7 @@ enum LaunchMode {
     /// A whole fleet shares the machine, so each process gets fewer worker threads.
     SharedMachine,
     DedicatedMachine,
-    Supervised,
+    InheritOutput,
 }
 
 impl ProcessManager {
@@ -131,18 +132,19 @@ impl ProcessManager {
         Self { run_dir, mode: LaunchMode::SharedMachine }
     }
 
-    /// Like [`ProcessManager::new`], for processes that may each use all cores.
-    pub fn dedicated(run_dir: PathBuf) -> Self {
+    /// Like [`ProcessManager::new`], for a machine that is not shared by a whole fleet, so that each process may use
+    /// all cores.
+    pub fn for_dedicated_machine(run_dir: PathBuf) -> Self {
         Self { run_dir, mode: LaunchMode::DedicatedMachine }
     }
 
     /// Like [`ProcessManager::new`], for a child that inherits this process's standard output and error instead of
     /// writing to a log file.
-    pub fn supervised(run_dir: PathBuf) -> Self {
-        Self { run_dir, mode: LaunchMode::Supervised }
+    pub fn with_inherited_output(run_dir: PathBuf) -> Self {
+        Self { run_dir, mode: LaunchMode::InheritOutput }
     }
 
-    /// Returns all processes: the control plane first, then routers, then cells.
+    /// Returns all processes: the control plane first, then routers, then cell nodes.
     ///
     /// # Errors
     /// Fails if a process record cannot be read. The same applies to all methods below.
@@ -170,7 +172,7 @@ impl ProcessManager {
         read_record(&self.record_path(name))
     }
 
-    /// The process with this name, or an error that lists all names.
+    /// Returns the process with this name, or an error that lists the names of all processes.
     pub fn get(&self, name: &str) -> Result<ProcessRecord, ProcessError> {
         if let Some(record) = self.find(name)? {
             return Ok(record);
@@ -185,7 +187,7 @@ impl ProcessManager {
         let _lock = self.lock()?;
         let stopped_instance = match self.find(&spec.name)? {
             Some(record) if record.is_alive() => return Ok(StartOutcome::AlreadyRunning),
-            Some(record) if record.is_stopped_by_operator && stop_policy == OperatorStopPolicy::Respect => {
+            Some(record) if record.is_stopped_by_operator && stop_policy == OperatorStopPolicy::LeaveStopped => {
                 return Ok(StartOutcome::StoppedByOperator);
             }
             record => record.and_then(|record| record.last_stopped_instance),
@@ -218,9 +220,9 @@ impl ProcessManager {
         self.start(&record.into(), OperatorStopPolicy::StartAnyway)
     }
 
-    /// Restarts a process that has exited by itself.
+    /// Starts a process with the command line in its record, unless an operator stopped it.
     pub fn restart_unless_stopped(&self, record: ProcessRecord) -> Result<StartOutcome, ProcessError> {
-        self.start(&record.into(), OperatorStopPolicy::Respect)
+        self.start(&record.into(), OperatorStopPolicy::LeaveStopped)
     }
 
     /// Stops a process and marks it as stopped by an operator, so that only an operator starts it again. Returns once
@@ -246,7 +248,7 @@ impl ProcessManager {
         self.save(&ProcessRecord { is_stopped_by_operator: false, ..self.get(name)? })
     }
 
-    /// Changes a process to use the program of the same name in `dir` from its next start on.
+    /// Changes a process's record so that its next start runs the program with the same file name in `dir`.
     pub fn set_program_dir(&self, name: &str, dir: &Path) -> Result<ProcessRecord, ProcessError> {
         let _lock = self.lock()?;
         let record = self.get(name)?.with_program_in(dir);
@@ -310,7 +312,7 @@ impl ProcessRecord {
 
         for signal in [first_signal, Signal::KILL] {
             self.send_signal(signal)?;
-            let deadline = clock.now() + STOP_TIMEOUT;
+            let deadline = clock.now() + PROCESS_STOP_TIMEOUT;
             while self.is_alive() && clock.now() < deadline {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -343,7 +345,7 @@ fn spawn(spec: &ProcessSpec, mode: LaunchMode) -> Result<Option<ProcessInstance>
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
     let start_error = |reason| ProcessError::Start { name: spec.name.clone(), program: program.into(), reason };
     let mut command = Command::new(program);
-    if mode != LaunchMode::Supervised {
+    if mode != LaunchMode::InheritOutput {
         spec.log_file.parent().map_or(Ok(()), fs::create_dir_all).map_err(start_error)?;
         let log = OpenOptions::new().create(true).append(true).open(&spec.log_file).map_err(start_error)?;
         command.stderr(log.try_clone().map_err(start_error)?).stdout(log);
@@ -376,7 +378,7 @@ fn worker_threads(cores: usize) -> usize {
 #[cfg(test)]
 mod tests;
 
-/// Returns the last lines of a log that are not JSON events. They contain the error that a process printed when it
+/// Returns the lines that follow the last JSON event in a log. They contain the error that a process printed when it
 /// exited.
 pub fn log_tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();

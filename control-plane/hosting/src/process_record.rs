@@ -3,10 +3,10 @@
 //! PIDs are reused, so a record also contains the boot id and the clock tick at which the process started. Together
 //! these three values form a [`ProcessInstance`]. A process is signalled only if all three match.
 //!
-//! The file is written before the process starts. If it has no instance yet, the parent is still starting the process
-//! or was killed. The process is then found by its command line and its log.
+//! The file is written before the process starts. If it has no instance yet, the parent is still starting the process,
+//! or the parent was killed first. The process is then identified by its command line and its log file.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::process::ProcessError;
 use crate::{builds, protocol::RunningProcess};
@@ -51,7 +51,7 @@ pub struct ProcessRecord {
     #[serde(flatten)]
     pub instance: Option<ProcessInstance>,
     pub argv: Vec<String>,
-    /// Addresses by listener: `s3`, `admin`, `peer`, `api`.
+    /// The address of each of the process's listening sockets, by name, such as `s3`, `admin`, `peer` or `api`.
     pub addresses: BTreeMap<String, SocketAddr>,
     /// The file that receives the process's output.
     #[serde(rename = "log")]
@@ -98,7 +98,7 @@ impl ProcessInstance {
         };
         let boot_id = fs::read_to_string(proc_dir.join("sys/kernel/random/boot_id"))?.trim().to_owned();
         let thread_count = || fs::read_dir(proc_dir.join(format!("{pid}/task"))).map_or(0, Iterator::count);
-        Ok(parse_start_ticks(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot_id }))
+        Ok(start_ticks_unless_exited(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot_id }))
     }
 
     /// The process with this command line whose output goes to `log`, if there is one.
@@ -202,7 +202,7 @@ impl ProcessRecord {
 ///
 /// The kernel lists a killed process as a zombie as soon as its main thread exits. Its other threads may still be
 /// blocked on disk I/O and hold its files and ports, so it counts as exited only when no other thread remains.
-fn parse_start_ticks(stat: &str, thread_count: impl FnOnce() -> usize) -> Option<u64> {
+fn start_ticks_unless_exited(stat: &str, thread_count: impl FnOnce() -> usize) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();
     let state = fields.next()?;
@@ -219,16 +219,16 @@ mod tests {
     #[test]
     fn start_time_is_parsed_after_any_command_name() {
         let rest = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 987654 20";
-        assert_eq!(parse_start_ticks(&format!("42 (cell) S {rest}"), || 1), Some(987_654));
-        assert_eq!(parse_start_ticks(&format!("42 (a) R (b) c) S {rest}"), || 1), Some(987_654));
-        assert_eq!(parse_start_ticks(&format!("42 (cell) Z {rest}"), || 1), None);
+        assert_eq!(start_ticks_unless_exited(&format!("42 (cell) S {rest}"), || 1), Some(987_654));
+        assert_eq!(start_ticks_unless_exited(&format!("42 (a) R (b) c) S {rest}"), || 1), Some(987_654));
+        assert_eq!(start_ticks_unless_exited(&format!("42 (cell) Z {rest}"), || 1), None);
         assert_eq!(
-            parse_start_ticks(&format!("42 (cell) Z {rest}"), || 2),
+            start_ticks_unless_exited(&format!("42 (cell) Z {rest}"), || 2),
             Some(987_654),
             "a zombie with a remaining thread counts as running"
         );
 
-        assert_eq!(parse_start_ticks("nonsense", || 1), None);
+        assert_eq!(start_ticks_unless_exited("nonsense", || 1), None);
     }
 
     #[test]

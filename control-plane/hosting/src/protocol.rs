@@ -1,11 +1,11 @@
 //! JSON messages between hosts, the CLI and the control plane. Different builds exchange them, so new fields need
 //! defaults.
 //!
-//! Each host's agent sends a *report* of its current state, and receives its *desired state* (called `desired_state` in
-//! the JSON). A supervisor, which runs one server on a machine created by Terraform, does the same with
-//! [`ServerReport`] and [`ServerDesiredState`].
+//! Each host's agent sends a *report* of its current state, and receives its *desired state* (called `orders` in the
+//! JSON). A supervisor, which runs one server on a machine created by Terraform, does the same with [`ServerReport`]
+//! and [`ServerDesiredState`].
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::process_record::ProcessInstance;
 use bulkhead_api::CellNode;
@@ -20,16 +20,17 @@ use std::{
 
 /// The ports of a host's processes. Each host has its own address, so the ports are the same on all hosts.
 pub mod ports {
-    pub const S3: u16 = 9000;
+    pub const ROUTER_S3: u16 = 9000;
     pub const ROUTER_ADMIN: u16 = 9001;
-    pub const API: u16 = 9002;
-    pub const PEER: u16 = 9003;
+    pub const CONTROL_PLANE_API: u16 = 9002;
+    pub const CONTROL_PLANE_PEER: u16 = 9003;
     pub const ENROLMENT: u16 = 9004;
     /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
     pub const CELL_ENDPOINT: u16 = 9005;
     pub const CELL_ENDPOINT_TLS: u16 = 9006;
     pub const WORKER_ADMIN: u16 = 9008;
-    /// The S3, admin and peer ports of a cell's node. The second set is for a node that replaces one on the same host.
+    /// The S3, admin and peer ports of a cell's node. The second set is for a replacement node that runs on the same
+    /// host as the node that it replaces.
     pub const NODE_PORT_SETS: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
 }
 
@@ -43,7 +44,8 @@ pub fn node_name(cell: &CellId, node: NodeId) -> String {
 #[schemars(rename = "Machine")]
 pub struct MachineHardware {
     /// A digest of `/etc/machine-id`, if it has one.
-    pub id: Option<String>,
+    #[serde(rename = "id")]
+    pub machine_id_digest: Option<String>,
     pub cores: u64,
     pub memory_bytes: u64,
     /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
@@ -119,12 +121,14 @@ impl FleetSecret {
 pub struct InviteResponse {
     pub token: Secret,
     /// SHA-256 of the certificate of the fleet's CA.
-    pub fingerprint: String,
-    pub control_plane: Vec<IpAddr>,
+    #[serde(rename = "fingerprint")]
+    pub ca_fingerprint: String,
+    #[serde(rename = "control_plane")]
+    pub control_plane_addresses: Vec<IpAddr>,
     pub expires_at: Timestamp,
 }
 
-/// Requests the requirements for joining, without consuming the invitation.
+/// Asks for the requirements that a machine must meet to join the fleet, without consuming the invitation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JoinRequirementsRequest {
     pub invitation: Secret,
@@ -156,10 +160,11 @@ pub struct EnrolRequest {
     /// dot.
     #[serde(rename = "token")]
     pub host_token: Secret,
-    /// A P-256 point in hex. The private key stays on the machine.
+    /// The machine's public key, as a P-256 curve point in hex. The private key stays on the machine.
     pub public_key: String,
     pub build: String,
-    pub machine: MachineHardware,
+    #[serde(rename = "machine")]
+    pub hardware: MachineHardware,
     /// The id of the control plane node that the machine already runs, if any.
     #[serde(rename = "runs_control_plane")]
     pub control_plane_node_id: Option<NodeId>,
@@ -171,7 +176,8 @@ pub struct EnrolResponse {
     pub certificate: String,
     pub ca: String,
     pub secrets: BTreeMap<FleetSecret, Secret>,
-    pub control_plane: Vec<IpAddr>,
+    #[serde(rename = "control_plane")]
+    pub control_plane_addresses: Vec<IpAddr>,
     pub region: String,
     pub domains: Vec<String>,
 }
@@ -193,7 +199,8 @@ pub struct HostDesiredState {
     #[serde(rename = "control_plane")]
     pub control_plane_addresses: Vec<IpAddr>,
     /// The id of the control plane's node on this host.
-    pub control_plane_node: Option<NodeId>,
+    #[serde(rename = "control_plane_node")]
+    pub control_plane_node_id: Option<NodeId>,
     #[serde(rename = "router")]
     pub runs_router: bool,
     /// Whether all routers serve only plain HTTP, on all addresses. Absent if that is unknown.
@@ -313,7 +320,8 @@ pub struct HostReport {
     pub control_plane_addresses: Vec<IpAddr>,
     #[serde(rename = "boot")]
     pub boot_id: String,
-    pub builds: Vec<String>,
+    #[serde(rename = "builds")]
+    pub installed_builds: Vec<String>,
     /// Free bytes of all its disks.
     pub free_bytes: u64,
     /// One entry for each file system, starting with the one that holds a node's index. Older builds report an empty
@@ -385,7 +393,8 @@ pub struct ServerReport {
     /// The last instance that exited because its supervisor was stopped.
     #[serde(rename = "stopped")]
     pub last_stopped_instance: Option<ProcessInstance>,
-    pub builds: Vec<String>,
+    #[serde(rename = "builds")]
+    pub installed_builds: Vec<String>,
     /// The ETag of the last desired state that the supervisor received. If the desired state is still the same, the
     /// control plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -453,7 +462,8 @@ pub struct Host {
     pub build: String,
     /// The nodes that are placed on the host, except those being removed.
     pub nodes: Vec<NodeRef>,
-    pub machine: MachineHardware,
+    #[serde(rename = "machine")]
+    pub hardware: MachineHardware,
     /// `None` while the host is not reporting.
     pub report: Option<HostReport>,
 }
@@ -466,7 +476,8 @@ pub enum HostState {
     #[serde(rename = "silent")]
     Unreachable,
     /// The host is waiting for permission to restart or drain.
-    Waiting,
+    #[serde(rename = "waiting")]
+    AwaitingPermission,
     Starting,
     Stopping,
     /// Its processes have stopped.

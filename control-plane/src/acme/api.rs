@@ -42,8 +42,9 @@ async fn replace_state(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Fails if the directory (the control plane's database) cannot serve ACME states yet. While it is importing a
-/// snapshot, it must not report a state as missing, because a router would then order another certificate.
+/// Fails if the directory (the control plane's database) cannot serve ACME states yet. While the directory is being
+/// recovered from a snapshot, it must not report a state as missing, because a router would then order another
+/// certificate.
 async fn require_ready(cx: &Context) -> Result<(), HttpError> {
     cx.require_directory_verified().await?;
     if cx.directory.raft_replica().format_version() < V12 {

@@ -10,7 +10,7 @@ use crate::{
     limits::ACME_STATES_MAX,
 };
 
-pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> ApplyResult {
+pub fn compare_and_swap(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> ApplyResult {
     let AcmeCommand::ReplaceAcmeState { id, expected, encrypted_state } = command;
     let current = read::encrypted_state(changes.view, &id)?;
     if current != expected && current.as_ref() != Some(&encrypted_state) {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcmeCommand {
-    /// Stores `encrypted_state` if the current state equals `expected`. Idempotent.
+    /// Stores `encrypted_state` under `id` if the current state equals `expected`. Idempotent.
     ReplaceAcmeState {
         id: String,
         #[serde(rename = "seen")]

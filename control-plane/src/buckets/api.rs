@@ -28,7 +28,7 @@ use bulkhead_model::{
     AccountId, ClaimId,
     api::{
         cell::{ClaimOutcome, ResolveClaim},
-        control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
+        control_plane::{CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
     },
     names,
     tombstone::{DeletedResource, Tombstone},
@@ -50,7 +50,7 @@ pub async fn claim(State(cx): State<Context>, JsonBody(request): JsonBody<ClaimB
     names::check_bucket_name(&request.bucket).map_err(HttpError::bad_request)?;
     cx.require_directory_not_on_hold().await?;
     check_not_held_by_written_off_copy(&cx.directory.local_view(), &request.bucket, request.account)?;
-    check_not_reserved(&cx, &request).await?;
+    check_not_reserved_for_lost_bucket(&cx, &request).await?;
 
     let command = Command::ClaimBucket { bucket: request.bucket, account: request.account };
     match cx.directory.propose(command).await? {
@@ -61,7 +61,7 @@ pub async fn claim(State(cx): State<Context>, JsonBody(request): JsonBody<ClaimB
         | CommandResult::SettingChanged { .. }
         | CommandResult::NewRequest
         | CommandResult::DuplicateRequest { .. } => {
-            Err(HttpError::failed("the directory returned an unexpected result"))
+            Err(HttpError::execution_failed("the directory returned an unexpected result"))
         }
     }
 }
@@ -74,7 +74,7 @@ pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> ApiR
 
 async fn check_replication_destination(
     State(cx): State<Context>,
-    JsonBody(request): JsonBody<CheckDestination>,
+    JsonBody(request): JsonBody<CheckReplicationDestination>,
 ) -> ApiResult<DestinationCheckResult> {
     cx.require_directory_not_on_hold().await?;
     let view = cx.directory.linearizable_view().await?;
@@ -82,7 +82,7 @@ async fn check_replication_destination(
     let owner = owner.flatten().ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;
     drop(view);
 
-    match cx.cell_admin.check_destination(&owner.cell, &request).await {
+    match cx.cell_admin.check_replication_destination(&owner.cell, &request).await {
         Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             Err(HttpError::not_found(format!("cell {} runs a build without this check", owner.cell)))
         }
@@ -127,8 +127,8 @@ pub async fn release(
 
         cx.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
 
-        // Keep the name reserved if the account has lost writes that another copy still has. The bucket may have been
-        // empty, and thus deletable, only because of that loss.
+        // Keep the name reserved if the account has lost writes that one of its copies still has. The bucket may have
+        // been empty, and thus deletable, only because of that loss.
         let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.linearizable_view().await?, account)?;
         if has_losses && !matches!(unsent::cell_holding_lost_writes(&cx, account).await, Ok(None)) {
             cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
@@ -139,7 +139,7 @@ pub async fn release(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the bucket's owner, and whether that account has copies in other cells.
+/// Returns the account that holds the bucket name under `claim`, its record, and whether it has copies in other cells.
 async fn find_owner(
     cx: &Context,
     bucket: &str,
@@ -173,9 +173,9 @@ pub(super) fn check_not_held_by_written_off_copy(
     Ok(())
 }
 
-/// Rejects a claim of a name that belonged to another account's lost bucket, as long as that bucket can still be
-/// recovered from another cell or a backup.
-async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), HttpError> {
+/// Rejects a claim of a name that is reserved for another account because that account's bucket was lost. The name
+/// stays reserved while the bucket can still be recovered from another cell or a backup.
+async fn check_not_reserved_for_lost_bucket(cx: &Context, request: &ClaimBucket) -> Result<(), HttpError> {
     let view = cx.directory.local_view();
     let owner = read::tombstones::reserved_bucket_name_owner(&view, &request.bucket)?;
     let Some(account) = owner.filter(|owner| *owner != request.account) else { return Ok(()) };

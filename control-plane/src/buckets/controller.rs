@@ -8,7 +8,7 @@ use crate::{
     cell_client::{CellAdminClient, CellError},
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{
         Directory, DirectoryError,

@@ -2,14 +2,16 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::Bucket;
-use bulkhead_model::api::control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult};
+use bulkhead_model::api::control_plane::{
+    CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult,
+};
 
-/// Restricted to admins, because manually reassigning a name makes its owner's data unreachable.
+/// Among operators, only admins may call this, because assigning a name by hand can make its owner's data unreachable.
 pub const CLAIM: Endpoint<ClaimBucket, ClaimResponse> =
     Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").require_admin().allow_machine_token();
 pub const SHOW: Endpoint<(), Bucket, 1> =
     Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machine_token();
-pub const CHECK_REPLICATION_DESTINATION: Endpoint<CheckDestination, DestinationCheckResult> =
+pub const CHECK_REPLICATION_DESTINATION: Endpoint<CheckReplicationDestination, DestinationCheckResult> =
     Endpoint::post_read_only("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
         .require_admin()
         .allow_machine_token();

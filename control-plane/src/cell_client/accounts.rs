@@ -60,13 +60,13 @@ impl CellAdminClient {
         }
     }
 
-    /// Sets an account's quota, reservation, suspension and disabled keys. The cell ignores versions older than its
-    /// own.
+    /// Sets an account's quota, reservation, suspension and disabled keys. The cell ignores settings whose version is
+    /// older than that of the settings it has.
     async fn put_settings(&self, cell: &CellId, account: AccountId, body: &PutSettings) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/settings");
         match self.call_any_node(cell, Method::PUT, &path, Some(body)).await {
-            // A node of an older build rejects the `reserved` and `purging` fields, so retry without them. Such a node
-            // treats the quota as reserved anyway, and cannot purge the account itself.
+            // A node of an older build rejects the `reserved` and `purging` fields, so retry without them. It does not
+            // need them: it always reserves capacity for the whole quota, and it cannot purge an account by itself.
             Err(CellError::Rejected { status: StatusCode::BAD_REQUEST, .. })
                 if body.reserved.is_some() || body.purging =>
             {

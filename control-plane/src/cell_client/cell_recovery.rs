@@ -1,5 +1,5 @@
-//! Calls that recover a cell after it has lost most of the voters of its Raft group, which replicates its index
-//! (metadata database).
+//! Calls that recover a cell that has lost a majority of the voters in its Raft group. The group replicates the cell's
+//! index (metadata database).
 
 use super::{CellAdminClient, CellError, restrictions::default_if_unsupported};
 use bulkhead_model::{

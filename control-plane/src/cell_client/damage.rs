@@ -33,8 +33,8 @@ impl CellAdminClient {
         let lost_by_node = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
         let unavailable_by_node =
             self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
-        // The list may be truncated, but chunks of deleted objects are listed last. If it contains only such chunks, no
-        // chunk of a live object was cut off.
+        // A node's list of lost chunks may be truncated, but chunks of deleted objects are listed last. If the list
+        // contains only such chunks, no chunk of a live object was cut off.
         let is_deleted_and_unrecoverable = |chunk: &LostChunk| chunk.object.is_deleted && chunk.object.is_unrecoverable;
         let are_all_of_deleted_objects =
             |chunks: Vec<LostChunk>| !chunks.is_empty() && chunks.iter().all(is_deleted_and_unrecoverable);

@@ -1,4 +1,5 @@
-//! Changes the disks of a node, and finds slow disks by comparing their latency with the cell's median.
+//! Adds, removes, replaces and scrubs the disks of a node, and finds slow disks by comparing their latency with the
+//! cell's median.
 
 use super::{CellAdminClient, CellError};
 use crate::limits::{SLOW_DISK_MIN_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};

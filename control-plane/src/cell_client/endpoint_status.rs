@@ -3,18 +3,18 @@
 use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     CellId,
-    api::endpoint::{EndpointStatus, STATUS_PATH},
+    api::endpoint::{ENDPOINT_STATUS_PATH, EndpointStatus},
 };
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
 impl CellAdminClient {
-    /// Returns the status of one node's endpoint, or `None` if its build has no endpoints.
+    /// Returns the status of one node's cell endpoint, or `None` if the node's build predates cell endpoints.
     ///
     /// # Errors
     /// Fails if the node does not respond.
     pub async fn endpoint_status(&self, cell: &CellId, node: SocketAddr) -> Result<Option<EndpointStatus>, CellError> {
-        match self.call_node(cell, node, Method::GET, STATUS_PATH, None::<&()>).await {
+        match self.call_node(cell, node, Method::GET, ENDPOINT_STATUS_PATH, None::<&()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             status => status.map(Some),
         }

@@ -5,11 +5,11 @@
 mod accounts;
 mod cell_recovery;
 pub mod damage;
+mod directory_recovery;
 pub mod disks;
 mod endpoint_status;
-mod expelled;
+mod expelled_nodes;
 mod moves;
-mod recovery;
 mod restrictions;
 pub mod summary;
 #[cfg(test)]
@@ -24,14 +24,14 @@ use crate::{
     provision::tokens::{CellTokens, TokenError},
 };
 use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
-use bulkhead_model::api::control_plane::{CheckDestination, DestinationCheckResult};
+use bulkhead_model::api::control_plane::{CheckReplicationDestination, DestinationCheckResult};
 use bulkhead_model::{
     AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
     api::{
         audit::{AuditQuery, AuditQueryResult},
         cell::{
             AccessExplanation, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle, ChangeUsers,
-            ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexReplicaStatus, JoinFleet, Member, NodeJobs,
+            ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexFormatAndDigests, JoinFleet, Member, NodeJobs,
             NodeLoad, NodeStatus, ResolveClaim, SetMembers, StoredAccount, StoredBucket, User, UserChange,
             UserChangeResult,
         },
@@ -88,7 +88,7 @@ pub enum CellError {
 }
 
 impl CellError {
-    /// Whether the cell belongs to another fleet.
+    /// Whether the cell rejected the call because it belongs to another fleet.
     pub fn is_other_fleet_rejection(&self) -> bool {
         matches!(self, Self::Rejected { code, .. } if code == OTHER_FLEET_CODE)
     }
@@ -104,8 +104,8 @@ impl CellError {
     }
 }
 
-/// The creation time of a cell, and the id of the fleet that calls it.
-type CellIdentity = (Timestamp, Option<FleetId>);
+/// The values for which a cached client is valid: the cell's creation time, and the id of this fleet.
+type ClientCacheKey = (Timestamp, Option<FleetId>);
 
 /// Client for all cells. Cheap to clone.
 #[derive(Clone)]
@@ -114,16 +114,16 @@ pub struct CellAdminClient {
     tokens: CellTokens,
     transport: TransportSecurity,
     env: Env,
-    /// The cached client of each cell, with the identity for which it was created. The identity is checked on each use,
-    /// because another control plane node may have removed the cell and created one with the same name and a different
-    /// token.
-    clients: Arc<Mutex<HashMap<CellId, (CellIdentity, Client)>>>,
+    /// The cached client of each cell, with the values for which it is valid. They are checked on each use, because
+    /// another control plane node may have removed the cell and created one with the same name and a different token.
+    clients: Arc<Mutex<HashMap<CellId, (ClientCacheKey, Client)>>>,
     /// The node of each cell that responded most recently. It is tried first, because each call to a hanging node costs
     /// a full timeout.
     last_responder: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
-    /// Limits the concurrent direct queries of nodes that are missing from a cell's summary.
+    /// Limits how many nodes are queried individually at once. That happens when a node is missing from the status
+    /// summary that another node of its cell returned.
     direct_call_permits: Arc<tokio::sync::Semaphore>,
-    key_cache: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
+    ticket_key_cache: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
 impl CellAdminClient {
@@ -138,7 +138,7 @@ impl CellAdminClient {
             clients: Arc::default(),
             direct_call_permits: Arc::new(tokio::sync::Semaphore::new(CONCURRENT_NODE_QUERIES)),
             last_responder: Arc::default(),
-            key_cache: Arc::default(),
+            ticket_key_cache: Arc::default(),
         }
     }
 
@@ -156,7 +156,7 @@ impl CellAdminClient {
     pub fn clear_cached_state(&self, cell: &CellId) {
         self.clients.lock().remove(cell);
         self.last_responder.lock().remove(cell);
-        self.key_cache.lock().remove(cell);
+        self.ticket_key_cache.lock().remove(cell);
     }
 
     /// Requests that the cell delete the data of a suspended account. Call it repeatedly until no data remains.
@@ -200,10 +200,10 @@ impl CellAdminClient {
         self.call_any_node(cell, Method::POST, &format!("/admin/v1/usage{after}"), Some(query)).await
     }
 
-    pub async fn check_destination(
+    pub async fn check_replication_destination(
         &self,
         cell: &CellId,
-        body: &CheckDestination,
+        body: &CheckReplicationDestination,
     ) -> Result<DestinationCheckResult, CellError> {
         self.call_any_node(cell, Method::POST, "/admin/v1/destinations/check", Some(body)).await
     }
@@ -253,12 +253,12 @@ impl CellAdminClient {
     }
 
     /// Returns the results of the lifecycle rules in the cell's buckets.
-    pub async fn lifecycle(&self, cell: &CellId) -> Result<CellLifecycle, CellError> {
+    pub async fn lifecycle_rule_results(&self, cell: &CellId) -> Result<CellLifecycle, CellError> {
         self.call_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
     }
 
-    /// Searches all versions of an account for locks. The result has a continuation cursor if the search did not finish
-    /// within [`OBJECT_LOCK_SEARCH_TIMEOUT`].
+    /// Searches all object versions of an account for object locks. The result has a continuation cursor if the search
+    /// did not finish within [`OBJECT_LOCK_SEARCH_TIMEOUT`].
     pub async fn find_object_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
         let deadline = self.env.clock.now() + OBJECT_LOCK_SEARCH_TIMEOUT;
         let mut locks = AccountLocks::default();
@@ -326,7 +326,7 @@ impl CellAdminClient {
     }
 
     /// Adds a non-voting member (learner) to the cell's Raft group, through the leader.
-    pub async fn add_member(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
+    pub async fn add_learner(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
         self.call_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
     }
 
@@ -347,7 +347,7 @@ impl CellAdminClient {
     /// Fails with the error of one of the nodes if none completes the read.
     pub async fn check_serving(&self, cell: &CellId) -> Result<(), CellError> {
         let client = self.admin_client(cell).await?;
-        let nodes = self.nodes(cell)?;
+        let nodes = self.nodes_in_call_order(cell)?;
         if nodes.is_empty() {
             return Err(CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() });
         }
@@ -382,13 +382,13 @@ impl CellAdminClient {
         Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
 
-    /// Returns the format version and the content digests of each node's copy of the index. Older builds do not report
-    /// them.
+    /// Returns, for each node, the format version of its copy of the index and digests of that copy's contents. Older
+    /// builds do not report them.
     pub async fn index_replica_statuses(
         &self,
         cell: &CellId,
         nodes: &[CellNode],
-    ) -> Result<Vec<(NodeId, Result<IndexReplicaStatus, String>)>, CellError> {
+    ) -> Result<Vec<(NodeId, Result<IndexFormatAndDigests, String>)>, CellError> {
         self.get_from_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
@@ -406,7 +406,7 @@ impl CellAdminClient {
 
         match self.call_any_node_concurrently(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            response => response.map(|replica: IndexReplicaStatus| Some(replica.format)),
+            response => response.map(|replica: IndexFormatAndDigests| Some(replica.format)),
         }
     }
 
@@ -430,10 +430,11 @@ impl CellAdminClient {
         Ok(entries.collect())
     }
 
-    /// Searches the journals of all nodes of a cell. A node that does not respond is reported as a gap.
+    /// Searches the request journals of all nodes of a cell. A node that does not respond is reported as a gap in the
+    /// results.
     pub async fn search_journals(&self, cell: &CellId, request: &AuditQuery) -> Result<AuditQueryResult, CellError> {
         let client = self.admin_client(cell).await?;
-        let nodes = self.nodes(cell)?;
+        let nodes = self.nodes_in_call_order(cell)?;
         let calls = nodes.iter().map(|node| {
             client.call_json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_TIMEOUT)
         });
@@ -485,7 +486,7 @@ impl CellAdminClient {
         Ok(futures::future::join_all(calls).await)
     }
 
-    /// Makes a node accept requests with this fingerprint again. The node notifies the other nodes.
+    /// Ends the quarantine of the requests with this fingerprint on one node, which notifies the other nodes.
     pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, fingerprint: &str) -> Result<(), CellError> {
         self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{fingerprint}"), None::<&()>).await
     }
@@ -508,7 +509,7 @@ impl CellAdminClient {
         Ok(client)
     }
 
-    fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
+    fn nodes_in_call_order(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
         let nodes = match self.reachable_written_off_nodes(cell)? {
             Some(written_off_nodes) => written_off_nodes,
@@ -551,7 +552,7 @@ impl CellAdminClient {
         A: DeserializeOwned + Send,
     {
         let client = self.admin_client(cell).await?;
-        let nodes = self.nodes(cell)?;
+        let nodes = self.nodes_in_call_order(cell)?;
         let call_node = |node: CellNode| {
             let client = client.clone();
             let method = method.clone();
@@ -575,7 +576,7 @@ impl CellAdminClient {
         A: DeserializeOwned,
     {
         let client = self.admin_client(cell).await?;
-        let nodes = self.nodes(cell)?;
+        let nodes = self.nodes_in_call_order(cell)?;
         let deadline = self.env.clock.now() + API_REQUEST_TIMEOUT;
         let mut last_error = CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() };
         let mut maybe_executed = false;

@@ -1,7 +1,7 @@
 //! Calls for moving accounts between cells. A cell that is *written off* has been declared permanently lost.
 
 use super::{CellAdminClient, CellError};
-use crate::directory::{DirectoryError, read, record::deleted_or_lost::WriteRecoveryState, rules::cell};
+use crate::directory::{DirectoryError, read, record::disaster_recovery::WriteRecoveryState, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
 use bulkhead_transfer::CellClient;
@@ -25,7 +25,8 @@ impl CellAdminClient {
         Ok(Some(CellClient::new(cell_id.clone(), account, self.admin_client(cell_id).await?, &nodes)))
     }
 
-    /// Returns the nodes of a written-off cell that has become reachable again, while its writes are being saved.
+    /// Returns the nodes of a written-off cell that has become reachable again, once the saving of its unsent writes
+    /// has started. Returns `None` for any other cell.
     pub fn reachable_written_off_nodes(&self, cell_id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
         let record = read::written_off_cell(&self.directory.local_view(), cell_id)?;
         Ok(record
@@ -55,10 +56,10 @@ impl CellAdminClient {
         }
     }
 
-    /// Whether all nodes of a cell can store queues.
+    /// Whether the cell's index format supports message queues.
     pub async fn supports_queues(&self, cell_id: &CellId) -> Result<bool, CellError> {
-        const QUEUES_FORMAT_MIN: u8 = 14;
-        Ok(self.index_format(cell_id, &self.nodes(cell_id)?).await? >= Some(QUEUES_FORMAT_MIN))
+        const QUEUES_INDEX_FORMAT_MIN: u8 = 14;
+        Ok(self.index_format(cell_id, &self.nodes_in_call_order(cell_id)?).await? >= Some(QUEUES_INDEX_FORMAT_MIN))
     }
 
     /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that

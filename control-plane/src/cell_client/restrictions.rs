@@ -14,7 +14,7 @@ impl CellAdminClient {
         default_if_unsupported(self.call_account_api(cell, account, (Method::GET, "restrictions"), None::<&()>).await)
     }
 
-    pub async fn stored_restrictions(&self, cell: &CellId) -> Result<Vec<AccountRestrictions>, CellError> {
+    pub async fn restrictions_of_all_accounts(&self, cell: &CellId) -> Result<Vec<AccountRestrictions>, CellError> {
         default_if_unsupported(
             self.fetch_all_pages(cell, "restrictions", |entry: &AccountRestrictions| entry.account.to_string()).await,
         )

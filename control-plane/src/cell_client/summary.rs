@@ -1,5 +1,5 @@
 //! Collects the state of a cell's nodes. While the cell is healthy, one node returns a summary of all nodes in a single
-//! call.
+//! call. Nodes that are missing from the summary are called directly.
 //!
 //! Invariant: a node counts as unresponsive only after a direct call to it has failed. It then stays unresponsive until
 //! a direct call succeeds.
@@ -11,8 +11,8 @@ use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
         cell::{
-            AccountsNeedingAction, CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage,
-            NodeSummary, RequestCounts, SUMMARY_PATH,
+            AccountsNeedingAction, CELL_SUMMARY_PATH, CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus,
+            NodeStorage, NodeSummary, RequestCounts,
         },
         control_plane::DamagedObject,
         endpoint::EndpointStatus,
@@ -33,10 +33,10 @@ pub struct CellReport {
     pub polled_at_wall_time: Timestamp,
     /// The nodes, in the same order as in the cell's record.
     pub nodes: Vec<NodeObservation>,
-    /// The objects with lost chunks (`damaged`), and those that are unreadable until a disk or node is available again
-    /// (`unavailable`). [`CellAdminClient::report`] leaves both lists empty for its caller to fill in.
-    pub damaged: Vec<DamagedObject>,
-    pub unavailable: Vec<DamagedObject>,
+    /// The objects with lost chunks, and the objects that are unreadable until a disk or node is available again.
+    /// [`CellAdminClient::fetch_report`] leaves both lists empty for its caller to fill in.
+    pub damaged_objects: Vec<DamagedObject>,
+    pub unavailable_objects: Vec<DamagedObject>,
 }
 
 /// The state of one node. Parts that the node did not report are `None`.
@@ -86,7 +86,7 @@ impl CellReport {
             .map(|(_, accounts_needing_action)| accounts_needing_action)
     }
 
-    /// Returns the revision of the cell's replication configuration, as reported by the most up-to-date node. Returns
+    /// Returns the revision of the cell's S3 bucket replication rules, as reported by the most up-to-date node. Returns
     /// `None` if no node reported one.
     pub fn replication_revision(&self) -> Option<u64> {
         let values_by_applied_index = self
@@ -133,10 +133,10 @@ impl From<NodeSummary> for NodeObservation {
 }
 
 impl CellAdminClient {
-    /// Requests the cell's summary from one node, and then queries the nodes that are missing from it. `round` rotates
-    /// the node that is asked for the summary, so that successive calls detect a node that its peers can reach but the
-    /// control plane cannot.
-    pub async fn report(
+    /// Requests the cell's summary from one node, and then queries the nodes that are missing from it. `round` counts
+    /// the caller's polls and selects the node that is asked for the summary. Successive polls ask different nodes, and
+    /// so detect a node that its peers can reach but the control plane cannot.
+    pub async fn fetch_report(
         &self,
         cell: &CellId,
         nodes: &[CellNode],
@@ -154,12 +154,18 @@ impl CellAdminClient {
             join(self.query_via_summary(cell, responsive_nodes, round), unresponsive_node_queries).await;
         responses.extend(unresponsive_node_responses);
         responses.sort_by_key(|entry| nodes.iter().position(|node| node.node == entry.node));
-        CellReport { polled_at, polled_at_wall_time, nodes: responses, damaged: Vec::new(), unavailable: Vec::new() }
+        CellReport {
+            polled_at,
+            polled_at_wall_time,
+            nodes: responses,
+            damaged_objects: Vec::new(),
+            unavailable_objects: Vec::new(),
+        }
     }
 
     async fn query_via_summary(&self, cell: &CellId, nodes: Vec<&CellNode>, round: usize) -> Vec<NodeObservation> {
         let Some(summary_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
-        let call = self.call_node(cell, summary_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
+        let call = self.call_node(cell, summary_node.admin, Method::GET, CELL_SUMMARY_PATH, None::<&()>);
         let mut summaries = match tokio::time::timeout(CELL_SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
             // The node is down or runs an older build. Treat the summary as empty, so that every node is queried

@@ -37,7 +37,7 @@ struct CellKeys {
 #[derive(Clone)]
 pub(super) struct CachedKeys {
     /// Distinguishes the cell from an earlier one with the same name.
-    created_at: Timestamp,
+    cell_created_at: Timestamp,
     refresh_at: Instant,
     /// `None` if the cell's index format is too old to support tickets.
     keys: Option<CellKeys>,
@@ -108,7 +108,8 @@ impl CellAdminClient {
         Ok(cell_client)
     }
 
-    /// Encrypts a backup key for the cell. Returns `None` if the cell's format is too old to support tickets.
+    /// Encrypts a backup's encryption key so that only the cell can use it. Returns `None` if the cell's index format
+    /// is too old to support tickets.
     pub async fn seal_backup_key(
         &self,
         cell: &CellId,
@@ -126,7 +127,7 @@ impl CellAdminClient {
     }
 
     pub fn evict_cached_keys(&self, cell: &CellId) {
-        self.key_cache.lock().remove(cell);
+        self.ticket_key_cache.lock().remove(cell);
     }
 
     async fn cell_keys_and_peer_key(
@@ -148,16 +149,17 @@ impl CellAdminClient {
     async fn cached_or_fetched_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
         let created_at = self.directory.local_cell(cell)?.ok_or_else(|| out_of_service_error(cell))?.created;
         let now = self.env.clock.now();
-        let cached_keys = match self.key_cache.lock().get_mut(cell).filter(|cached| cached.created_at == created_at) {
-            Some(cached) if now < cached.refresh_at => return Ok(cached.keys.clone()),
-            Some(CachedKeys { keys: Some(keys), refresh_at, .. }) => {
-                // Postpone the next refresh now, so that other callers keep using the cached keys while this one
-                // fetches new ones.
-                *refresh_at = now + PUBLIC_KEY_CACHE_TTL;
-                Some(keys.clone())
-            }
-            Some(_) | None => None,
-        };
+        let cached_keys =
+            match self.ticket_key_cache.lock().get_mut(cell).filter(|cached| cached.cell_created_at == created_at) {
+                Some(cached) if now < cached.refresh_at => return Ok(cached.keys.clone()),
+                Some(CachedKeys { keys: Some(keys), refresh_at, .. }) => {
+                    // Postpone the next refresh now, so that other callers keep using the cached keys while this one
+                    // fetches new ones.
+                    *refresh_at = now + PUBLIC_KEY_CACHE_TTL;
+                    Some(keys.clone())
+                }
+                Some(_) | None => None,
+            };
 
         let keys = match self.fetch_keys(cell).boxed().await {
             Err(error) if cached_keys.is_some() => {
@@ -171,11 +173,14 @@ impl CellAdminClient {
 
         let refresh_at =
             self.env.clock.now() + if keys.is_some() { PUBLIC_KEY_CACHE_TTL } else { TICKETS_UNSUPPORTED_CACHE_TTL };
-        self.key_cache.lock().insert(cell.clone(), CachedKeys { created_at, refresh_at, keys: keys.clone() });
+        self.ticket_key_cache
+            .lock()
+            .insert(cell.clone(), CachedKeys { cell_created_at: created_at, refresh_at, keys: keys.clone() });
         Ok(keys)
     }
 
-    /// Calls all nodes concurrently, so that a hung node does not delay the cutover of a move.
+    /// Fetches a cell's keys. All nodes are called concurrently, so that a hung node does not delay the cutover of a
+    /// move.
     async fn fetch_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
         let nodes = self
             .transfer_addresses(cell)?
@@ -239,7 +244,11 @@ mod tests {
         let peer_key_after_refresh = async |key: Option<PublicKey>, is_down: bool| {
             fixture.fake_cell.lock().public_key = key;
             fixture.fake_cell.lock().forced_status = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
-            cell_admin.key_cache.lock().values_mut().for_each(|cached| cached.refresh_at = cell_admin.env.clock.now());
+            cell_admin
+                .ticket_key_cache
+                .lock()
+                .values_mut()
+                .for_each(|cached| cached.refresh_at = cell_admin.env.clock.now());
             let peer_key_of = |ticket| verifier.verify(&ticket, account, Timestamp(0)).expect("valid").peer_key;
             cell_admin.issue_ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer_key_of))
         };
@@ -255,7 +264,7 @@ mod tests {
 
         // Change the cached creation time, so that the cached key appears to belong to an earlier cell with the same
         // name.
-        cell_admin.key_cache.lock().values_mut().for_each(|cached| cached.created_at.0 ^= 1);
+        cell_admin.ticket_key_cache.lock().values_mut().for_each(|cached| cached.cell_created_at.0 ^= 1);
         assert!(matches!(peer_key_after_refresh(second_key, true).await, Err(TransferFailure::Transient(_))));
         assert_eq!(peer_key_after_refresh(second_key, false).await, Ok(second_key));
     }

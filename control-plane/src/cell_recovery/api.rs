@@ -132,8 +132,9 @@ async fn accept_incomplete_account(
     Ok(Json(account))
 }
 
-/// Returns the accounts that wait for an operator, among the first [`CONCURRENT_ACCOUNT_CHECKS`] unchecked accounts.
-/// Returns an empty list if the recovery can still process any of those by itself.
+/// Returns the accounts that need an operator's decision, among the first [`CONCURRENT_ACCOUNT_CHECKS`] accounts that
+/// have not been checked since the recovery. Returns an empty list if the recovery can still process any of those by
+/// itself.
 async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, AccountCheckError> {
     let mut unchecked_accounts = accounts::unchecked_accounts(cx, cell).await?;
     unchecked_accounts.truncate(CONCURRENT_ACCOUNT_CHECKS);

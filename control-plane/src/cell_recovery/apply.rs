@@ -1,12 +1,12 @@
 //! Stores the time of each cell's last freshness marker (a timestamp that reveals a rollback of its disks). Also
-//! stores, for each expelled node, whether its writes have been saved.
+//! stores, for each expelled node, whether the writes that only it had have been copied back to their accounts.
 
 use super::command::{RecordExpelledWrites, RecordFreshnessMarker};
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
-    record::{deleted_or_lost::LastFreshnessMarker, expelled::ExpelledWriteRecovery},
+    record::{disaster_recovery::LastFreshnessMarker, expelled::ExpelledWriteRecovery},
 };
 
 pub fn record_freshness_marker(

@@ -1,4 +1,4 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! Definitions of the API endpoints for managing cells. The server and the CLI share them.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell};

@@ -15,9 +15,9 @@ pub async fn fetch_chunk_reports(
     cell: &CellId,
     nodes: &[CellNode],
 ) -> Result<Vec<ChunkReport>, CellError> {
-    // Query the nodes' status, which counts missing copies, before their storage reports, which count chunks that have
-    // no intact copy to repair from. A chunk moves from the first count to the second, so the opposite order could
-    // overlook it.
+    // Query the nodes' status, which counts missing chunk copies, before their storage reports, which count chunks that
+    // have no intact copy to repair from. When repair finds no intact copy, the chunk moves from the first count to the
+    // second, so the opposite order could overlook it.
     let statuses = join_all(nodes.iter().map(|node| cell_admin.node_status(cell, node.admin))).await;
     let responses = cell_admin.storage_reports(cell, nodes).await?;
     let reports = nodes.iter().zip(statuses).zip(responses).map(|((node, status), response)| {
@@ -40,7 +40,7 @@ pub async fn fetch_chunk_reports(
                 .filter(|missing| *missing > 0 || !is_repairing),
             chunks_without_intact_copy: storage.as_ref().map_or(0, |storage| storage.chunks_without_intact_copy),
             disks: storage.map(|storage| storage.disks),
-            is_repair_finished: shard_disks.is_some_and(|disks| disks.is_all_possible_repair_done),
+            is_all_possible_repair_done: shard_disks.is_some_and(|disks| disks.is_all_possible_repair_done),
             missing_disks: shard_disks.map_or(0, |disks| disks.needed.saturating_sub(disks.writable) as usize),
             erasure_scheme: scheme,
         }

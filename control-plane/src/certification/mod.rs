@@ -1,8 +1,8 @@
 //! Verifies cell certificates (signed load test results) with this control plane's key and configuration.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-pub mod gate;
+pub mod verification;
 
 use crate::{
     directory::{
@@ -20,10 +20,10 @@ use bulkhead_service::{
     config::{self, ConfigError},
     env::Clock,
 };
-use gate::{AcceptedCertificate, CertificateRejection, CertificateRequirements};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeMap, path::PathBuf};
+use verification::{AcceptedCertificate, CertificateRejection, CertificateRequirements};
 
 /// The blueprints for which the configuration can waive certification. They are for development, so their cells hold no
 /// real data.
@@ -91,7 +91,7 @@ impl CertificateVerifier {
         Ok(reference_certificate_statement(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
     }
 
-    /// Verifies a certificate document for a cell. This reads the local replica, so call
+    /// Verifies a certificate document for a cell. This reads the local replica of the directory, so call
     /// [`Directory::linearizable_view`] first to bring it up to date.
     pub fn evaluate(
         &self,
@@ -115,7 +115,7 @@ impl CertificateVerifier {
             reference: reference.as_ref(),
         };
 
-        Ok(gate::verify(document, &requirements))
+        Ok(verification::verify(document, &requirements))
     }
 
     /// Returns the reason why an opened cell has no valid certificate, or `None` if it has one or needs none. `build`
@@ -140,8 +140,8 @@ impl CertificateVerifier {
             return Ok(Some("its certificate is missing".into()));
         };
 
-        // The measurements were checked when the certificate was stored. Only the signature and the values that may
-        // have changed are checked again, so the least strict profile is used.
+        // The load test's measurements were checked when the certificate was stored. Only the signature and the values
+        // that may have changed are checked again, so the least strict certification profile is used.
         let certification = Certification {
             profile: bulkhead_model::certification::CertificationProfile::Quick,
             ..Certification::default()
@@ -162,7 +162,9 @@ impl CertificateVerifier {
             now: if has_tenants(cell) { certificate_summary.issued_at } else { requirements.now },
             ..requirements
         };
-        Ok(gate::check_still_valid(&record.document, &requirements, is_proven).err().map(|error| error.to_string()))
+        Ok(verification::check_still_valid(&record.document, &requirements, is_proven)
+            .err()
+            .map(|error| error.to_string()))
     }
 
     /// Returns the command that extends an expiring or expired certificate, if the cell has tenants and therefore
@@ -188,7 +190,8 @@ impl CertificateVerifier {
     }
 }
 
-/// A cell with tenants cannot be certified, because certification kills nodes, breaks disks and fills the cell.
+/// Returns whether the cell has any accounts. Such a cell cannot be certified, because certification kills nodes,
+/// breaks disks and fills the cell.
 fn has_tenants(cell: &Cell) -> bool {
     cell.account_count > 0
 }
@@ -214,5 +217,5 @@ fn reference_certificate_statement(
     }
 
     let Some((_, oldest_id)) = oldest else { return Ok(None) };
-    Ok(read::certificate(view, oldest_id)?.and_then(|record| gate::parse_statement(&record.document)))
+    Ok(read::certificate(view, oldest_id)?.and_then(|record| verification::parse_statement(&record.document)))
 }

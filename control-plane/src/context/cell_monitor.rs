@@ -10,7 +10,7 @@ use crate::{
     directory::{record::Cell, rules::cell},
     limits::{
         CELL_OBSERVATION_AGE_MAX, CELL_REPORT_AGE_MAX, CELL_STARTUP_TIMEOUT, DOWN_CELL_RECHECK_TIMEOUT, POLL_INTERVAL,
-        PROLONGED_OUTAGE_AFTER, RATE_INTERVAL_MIN, READY_OBSERVATION_AGE_MAX, REQUEST_RATE_WINDOW,
+        PROLONGED_OUTAGE_AFTER, READY_OBSERVATION_AGE_MAX, REQUEST_RATE_INTERVAL_MIN, REQUEST_RATE_WINDOW,
     },
 };
 use bulkhead_model::{
@@ -44,7 +44,7 @@ pub struct CellObservation {
     pub has_previous_observation: bool,
     /// The number of failed requests and of all requests since the previous observation. `None` if too few requests
     /// failed for the cell to count as failing.
-    failures: Option<(u64, u64)>,
+    failed_and_total_requests: Option<(u64, u64)>,
     counters: HashMap<NodeId, RequestCounters>,
     /// The average request rate over the last few minutes, so that a short peak does not divert new accounts to other
     /// cells. `None` until there are two observations that are far enough apart.
@@ -54,8 +54,8 @@ pub struct CellObservation {
 /// The request counters of a node since its process started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RequestCounters {
-    /// The number of times that admission control has let a request proceed. Each stage of a large request counts
-    /// separately.
+    /// The number of times that admission control has let a request proceed. A large request is admitted in several
+    /// stages, and each stage counts as one admission.
     admitted: u64,
     /// The number of requests that received a response.
     responded: u64,
@@ -83,7 +83,7 @@ struct AverageRate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outage {
     since: Instant,
-    /// A description of the conditions that the nodes are waiting for.
+    /// A description of why each node is not serving.
     pub reason: String,
     /// The first node that does not respond.
     pub unreachable_node: Option<NodeId>,
@@ -160,7 +160,7 @@ impl CellMonitor {
             Some(observation)
                 if now.saturating_duration_since(observation.observed_at) <= READY_OBSERVATION_AGE_MAX =>
             {
-                match observation.failures {
+                match observation.failed_and_total_requests {
                     Some((failed, total)) => CellHealth::Failing { failed, total },
                     None => CellHealth::ReadyNodes(observation.ready_node_count),
                 }
@@ -172,8 +172,9 @@ impl CellMonitor {
         }
     }
 
-    /// Returns the used capacity of a cell: the data that its accounts hold, plus their unused reservations, as last
-    /// observed. The observation is used however old it is, because an unreachable cell is not empty.
+    /// Returns the used capacity of a cell: the data that its accounts hold, plus the storage that they have reserved
+    /// but not used, as last observed. The observation is used however old it is, because an unreachable cell is not
+    /// empty.
     ///
     /// The directory may have newer reservations. They may overlap with the observed usage, so the result is the larger
     /// of the observed value and the directory's total of reservations, and not their sum.
@@ -218,8 +219,8 @@ impl CellMonitor {
         Some(self.clock.now().saturating_duration_since(self.outages.lock().get(cell)?.since))
     }
 
-    /// Queries the selected cells again if they were down at the last observation, so that a command does not act on a
-    /// past outage.
+    /// Queries the selected cells again if they were down at the last observation, so that an operator's command does
+    /// not act on an outage that has ended.
     pub async fn recheck_down_cells(
         &self,
         cell_admin: &CellAdminClient,
@@ -267,7 +268,7 @@ impl CellMonitor {
     fn update_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)], queried_at: Instant) {
         let mut outages = self.outages.lock();
         let mut last_serving_at = self.last_serving_at.lock();
-        // A slow observation must not overwrite a later one.
+        // The result of a slow query must not overwrite that of a query that started later.
         if last_serving_at.get(id).is_some_and(|serving_at| *serving_at > queried_at) {
             return;
         }
@@ -309,7 +310,7 @@ impl CellMonitor {
             report.nodes.iter().filter_map(|entry| Some((entry.node, entry.load.as_ref()?.into()))).collect();
         // At startup, the health check and the job that polls the cells may report almost simultaneously. Require a
         // minimum interval, so that the first report is not used to calculate a request rate.
-        self.record_observation(id, &responses, counters, report.polled_at, RATE_INTERVAL_MIN);
+        self.record_observation(id, &responses, counters, report.polled_at, REQUEST_RATE_INTERVAL_MIN);
     }
 
     fn record_observation(
@@ -349,10 +350,10 @@ impl CellMonitor {
         let bytes = usage.occupied_bytes().saturating_add(usage.replication_overhead.unwrap_or(0));
         let cell_usage =
             ResourceAmounts { accounts: usage.accounts, bytes, objects: usage.objects, requests: requests_per_second };
-        let builds: Vec<NodeObservation> =
+        let node_observations: Vec<NodeObservation> =
             statuses.iter().map(|status| NodeObservation::Ready { build: status.build.clone() }).collect();
         let ready_nodes = statuses.iter().filter(|status| status.ready).count() as u64;
-        let build = common_build(&builds);
+        let build = common_build(&node_observations);
         let all_responded = statuses.len() == responses.len();
         let has_previous_observation = previous.is_some_and(|previous| {
             previous.has_previous_observation || now >= previous.observed_at + rate_interval_min
@@ -368,7 +369,7 @@ impl CellMonitor {
             ready_node_count: ready_nodes,
             roles,
             has_previous_observation,
-            failures,
+            failed_and_total_requests: failures,
             counters,
             average_rate: average,
         };
@@ -392,16 +393,16 @@ fn to_node_report(response: &Result<NodeStatus, CellError>) -> NodeReport {
     }
 }
 
-/// Returns the moving average over about [`REQUEST_RATE_WINDOW`], or over the observed time while that is shorter.
-/// Observations in quick succession do not change the average, because their interval is too short to give a meaningful
-/// rate.
+/// Returns the moving average of the admission rate over about [`REQUEST_RATE_WINDOW`], or over the observed time while
+/// that is shorter. Observations in quick succession do not change the average, because their interval is too short to
+/// give a meaningful rate.
 fn update_average_rate(
     previous: &CellObservation,
     counters: &HashMap<NodeId, RequestCounters>,
     now: Instant,
 ) -> Option<AverageRate> {
     let elapsed = now.saturating_duration_since(previous.observed_at);
-    if elapsed < RATE_INTERVAL_MIN {
+    if elapsed < REQUEST_RATE_INTERVAL_MIN {
         return previous.average_rate;
     }
 
@@ -422,11 +423,11 @@ fn update_average_rate(
 fn total_increase(
     previous: &HashMap<NodeId, RequestCounters>,
     current: &HashMap<NodeId, RequestCounters>,
-    count: fn(&RequestCounters) -> u64,
+    counter_of: fn(&RequestCounters) -> u64,
 ) -> u64 {
     let increases = current.iter().filter_map(|(node, current)| {
-        let previous_count = count(previous.get(node)?);
-        let current = count(current);
+        let previous_count = counter_of(previous.get(node)?);
+        let current = counter_of(current);
         Some(if previous_count <= current { current - previous_count } else { current })
     });
     increases.sum()
@@ -460,7 +461,7 @@ mod tests {
             ready_node_count: 2,
             roles: Vec::new(),
             has_previous_observation,
-            failures: None,
+            failed_and_total_requests: None,
             counters,
             average_rate: average,
         }
@@ -474,7 +475,7 @@ mod tests {
     #[test]
     fn stale_observation_does_not_record_outage() {
         let monitor = CellMonitor::new(Clock::system());
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         for (second, report, is_down) in
             [(1, NodeReport::Serving, false), (0, NodeReport::Unreachable, false), (2, NodeReport::Unreachable, true)]
         {
@@ -499,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_cell_needs_one_percent_errors_and_a_minimum_count() {
+    fn cell_is_failing_at_one_percent_errors_and_a_minimum_count() {
         assert_eq!((failures_if_above_threshold(9, 9), failures_if_above_threshold(10, 1_001)), (None, None));
         assert_eq!(
             (failures_if_above_threshold(10, 1_000), failures_if_above_threshold(12, 3)),

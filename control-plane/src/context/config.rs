@@ -1,6 +1,6 @@
 //! The configuration sections that API handlers and controllers read.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::limits::{
     CONCURRENT_MOVES_MAX, KEPT_COPY_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, SNAPSHOT_INTERVAL_SECONDS_MIN,

@@ -1,4 +1,5 @@
-//! Controllers are jobs that bring the fleet to the state that the directory records. They run on the leader only.
+//! Controllers are jobs that bring the fleet to the state that the directory records. They run only on the leader of
+//! the control plane.
 //!
 //! Each step starts from the directory's current contents, so work resumes after a crash at any point. Steps are
 //! idempotent, because a step with an unknown outcome is retried. A step is cancelled when the node loses leadership,
@@ -13,9 +14,9 @@ use tokio::sync::Notify;
 /// A job that takes steps only while this node is leader, and only after a comparison has shown that the directory is
 /// up to date with the cells. Start it with [`Context::start_controller`].
 pub trait Controller: Job {
-    /// Whether the controller also runs while the directory is on hold, that is, while a recovery is waiting for cells.
-    /// Set this only for controllers that neither delete anything nor resume suspended accounts or work, or that check
-    /// the hold themselves.
+    /// Whether the controller also runs while the directory is on hold, that is, while a recovery of the directory is
+    /// waiting for cells to respond. Set this only for controllers that neither delete anything nor resume suspended
+    /// accounts or work, or that check the hold themselves.
     const RUNS_ON_HOLD: bool = false;
     /// Whether a change that is made through the API wakes the controller before its next interval.
     const WAKES_ON_CHANGE: bool = true;
@@ -45,8 +46,8 @@ struct LeaderOnlyJob<C> {
 
 impl<C: Controller> Job for LeaderOnlyJob<C> {
     const NAME: &'static str = C::NAME;
-    /// Backoff is capped at the normal interval. One step covers many accounts or cells, and the failure of one must
-    /// not slow down the others.
+    /// The delay after a failure is capped at the normal interval between steps. One step covers many accounts or
+    /// cells, and the failure of one must not slow down the others.
     const RETRY_DELAY_MAX: Duration = if C::RETRY_DELAY_MAX.is_zero() { Duration::ZERO } else { RECONCILE_INTERVAL };
     type Error = C::Error;
 
@@ -91,8 +92,8 @@ pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static s
     }
 }
 
-/// Runs a step while this node is the leader, checking leadership before every poll. Returns `None` if leadership was
-/// lost.
+/// Runs a step while this node is the leader, checking leadership each time before the step's future is polled. Returns
+/// `None` if leadership was lost.
 async fn run_while_leader<T>(cx: &Context, step: impl Future<Output = T>) -> Option<T> {
     let replica = cx.directory.raft_replica();
     let clock = &cx.env.clock;

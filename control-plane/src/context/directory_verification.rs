@@ -1,8 +1,8 @@
 //! Tracks whether this node can rely on the directory, which may be older than the cells' state if it was restored from
 //! older data.
 //!
-//! After each start, the directory is compared with the cells. A recovered directory is also put on hold, which blocks
-//! deletions, until every cell has responded or been written off.
+//! Each time this process starts, the directory is compared with the cells. A directory that has been recovered is also
+//! put on hold, which blocks deletions, until every cell has responded or been written off.
 
 use crate::{
     directory::{Directory, DirectoryError, read, record::fleet::RecoveryState},
@@ -29,7 +29,7 @@ struct State {
     is_compared: bool,
     /// Descriptions of the cells and hosts that the comparison is waiting for.
     waiting_for: Vec<String>,
-    /// The pending cells (those that have not responded to the recovery yet) that already have an entry in
+    /// The cells that have not responded to the directory's recovery yet, and that already have an entry in
     /// `waiting_for`.
     cells_with_wait_reason: BTreeSet<CellId>,
     conflicts: Vec<String>,
@@ -39,14 +39,14 @@ struct State {
     tombstones_read_from: BTreeSet<CellId>,
     /// The cells that have not been compared yet, because they did not respond.
     unreachable_cells: BTreeSet<CellId>,
-    /// Whether the recovery has imported restrictions and bucket names from the backup target. Only the leader tracks
-    /// this.
-    has_read_backups: bool,
+    /// Whether the recovery has imported restrictions and bucket names from the place where account backups are stored.
+    /// Only the leader tracks this.
+    has_imported_from_backups: bool,
 }
 
 impl DirectoryVerification {
-    /// Like [`DirectoryVerification::unverified_reason`], but first waits for the comparison that follows each start.
-    /// The comparison takes milliseconds if the cells respond.
+    /// Like [`DirectoryVerification::unverified_reason`], but first waits for the comparison that follows the start of
+    /// this process. The comparison takes milliseconds if the cells respond.
     pub async fn unverified_reason_after_comparison(
         &self,
         directory: &Directory,
@@ -95,9 +95,9 @@ impl DirectoryVerification {
         self.state.lock().waiting_for.clone()
     }
 
-    /// Like [`DirectoryVerification::wait_reasons`], but adds a generic entry for each of `pending_cells` that has
-    /// none. The list of pending cells is replicated, but a node knows a specific reason only for the cells that it
-    /// queried itself.
+    /// Like [`DirectoryVerification::wait_reasons`], but adds a generic entry for each of `pending_cells` (the cells
+    /// that have not responded to the recovery) that has none. All control plane nodes know the pending cells, but a
+    /// node knows a specific reason only for the cells that it queried itself.
     pub fn wait_reasons_with_pending_cells<'a>(&self, pending_cells: impl Iterator<Item = &'a CellId>) -> Vec<String> {
         let state = self.state.lock();
         let generic_entries = pending_cells.filter(|cell| !state.cells_with_wait_reason.contains(*cell)).map(|cell| {
@@ -109,7 +109,8 @@ impl DirectoryVerification {
         state.waiting_for.iter().cloned().chain(generic_entries).collect()
     }
 
-    /// The conflicts that an operator must resolve: changes by revoked tokens, and names that two accounts claim.
+    /// Returns the conflicts that an operator must resolve: changes that were made with revoked API tokens, and bucket
+    /// names that two accounts claim.
     pub fn conflicts(&self, view: &dyn StateReader) -> Result<Vec<String>, StoreError> {
         let mut conflicts = Vec::new();
         for restriction in read::restrictions(view, None)?.imposed() {
@@ -189,12 +190,12 @@ impl DirectoryVerification {
         self.state.lock().unreachable_cells = cells;
     }
 
-    pub fn has_read_backups(&self) -> bool {
-        self.state.lock().has_read_backups
+    pub fn has_imported_from_backups(&self) -> bool {
+        self.state.lock().has_imported_from_backups
     }
 
-    pub fn set_has_read_backups(&self, has_read: bool) {
-        self.state.lock().has_read_backups = has_read;
+    pub fn set_has_imported_from_backups(&self, has_imported: bool) {
+        self.state.lock().has_imported_from_backups = has_imported;
     }
 
     /// Finishes the first comparison of this process.
@@ -205,13 +206,13 @@ impl DirectoryVerification {
         state.cells_with_wait_reason.clear();
         state.operator_supplied_nodes.clear();
         state.tombstones_read_from.clear();
-        state.has_read_backups = false;
+        state.has_imported_from_backups = false;
         state.conflicts = conflicts;
     }
 }
 
 fn is_recovering(directory: &Directory) -> Result<bool, DirectoryError> {
-    Ok(read::fleet(&directory.local_view())?.is_some_and(|fleet| fleet.recovery != RecoveryState::Done))
+    Ok(read::fleet(&directory.local_view())?.is_some_and(|fleet| fleet.recovery != RecoveryState::NotRecovering))
 }
 
 #[cfg(test)]
@@ -220,7 +221,7 @@ mod tests {
 
     #[test]
     fn every_pending_cell_is_mentioned_once() {
-        let cells: [CellId; 2] = ["c10", "c1"].map(|name| name.parse().expect("a label"));
+        let cells: [CellId; 2] = ["c10", "c1"].map(|name| name.parse().expect("a valid name"));
         let verification = DirectoryVerification::default();
         verification.record_partial_comparison(
             [(cells[0].clone(), "no answer".to_owned())].into(),

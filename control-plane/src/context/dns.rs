@@ -1,10 +1,10 @@
 //! The `[dns]` table of the configuration: the zone in which each account has its own name, `ACCOUNT.zone`.
 //!
-//! With `name_servers`, `bulkhead-dns` resolves the name to the account's cell. With `routers`, the records can be
-//! exported instead, and list the subset of the routers that shuffle sharding assigns to the account
-//! ([`bulkhead_model::router_shards`]).
+//! If `name_servers` is set, `bulkhead-dns` resolves the name to the account's cell. If `routers` is set, DNS records
+//! can be exported to another DNS service instead. They list the subset of the routers that shuffle sharding assigns to
+//! the account ([`bulkhead_model::router_shards`]).
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_model::{AccountId, router_shards, text};
 use schemars::JsonSchema;
@@ -77,7 +77,7 @@ impl DnsConfig {
         !self.name_servers.is_empty()
     }
 
-    /// Validates the table. `domains` are the fleet's known base domains for buckets.
+    /// Validates the `[dns]` table. `domains` are the domains whose subdomains are the fleet's bucket names.
     ///
     /// # Errors
     /// Fails if a setting is invalid. The message gives the setting, its value and the allowed values.

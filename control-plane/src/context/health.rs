@@ -1,8 +1,8 @@
-//! The latest results of the health checks, and the in-memory indexes of the directory that the checks use.
+//! The latest results of the health checks, and the in-memory lookup tables that the checks derive from the directory.
 
 use super::config::SnapshotConfig;
 use crate::directory::{
-    changes::{CachedTable, ChangeTracker, Schedule},
+    change_tracking::{CachedTable, ChangeTracker, Schedule},
     format, keys,
     read::{moves::CopyId, parse_text_id},
     record::backups::RestoreRecord,
@@ -25,7 +25,8 @@ pub struct HealthState {
     pub data_protection_indexes: Arc<Mutex<DataProtectionIndexes>>,
     /// The retired cells whose nodes have contacted the control plane, with the time of the last contact.
     pub retired_cell_contacts: Arc<Mutex<BTreeMap<CellId, Instant>>>,
-    /// The cells for which this node's last attempt to write a freshness marker failed.
+    /// The cells for which this node's last attempt to write a freshness marker (a timestamp that reveals a rollback of
+    /// the cell's disks) failed.
     pub freshness_marker_failures: Arc<Mutex<BTreeMap<CellId, FreshnessMarkerFailures>>>,
 }
 
@@ -49,21 +50,23 @@ impl HealthState {
     }
 }
 
-/// In-memory indexes of the per-account backup, copy and restore tables. They let a health check read only the rows
-/// that have changed or have a problem. Each `ChangeTracker` follows the changes to one table.
+/// In-memory lookup tables derived from the directory's records of account backups, copies and restores. They let a
+/// health check read only the rows that have changed or have a problem. Each `ChangeTracker` follows the changes to one
+/// kind of record.
 pub struct DataProtectionIndexes {
     pub backups: (ChangeTracker, BackupIndex),
     pub copies: (ChangeTracker, CopyIndex),
     pub accounts: ChangeTracker,
     /// The accounts whose last restore or last restore drill has failed. The first table covers each account's last
-    /// finished restore or drill. The second covers drills whose record in the first table was overwritten by a real
-    /// restore.
+    /// finished restore or drill. The second covers drills that were followed by a real restore, which took their place
+    /// in the first table.
     pub failed_restores: [CachedTable<AccountId, ()>; 2],
 }
 
 #[derive(Default)]
 pub struct BackupIndex {
-    /// The start time, and the interval in hours, of the backup configuration that this index was computed from.
+    /// The time at which the backup target was set, and the backup interval in hours, of the configuration that this
+    /// index was computed from.
     pub computed_for_config: Option<(Timestamp, Option<u32>)>,
     /// The time at which each account's backup becomes overdue.
     pub overdue_at: Schedule<AccountId, Timestamp>,
@@ -77,7 +80,7 @@ pub struct BackupIndex {
 pub struct CopyIndex {
     /// The cells that were being drained, or had been drained, when this index was computed.
     pub draining_cells: BTreeSet<CellId>,
-    /// The time at which each copy becomes overdue.
+    /// The time at which each account copy (a standby or a kept copy) becomes overdue.
     pub overdue_at: Schedule<CopyId, Timestamp>,
     pub last_in_sync_at: Schedule<CopyId, Timestamp>,
     /// For each account that can fail over, the cells to which it can do so.

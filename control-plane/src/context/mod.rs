@@ -1,6 +1,7 @@
-//! Shared state for API handlers and controllers: the directory, the cell client, the provisioner and this node's
-//! observations.
+//! Shared state for API handlers and controllers: the directory, the client for the cells' admin API, the provisioner
+//! and this node's observations of the cells.
 
+pub mod backup_progress;
 pub mod cell_monitor;
 pub mod config;
 pub mod controller;
@@ -10,10 +11,9 @@ pub mod endpoint_url;
 pub mod health;
 pub mod observation;
 pub mod outage;
+pub mod per_cell_controller;
 pub mod process_reports;
-pub mod progress;
-pub mod rounds;
-pub mod workers;
+pub mod task_pool;
 
 use crate::{
     cell_client::CellAdminClient, certification::CertificateVerifier, directory::Directory, dispatch::Dispatcher,
@@ -36,14 +36,14 @@ use tokio::sync::Notify;
 pub struct Context {
     pub directory: Directory,
     pub cell_admin: CellAdminClient,
-    pub dispatcher: Dispatcher,
+    pub transfer_dispatcher: Dispatcher,
     pub provisioner: Provisioner,
     pub certificate_verifier: CertificateVerifier,
     pub cell_monitor: CellMonitor,
     pub process_reports: ProcessReportTracker,
     pub headroom_config: HeadroomConfig,
     pub moves_config: MovesConfig,
-    /// Published DNS names; `None` when the configuration has none.
+    /// The configuration of the accounts' DNS names, or `None` if no names are published.
     pub dns_config: Option<Arc<DnsConfig>>,
     pub endpoint_url: Option<EndpointUrlTemplate>,
     pub env: Env,
@@ -55,7 +55,7 @@ pub struct Context {
     pub controller_wakeup: Arc<Notify>,
     /// The background jobs of this node.
     pub job_runner: JobRunner,
-    pub running_backups: progress::RunningBackups,
+    pub running_backups: backup_progress::RunningBackups,
     pub directory_verification: DirectoryVerification,
     pub health: HealthState,
     /// The addresses at which the control plane serves its API.

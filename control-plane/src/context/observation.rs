@@ -1,7 +1,7 @@
 //! Pure functions that summarise the status reports of a cell's nodes, for the code that makes decisions about the
 //! cell.
 
-use crate::limits::{FAILED_REQUESTS_THRESHOLD, FAILING_RATIO_DENOMINATOR};
+use crate::limits::{FAILED_REQUESTS_ONE_IN, FAILED_REQUESTS_THRESHOLD};
 use bulkhead_model::{CellId, text};
 
 /// The observed state of one node.
@@ -35,12 +35,13 @@ pub fn common_build(observations: &[NodeObservation]) -> Result<String, String> 
     }
 }
 
-/// Latest observation of a cell.
+/// The health of a cell, according to its latest observation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CellHealth {
     /// The number of ready nodes in a recent observation.
     ReadyNodes(u64),
-    /// The number of failed requests and of all requests between the last two observations.
+    /// Too many requests failed between the last two observations. Holds the number of failed requests and of all
+    /// requests.
     Failing { failed: u64, total: u64 },
     /// The cell has not been observed recently, possibly because it was not polled.
     Unknown,
@@ -51,7 +52,7 @@ pub enum CellHealth {
 }
 
 impl CellHealth {
-    /// Returns the reason to roll back a change that was applied to this cell, if any. The cell must keep
+    /// Returns the reason to roll back a new build or setting that was applied to this cell, if any. The cell must keep
     /// `min_ready_nodes` nodes ready.
     pub fn rollback_reason(self, cell: &CellId, min_ready_nodes: u64) -> Option<String> {
         match self {
@@ -66,9 +67,10 @@ impl CellHealth {
     }
 }
 
-/// Returns `(failed, total)` if failures are frequent enough for the cell to count as failing.
+/// Returns the request counts `(failed, total)` if failed requests are frequent enough for the cell to count as
+/// failing.
 pub fn failures_if_above_threshold(failed: u64, total: u64) -> Option<(u64, u64)> {
-    // A node updates the two counters separately, so `failed` may briefly be larger.
+    // A node updates its counters of failed and total requests separately, so `failed` may briefly be the larger one.
     let total = total.max(failed);
-    (failed >= FAILED_REQUESTS_THRESHOLD && failed * FAILING_RATIO_DENOMINATOR >= total).then_some((failed, total))
+    (failed >= FAILED_REQUESTS_THRESHOLD && failed * FAILED_REQUESTS_ONE_IN >= total).then_some((failed, total))
 }

@@ -1,11 +1,11 @@
 //! Pure rules that decide from the nodes' reports whether a cell is serving requests.
 //!
-//! A node serves requests only while it can reach a majority, so a cell can be down even though some of its processes
-//! are running.
+//! A node serves requests only while it can reach a majority of the cell's voters, so a cell can be down even though
+//! some of its processes are running.
 
 use bulkhead_model::{CellId, NodeId};
 
-/// A node's report of its own state.
+/// The result of querying a node for its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeReport {
     Serving,
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn cell_without_serving_node_is_down_with_reason_for_each_node() {
-        let cell: CellId = "c1".parse().expect("a label");
+        let cell: CellId = "c1".parse().expect("a valid name");
         let nodes = |reports: [NodeReport; 3]| (1..).map(NodeId).zip(reports).collect::<Vec<_>>();
         let waiting = || NodeReport::WaitingFor(vec!["a majority".into()]);
         assert_eq!(outage_reason(&cell, &nodes([NodeReport::Unreachable, NodeReport::Serving, waiting()])), None);

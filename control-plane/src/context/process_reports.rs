@@ -1,5 +1,5 @@
-//! Stores the latest report of each process: when its TLS certificates expire and, for a router, its S3 address. The
-//! reports are kept in memory only, because processes report to every control plane node once a minute.
+//! Stores the latest report of each process of the fleet: when its TLS certificates expire and, for a router, its S3
+//! address. The reports are kept in memory only, because processes report to every control plane node once a minute.
 
 use crate::limits::{PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX, TLS_REPORT_RETENTION, TLS_REPORTS_MAX};
 use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
@@ -42,7 +42,7 @@ impl ProcessReportTracker {
 
     /// Stores a report, replacing the previous report of the same process.
     pub fn record_report(&self, report: ReportTlsCertificates) {
-        let ReportTlsCertificates { process, mut certificates, s3_address: s3 } = report;
+        let ReportTlsCertificates { process, mut certificates, s3_address } = report;
         certificates.sort_by_key(|certificate| certificate.expires_at);
         certificates.truncate(TLS_CERTIFICATES_PER_PROCESS_MAX);
 
@@ -51,7 +51,7 @@ impl ProcessReportTracker {
         if !(certificates.is_empty() && is_cell_node)
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
-            reports.insert(process, Report { reported_at: self.clock.machine_time(), s3_address: s3, certificates });
+            reports.insert(process, Report { reported_at: self.clock.machine_time(), s3_address, certificates });
         }
     }
 
@@ -71,12 +71,16 @@ impl ProcessReportTracker {
             .collect();
         let latest_reported_at = routers.iter().map(|(reported_at, _)| *reported_at).max().unwrap_or_default();
         let cutoff = latest_reported_at.min(self.clock.machine_time().minus(PROCESS_DOWN_AFTER));
-        routers.into_iter().filter(|(reported_at, _)| *reported_at >= cutoff).map(|(_, s3)| s3).collect()
+        routers
+            .into_iter()
+            .filter(|(reported_at, _)| *reported_at >= cutoff)
+            .map(|(_, s3_address)| s3_address)
+            .collect()
     }
 
-    /// Returns the certificate status of all processes, or `None` if they use no certificates. `nodes` lists the nodes
-    /// of the cells and of the control plane. Reports from unlisted nodes are ignored but kept for a while, because the
-    /// nodes of a new cell start reporting before they are listed.
+    /// Returns the status of the TLS certificates of all processes, or `None` if they use no certificates. `nodes`
+    /// lists the nodes of the cells and of the control plane. Reports from unlisted nodes are ignored but kept for a
+    /// while, because the nodes of a new cell start reporting before they are listed.
     pub fn tls_status(&self, nodes: &BTreeSet<FleetProcess>) -> Option<TlsStatus> {
         self.record_report(ReportTlsCertificates {
             process: self.own_process.clone(),
@@ -160,7 +164,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
     fn node(node: u64) -> FleetProcess {
-        FleetProcess::Node { cell: "c1".parse().expect("a label"), node: NodeId(node) }
+        FleetProcess::Node { cell: "c1".parse().expect("a valid name"), node: NodeId(node) }
     }
 
     fn control_plane() -> FleetProcess {

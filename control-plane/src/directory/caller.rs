@@ -4,7 +4,7 @@ use bulkhead_api::Role;
 
 /// The caller name for work that the control plane starts itself.
 pub const INTERNAL_CALLER: &str = "control-plane";
-/// Name of the admin token from the configuration.
+/// The caller name for the admin token that is set in the control plane's configuration.
 pub const INITIAL_TOKEN_NAME: &str = "admin";
 
 /// An authenticated caller.

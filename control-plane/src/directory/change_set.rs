@@ -2,8 +2,8 @@
 //! audit entries.
 //!
 //! Reads see the state before the command, so a command may write each record at most once. Each audit entry holds the
-//! caller and the record before and after the change. Commands of directory format 1 have no caller, so they leave no
-//! audit entries.
+//! caller (who sent the command) and the record before and after the change. Commands in version 1 of the directory's
+//! format have no caller, so they leave no audit entries.
 
 use super::{
     command::{CommandEnvelope, CommandResult, DirectoryCommand, Rejection, recovery::ImportedRow},
@@ -13,8 +13,8 @@ use super::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
         TokenRecord,
-        deleted_or_lost::WrittenOffAccount,
-        fleet::{FleetRecord, RecoveryHold},
+        disaster_recovery::WrittenOffAccount,
+        fleet::{DirectoryHold, FleetRecord},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         rollout::{BuildProofs, BuildRollout},
@@ -60,10 +60,11 @@ pub struct ChangeSet<'a> {
 }
 
 impl<'a> ChangeSet<'a> {
-    /// Starts a command. Its time is never earlier than that of a previous command.
+    /// Creates an empty change set for a command. The command's time is raised if necessary, so that it is never
+    /// earlier than that of a previous command.
     pub fn new(
         view: &'a dyn StateReader,
-        format: u8,
+        format_version: u8,
         envelope: &CommandEnvelope<impl DirectoryCommand>,
     ) -> Result<Self, StoreError> {
         let mut meta = read::meta(view)?;
@@ -75,7 +76,7 @@ impl<'a> ChangeSet<'a> {
         Ok(Self {
             view,
             meta,
-            format_version: format,
+            format_version,
             skips_derived_restrictions: false,
             counters,
             initial_counters: counters,
@@ -152,8 +153,8 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::WRITTEN_OFF, keys::written_off_bucket(id, name), &());
     }
 
-    /// Stores an account whose number of bucket names changed. The audit log does not cover a tenant's own changes, so
-    /// no entry is added.
+    /// Stores an account without an audit entry. Used when its number of bucket names has changed, because the audit
+    /// log does not cover a tenant's own changes.
     pub fn put_account_without_audit(&mut self, id: AccountId, record: &Account) {
         self.put(keys::ACCOUNTS, keys::account(id), record);
     }
@@ -184,8 +185,8 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Stores a cell whose reserved capacity changed. The audit log records the account that caused the change, so
-    /// there is no entry for the cell.
+    /// Stores a cell without an audit entry. Used when its reserved capacity has changed, because the audit log records
+    /// the account that caused the change instead.
     pub fn put_cell_without_audit(&mut self, id: &CellId, record: &Cell) {
         self.put(keys::CELLS, keys::cell(id), record);
     }
@@ -355,8 +356,8 @@ impl<'a> ChangeSet<'a> {
         self.delete(keys::PENDING, item.encode());
     }
 
-    /// Publishes a change to routers under the next version, and deletes the change that falls out of the retention
-    /// window.
+    /// Publishes a change to routers under the next routing version, and deletes the change that is no longer among the
+    /// newest [`ROUTING_CHANGES_KEPT`].
     pub fn publish_routing_change(&mut self, change: &routing::RoutingChange) {
         self.meta.routing_version += 1;
         let version = self.meta.routing_version;
@@ -374,8 +375,8 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Starts an operation, and deletes the operation that falls out of the retention window unless it is still
-    /// running.
+    /// Starts an operation (a progress record) and returns its id. Also deletes the operation that is no longer among
+    /// the newest [`OPERATIONS_KEPT`], unless it is still running.
     pub fn start_operation(&mut self, kind: OperationKind, target: String, step: &str) -> Result<u64, StoreError> {
         self.add_operation(kind, target, step, OperationState::Running)
     }
@@ -398,13 +399,13 @@ impl<'a> ChangeSet<'a> {
         state: OperationState,
     ) -> Result<u64, StoreError> {
         self.counters.last_operation_id += 1;
-        let number = self.counters.last_operation_id;
+        let operation_id = self.counters.last_operation_id;
         let now = self.command_time();
         let steps = vec![OperationStep { at: now, description: step.into() }];
         let record = OperationRecord { kind, target, state, steps, started_at: now, started_by: self.caller() };
-        self.put(keys::OPERATIONS, keys::numbered_record(number), &record);
+        self.put(keys::OPERATIONS, keys::numbered_record(operation_id), &record);
 
-        if let Some(expired) = number.checked_sub(OPERATIONS_KEPT).filter(|&expired| expired > 0) {
+        if let Some(expired) = operation_id.checked_sub(OPERATIONS_KEPT).filter(|&expired| expired > 0) {
             let is_finished =
                 read::operation(self.view, expired)?.is_some_and(|old| old.state != OperationState::Running);
             if is_finished {
@@ -412,18 +413,18 @@ impl<'a> ChangeSet<'a> {
             }
         }
 
-        Ok(number)
+        Ok(operation_id)
     }
 
     /// Adds a step to an operation. A finished operation does not change.
     pub fn update_operation(
         &mut self,
-        number: Option<u64>,
+        operation_id: Option<u64>,
         step: Option<String>,
         state: OperationState,
     ) -> Result<(), StoreError> {
-        let Some(number) = number else { return Ok(()) };
-        let existing = read::operation(self.view, number)?;
+        let Some(operation_id) = operation_id else { return Ok(()) };
+        let existing = read::operation(self.view, operation_id)?;
         let Some(mut record) = existing.filter(|record| record.state == OperationState::Running) else { return Ok(()) };
         if let Some(description) =
             step.filter(|description| record.steps.last().is_none_or(|last| last.description != *description))
@@ -435,11 +436,12 @@ impl<'a> ChangeSet<'a> {
         }
 
         record.state = state;
-        self.put(keys::OPERATIONS, keys::numbered_record(number), &record);
+        self.put(keys::OPERATIONS, keys::numbered_record(operation_id), &record);
         Ok(())
     }
 
-    /// Stores a new request under its idempotency key, and deletes the request that falls out of the retention window.
+    /// Stores a new request under its idempotency key, and deletes the request that is no longer among the newest
+    /// [`IDEMPOTENCY_KEYS_KEPT`].
     pub fn start_idempotent_request(&mut self, key: String, request_digest: String) -> Result<(), StoreError> {
         self.counters.idempotent_request_count += 1;
         let number = self.counters.idempotent_request_count;
@@ -474,22 +476,22 @@ impl<'a> ChangeSet<'a> {
         }
     }
 
-    pub fn put_or_delete_hold(&mut self, hold: Option<&RecoveryHold>) -> Result<(), StoreError> {
-        self.audit_change("hold of the recovery".into(), read::recovery_hold(self.view)?.as_ref(), hold);
+    pub fn put_or_delete_hold(&mut self, hold: Option<&DirectoryHold>) -> Result<(), StoreError> {
+        self.audit_change("hold of the recovery".into(), read::directory_hold(self.view)?.as_ref(), hold);
         self.put_or_delete_meta(keys::HOLD_KEY.into(), hold);
         Ok(())
     }
 
-    /// Puts the directory on hold, which blocks deletions, until an operator has reviewed the changes that a revoked
-    /// token made. Routers continue to receive the routing table.
-    pub fn hold_for_review(&mut self) -> Result<(), StoreError> {
-        if read::recovery_hold(self.view)?.is_none() {
-            self.put_or_delete_hold(Some(&RecoveryHold { awaited_cells: BTreeSet::new() }))?;
+    /// Puts the directory on hold, which blocks deletions, until an operator has reviewed the changes that were made
+    /// with a revoked API token. Routers continue to receive the routing table.
+    pub fn hold_for_token_misuse_review(&mut self) -> Result<(), StoreError> {
+        if read::directory_hold(self.view)?.is_none() {
+            self.put_or_delete_hold(Some(&DirectoryHold { awaited_cells: BTreeSet::new() }))?;
         }
         Ok(())
     }
 
-    /// Adds an audit entry that has no before and after records.
+    /// Adds an audit entry that names an action and its target, but holds no record of the state before or after it.
     pub fn audit_action(&mut self, audit_action_name: String, target: String) {
         self.audit_action_name = audit_action_name;
         self.audit_command(target);

@@ -7,12 +7,12 @@ use super::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
         TokenRecord,
-        backups::{BackupConfig, BackupTargetChangedAt, ScheduleChangedAt},
-        deleted_or_lost::{
+        backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt},
+        disaster_recovery::{
             LastFreshnessMarker, ReservedBucketName, StoredRestrictions, StoredTombstone, WrittenOffAccount,
             WrittenOffCell,
         },
-        fleet::{FleetRecord, RecoveryHold},
+        fleet::{DirectoryHold, FleetRecord},
         generation::VersionGeneration,
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
@@ -37,8 +37,8 @@ pub const V4: u8 = 4;
 pub const V5: u8 = 5;
 /// Added the command that restarts a node replacement whose new node has failed.
 pub const V6: u8 = 6;
-/// Added the fleet's identity, recovery from cells, reservations that are separate from limits, lost cells, and
-/// undeleting accounts.
+/// Added the fleet's identity, recovery of the directory from the cells, capacity reservations that are separate from
+/// limits, written-off cells, and undeleting accounts.
 pub const V7: u8 = 7;
 /// Added audit entries for changes in cells, revoking the initial admin token, and the results of probes.
 pub const V8: u8 = 8;
@@ -48,10 +48,10 @@ pub const V9: u8 = 9;
 pub const V10: u8 = 10;
 /// Added standbys, failovers and backups of accounts.
 pub const V11: u8 = 11;
-/// Added tombstones, the routers' ACME state, and the records that protect data during failovers, restores and
-/// recoveries.
+/// Added tombstones, the state with which routers obtain TLS certificates through ACME, and the records that protect
+/// data during failovers, restores and recoveries.
 pub const V12: u8 = 12;
-/// Added restrictions, and the bucket names that written-off accounts reserve.
+/// Added restrictions, and the bucket names that stay reserved for written-off accounts.
 pub const V13: u8 = 13;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V13;
@@ -89,14 +89,14 @@ records! {
     BackupConfig => "plan of backups";
     V12;
     VersionGeneration => "generation",
-    RecoveryHold => "hold of a recovery",
+    DirectoryHold => "hold of a recovery",
     StoredTombstone => "tombstone";
     V13;
     StoredRestrictions => "restrictions",
     LastFreshnessMarker => "a checkpoint",
     WrittenOffCell => "written-off cell",
     BackupTargetChangedAt => "time of the backup target",
-    ScheduleChangedAt => "last stop of backups",
+    BackupScheduleChangedAt => "last stop of backups",
     ReservedBucketName => "reserved bucket name";
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     caller,
-    changes::{AccountWatch, CachedTable, ChangeListeners, ChangeTracker},
+    change_tracking::{AccountWatch, CachedTable, ChangeListeners, ChangeTracker},
     command::{CommandOutcome, CommandResult, DisasterRecoveryCommand, Proposal, Rejection},
     format, keys, read,
     record::Cell,
@@ -67,8 +67,8 @@ impl Directory {
         self.replica.format_version() >= version
     }
 
-    /// Waits until the group's format version is at least `version`. A new group, or one whose last member was just
-    /// upgraded, reaches it within a second.
+    /// Waits until the format version that all control plane nodes can read is at least `version`, or until `deadline`.
+    /// A new Raft group, or one whose last member was just upgraded, reaches it within a second.
     async fn wait_for_format(&self, version: u8, deadline: Instant) {
         while self.replica.format_version() < version && self.env.clock.now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -151,15 +151,15 @@ impl Directory {
         self.cell_cache.lock().get(self)
     }
 
-    /// Returns the items that controllers must still complete, from the local replica. They are cached, because a scan
-    /// would have to skip over many recently deleted entries.
+    /// Returns the changes that controllers must still complete in the cells, from the local replica. They are cached,
+    /// because a scan would have to skip over many recently deleted entries.
     pub fn local_pending_items(&self) -> Result<Vec<keys::PendingItem>, StoreError> {
         Ok(self.pending_item_cache.lock().get(self)?.keys().cloned().collect())
     }
 
     /// Watches an account's record, deletion, move, copies, failovers, backups, restores and tombstones. Also watches
-    /// the nodes, state and drain of every cell, the backup configuration and the recovery's hold. Create the watch
-    /// before reading any of them.
+    /// the nodes, state and drain of every cell, the backup configuration and whether the directory is on hold. Create
+    /// the watch before reading any of them.
     pub fn watch_account(&self, account: AccountId) -> AccountWatch {
         AccountWatch::new(Arc::clone(&self.listeners), account)
     }

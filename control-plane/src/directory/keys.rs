@@ -28,20 +28,20 @@ pub const ROUTING_CHANGES: StateColumnFamily = family(5, "changes");
 /// - [`host`] and [`removed_host`] → the records of [`super::record::hosts`]
 /// - [`invitation`] → [`crate::hosts::record::Invitation`]
 pub const META: StateColumnFamily = family(6, "meta");
-/// Item that a controller must finish ([`PendingItem`]) → nothing. The entry exists exactly as long as the item is
-/// pending.
+/// A change that a controller must still complete in a cell ([`PendingItem`]) → nothing. The entry exists exactly as
+/// long as the change is pending.
 pub const PENDING: StateColumnFamily = family(7, "unsettled");
 
 /// Cell id → [`super::record::CertificateRecord`].
 pub const CERTIFICATES: StateColumnFamily = family(8, "certificates");
 /// Name of an anti-affinity group, a zero byte, cell id → nothing: the group has an account in that cell.
 pub const ANTI_AFFINITY: StateColumnFamily = family(9, "apart");
-/// Number (8 bytes, big-endian) → [`super::record::OperationRecord`].
+/// Operation id (8 bytes, big-endian) → [`super::record::OperationRecord`].
 pub const OPERATIONS: StateColumnFamily = family(10, "operations");
 /// Number (8 bytes, big-endian) → [`super::record::AuditRecord`]; the last [`crate::limits::AUDIT_ENTRIES_KEPT`] of
 /// them.
 pub const AUDIT: StateColumnFamily = family(11, "audit");
-/// Name → [`super::record::TokenRecord`].
+/// Name of an API token → [`super::record::TokenRecord`].
 pub const TOKENS: StateColumnFamily = family(12, "tokens");
 /// Two kinds of rows, for the last [`crate::limits::IDEMPOTENCY_KEYS_KEPT`] requests:
 /// - the byte `k` and an idempotency key → [`super::record::IdempotentRequest`]
@@ -49,10 +49,10 @@ pub const TOKENS: StateColumnFamily = family(12, "tokens");
 ///   request
 pub const IDEMPOTENT_REQUESTS: StateColumnFamily = family(13, "idempotent");
 
-/// Name → [`crate::settings::record::SettingRecord`].
+/// Name of a setting → [`crate::settings::record::SettingRecord`].
 pub const SETTINGS: StateColumnFamily = family(14, "settings");
 
-/// Hash → [`super::record::BlueprintRecord`].
+/// Hash of a blueprint → [`super::record::BlueprintRecord`].
 pub const BLUEPRINTS: StateColumnFamily = family(15, "blueprints");
 
 /// Account id (8 bytes, big-endian) → [`crate::accounts::record::SoftDeletion`]. The entry exists exactly while the
@@ -60,7 +60,7 @@ pub const BLUEPRINTS: StateColumnFamily = family(15, "blueprints");
 pub const DELETIONS: StateColumnFamily = family(16, "deletions");
 
 /// Accounts that were lost with their cell. There are two kinds of rows:
-/// - account id (8 bytes, big-endian) → [`super::record::deleted_or_lost::WrittenOffAccount`]
+/// - account id (8 bytes, big-endian) → [`super::record::disaster_recovery::WrittenOffAccount`]
 /// - account id and a bucket name → nothing: the account owned that bucket
 pub const WRITTEN_OFF: StateColumnFamily = family(17, "written-off");
 
@@ -96,7 +96,7 @@ pub const SETTINGS_VERSION_KEY: &[u8] = b"settings";
 pub const FLEET_RECORD_KEY: &[u8] = b"fleet";
 /// The key of [`super::record::generation::VersionGeneration`] in [`META`].
 pub const GENERATION_KEY: &[u8] = b"generation";
-/// Key of [`super::record::fleet::RecoveryHold`] in [`META`].
+/// Key of [`super::record::fleet::DirectoryHold`] in [`META`].
 pub const HOLD_KEY: &[u8] = b"hold";
 /// Prefix of the keys of [`tombstone`].
 pub const TOMBSTONE_PREFIX: &str = "tombstone/";
@@ -121,7 +121,7 @@ pub const WRITTEN_OFF_CELL_PREFIX: &str = "written-off-cell/";
 /// Prefixes of the keys of [`failover`] and [`unsent_writes`].
 pub const FAILOVER_PREFIX: &str = "failover/";
 pub const UNSENT_WRITES_PREFIX: &str = "unsent/";
-/// The key in [`META`] of the backup configuration. The prefixes that follow are for [`account_key_with_prefix`]: an
+/// The key in [`META`] of the backup configuration. The three prefixes that follow are for [`account_record_key`]: an
 /// account's backups, its running restore, and its last finished restore.
 pub const BACKUP_CONFIG_KEY: &[u8] = b"backups";
 pub const BACKUP_PREFIX: &str = "backup/";
@@ -129,11 +129,12 @@ pub const RUNNING_RESTORE_PREFIX: &str = "restoring/";
 pub const FINISHED_RESTORE_PREFIX: &str = "restored/";
 /// The key in [`META`] of [`super::record::backups::BackupTargetChangedAt`].
 pub const BACKUP_TARGET_CHANGED_KEY: &[u8] = b"target-changed";
-/// The keys in [`META`] of [`super::record::backups::ScheduleChangedAt`].
+/// The keys in [`META`] of the times at which scheduled backups were last enabled and disabled
+/// ([`super::record::backups::BackupScheduleChangedAt`]).
 pub const BACKUPS_STARTED_KEY: &[u8] = b"started-backups";
 pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
-/// Prefix of the key that preserves an account's last restore drill after a real restore has overwritten it in
-/// [`FINISHED_RESTORE_PREFIX`]. Since directory format 12.
+/// Prefix of the key under which the result of an account's last restore drill is kept, once a real restore has
+/// replaced it under [`FINISHED_RESTORE_PREFIX`]. Since directory format 12.
 pub const PRESERVED_DRILL_PREFIX: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
 pub const HOST_PREFIX: &str = "host/";
@@ -149,7 +150,7 @@ const fn family(index: u8, name: &'static str) -> StateColumnFamily {
     StateColumnFamily { index, name, has_large_values: false }
 }
 
-/// Key of an account.
+/// Key of an account's record.
 pub fn account(account: AccountId) -> Vec<u8> {
     account.value().to_be_bytes().to_vec()
 }
@@ -160,27 +161,27 @@ pub fn written_off_bucket(account: AccountId, bucket: &str) -> Vec<u8> {
 }
 
 /// Key in [`META`] of the
-/// [`super::record::deleted_or_lost::StoredRestrictions`] of an account, or of the fleet if `account` is `None`.
+/// [`super::record::disaster_recovery::StoredRestrictions`] of an account, or of the fleet if `account` is `None`.
 pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
     account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS_PREFIX}{account}").into())
 }
 
-/// Key of `super::record::deleted_or_lost::ReservedBucketName` in `META`.
+/// Key of `super::record::disaster_recovery::ReservedBucketName` in `META`.
 pub fn reserved_bucket_name(bucket: &str) -> Vec<u8> {
     format!("{RESERVED_NAME_PREFIX}{bucket}").into()
 }
 
-/// Key in `META` that marks a standby whose cell was written off, until an operator replaces or removes it.
+/// Key in `META` that marks a standby whose cell was written off, until an operator replaces or removes the standby.
 pub fn lost_standby(account: AccountId, cell: &CellId) -> Vec<u8> {
     format!("{LOST_STANDBY_PREFIX}{account}/{cell}").into()
 }
 
-/// Key of `super::record::deleted_or_lost::WrittenOffCell` in `META`.
+/// Key of `super::record::disaster_recovery::WrittenOffCell` in `META`.
 pub fn written_off_cell(cell: &CellId) -> Vec<u8> {
     format!("{WRITTEN_OFF_CELL_PREFIX}{cell}").into()
 }
 
-/// Key of `super::record::deleted_or_lost::LastFreshnessMarker` in `META`.
+/// Key of `super::record::disaster_recovery::LastFreshnessMarker` in `META`.
 pub fn freshness_marker(cell: &CellId) -> Vec<u8> {
     format!("checkpoint/{cell}").into()
 }
@@ -190,12 +191,12 @@ pub fn expelled_node(cell: &CellId, node: bulkhead_model::NodeId) -> Vec<u8> {
     format!("expelled-node/{cell}/{node}").into()
 }
 
-/// Key of an access key.
+/// Key of an access key's record.
 pub fn access_key(access_key: &AccessKeyId) -> Vec<u8> {
     access_key.as_str().into()
 }
 
-/// Key of a cell.
+/// Key of a cell's record.
 pub fn cell(cell: &CellId) -> Vec<u8> {
     cell.as_str().into()
 }
@@ -246,11 +247,11 @@ pub fn unsent_writes(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
 }
 
 /// Key in [`META`] of an account's backup or restore record. `prefix` selects the kind of record.
-pub fn account_key_with_prefix(prefix: &str, account: AccountId) -> Vec<u8> {
+pub fn account_record_key(prefix: &str, account: AccountId) -> Vec<u8> {
     format!("{prefix}{account}").into()
 }
 
-/// Key in [`META`] of the [`super::record::deleted_or_lost::StoredTombstone`] with this storage key.
+/// Key in [`META`] of the [`super::record::disaster_recovery::StoredTombstone`] with this storage key.
 pub fn tombstone(storage_key: &str) -> Vec<u8> {
     format!("{TOMBSTONE_PREFIX}{storage_key}").into()
 }
@@ -260,7 +261,7 @@ pub fn drain(cell: &CellId) -> Vec<u8> {
     format!("{DRAIN_PREFIX}{cell}").into()
 }
 
-/// Key in [`META`] of the state of an ACME certificate.
+/// Key in [`META`] of the state of a TLS certificate that routers obtain through ACME.
 pub fn acme(id: &str) -> Vec<u8> {
     format!("{ACME_PREFIX}{id}").into()
 }

@@ -1,5 +1,6 @@
-//! The transfer workers that are connected to this leader, with their jobs and their undelivered orders to start, renew
-//! or stop jobs. This state is kept only in memory, so a new leader restarts all jobs.
+//! The transfer workers that are connected to this control plane node while it is the leader, with their jobs and their
+//! undelivered orders. An order tells a worker to start a job, to stop it, or to use renewed tickets for it. This state
+//! is kept only in memory, so a new leader restarts all jobs.
 
 use crate::{
     directory::record::workers::WorkerRecord,
@@ -42,11 +43,11 @@ pub struct WorkerConnection {
     /// The id of the process that had this worker name before. Its polls are rejected, so that two workers with the
     /// same name do not displace each other forever.
     replaced_instance_id: Option<u64>,
-    queue: Mutex<Queue>,
+    state: Mutex<ConnectionState>,
     order_queued: Notify,
 }
 
-struct Queue {
+struct ConnectionState {
     last_poll_at: Instant,
     acknowledged_count: u64,
     orders: VecDeque<JobOrder>,
@@ -99,7 +100,7 @@ impl WorkerConnections {
             record: WorkerRecord { region, admin_address: admin, build, down_since: None },
             instance_id,
             replaced_instance_id,
-            queue: Mutex::new(Queue {
+            state: Mutex::new(ConnectionState {
                 last_poll_at,
                 acknowledged_count: 0,
                 orders: VecDeque::new(),
@@ -120,8 +121,9 @@ impl WorkerConnections {
         self.state.send_if_modified(|state| {
             let before = (state.workers.len(), state.is_reconnect_grace_over);
             state.workers.retain(|_, connection| {
-                let queue = connection.queue.lock();
-                now < queue.last_poll_at + WORKER_DOWN_TIMEOUT && queue.orders.len() < ORDERS_QUEUED_MAX
+                let connection_state = connection.state.lock();
+                now < connection_state.last_poll_at + WORKER_DOWN_TIMEOUT
+                    && connection_state.orders.len() < ORDERS_QUEUED_MAX
             });
             state.is_reconnect_grace_over = is_reconnect_grace_over;
             before != (state.workers.len(), is_reconnect_grace_over)
@@ -138,10 +140,10 @@ impl WorkerConnections {
 
 impl WorkerConnection {
     fn acknowledge(&self, received_order_count: u64, now: Instant) {
-        let mut queue = self.queue.lock();
-        queue.last_poll_at = now;
-        while queue.acknowledged_count < received_order_count && queue.orders.pop_front().is_some() {
-            queue.acknowledged_count += 1;
+        let mut state = self.state.lock();
+        state.last_poll_at = now;
+        while state.acknowledged_count < received_order_count && state.orders.pop_front().is_some() {
+            state.acknowledged_count += 1;
         }
     }
 
@@ -149,7 +151,7 @@ impl WorkerConnection {
     pub async fn wait_for_orders(&self) -> Vec<JobOrder> {
         loop {
             let order_queued = self.order_queued.notified();
-            let orders: Vec<_> = self.queue.lock().orders.iter().take(ORDERS_PER_POLL).cloned().collect();
+            let orders: Vec<_> = self.state.lock().orders.iter().take(ORDERS_PER_POLL).cloned().collect();
             if !orders.is_empty() {
                 return orders;
             }
@@ -158,15 +160,16 @@ impl WorkerConnection {
     }
 
     pub(super) fn send(&self, order: JobOrder) {
-        self.queue.lock().orders.push_back(order);
+        self.state.lock().orders.push_back(order);
         self.order_queued.notify_waiters();
     }
 
-    /// Passes reports to their jobs. Ignores outdated reports, and those of jobs that this worker no longer has.
+    /// Passes the worker's reports to the jobs that they concern. Ignores outdated reports, and those of jobs that this
+    /// worker no longer has.
     pub fn deliver_reports(&self, reports: JobReports) {
-        let queue = self.queue.lock();
-        for (job, new_state) in reports {
-            let Some(state) = queue.jobs.get(&job) else { continue };
+        let connection_state = self.state.lock();
+        for (job_id, new_state) in reports {
+            let Some(state) = connection_state.jobs.get(&job_id) else { continue };
             if state.borrow().as_ref().is_none_or(|old_state| old_state.sequence() < new_state.sequence()) {
                 state.send_replace(Some(new_state));
             }
@@ -174,24 +177,24 @@ impl WorkerConnection {
     }
 
     pub fn job_count(&self) -> usize {
-        self.queue.lock().jobs.len()
+        self.state.lock().jobs.len()
     }
 
-    pub(super) fn assign(&self, job: u64, state: watch::Sender<Option<JobState>>) -> Assignment<'_> {
-        self.queue.lock().jobs.insert(job, state);
-        Assignment { connection: self, job }
+    pub(super) fn assign(&self, job_id: u64, state: watch::Sender<Option<JobState>>) -> Assignment<'_> {
+        self.state.lock().jobs.insert(job_id, state);
+        Assignment { connection: self, job_id }
     }
 }
 
 /// A guard for the assignment of a job to a worker. Dropping it tells the worker to stop the job.
 pub(super) struct Assignment<'c> {
     connection: &'c WorkerConnection,
-    job: u64,
+    job_id: u64,
 }
 
 impl Drop for Assignment<'_> {
     fn drop(&mut self) {
-        self.connection.queue.lock().jobs.remove(&self.job);
-        self.connection.send(JobOrder::Stop { job: self.job });
+        self.connection.state.lock().jobs.remove(&self.job_id);
+        self.connection.send(JobOrder::Stop { job: self.job_id });
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the data path of transfers on workers. Controllers start [`Job`]s and act on their reports.
+//! Runs the data copying of moves, standbys, backups and replication on transfer workers. Controllers start [`Job`]s
+//! and act on their reports.
 //!
 //! ```text
 //!  controller ─► Job ─► supervise ─► connections ◄═ polls, reports ═ worker ─► execute ─► Task
@@ -6,13 +7,13 @@
 //!
 //! The worker and its tasks are in [`bulkhead_worker`]. This module must not depend on what any task does.
 
-mod choose;
 pub mod connections;
 mod supervise;
 #[cfg(test)]
 mod tests;
+mod worker_selection;
 
-pub use choose::ControlPlaneLocation;
+pub use worker_selection::ControlPlaneLocation;
 
 use crate::{
     cell_client::{CellAdminClient, tickets::TransferAccess},
@@ -94,7 +95,7 @@ impl Dispatcher {
     }
 }
 
-/// A task on a worker. Dropping the job tells the worker to stop, but does not wait for that.
+/// The execution of one task on a worker. Dropping the job tells the worker to stop, but does not wait for that.
 pub struct Job<T> {
     runner: Arc<JobRunner>,
     /// The mutex only makes the job `Sync`.
@@ -110,8 +111,8 @@ pub enum JobUpdate<R> {
 }
 
 impl<T: Task> Job<T> {
-    /// Runs the job only on the built-in worker, in the leader's process. Required if the task contains a key that
-    /// could not be encrypted for transport because its cell runs an older build.
+    /// Runs the job only on the built-in worker, in the leader's process. Required if the task contains an encryption
+    /// key that could not be encrypted for transport because the key's cell runs an older build.
     #[must_use]
     pub fn require_built_in_worker(mut self) -> Self {
         Arc::make_mut(&mut self.runner).is_built_in_only = true;

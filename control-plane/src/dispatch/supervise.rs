@@ -3,8 +3,8 @@
 
 use super::{
     Dispatcher, NO_WORKER_ERROR_PREFIX,
-    choose::{DeclinedWorkers, JobTopology},
     connections::{ConnectionTable, WorkerConnection},
+    worker_selection::{DeclinedWorkers, JobTopology},
 };
 use crate::{
     cell_client::tickets::TransferAccess,
@@ -40,11 +40,11 @@ enum JobLocation {
     /// The job has no tickets, because a cell's build does not support them or because the job requires the built-in
     /// worker. Only the leader's built-in worker can run it.
     BuiltInWithoutTickets,
-    /// This leader is new, and a suitable worker has not connected yet.
+    /// This control plane node has just become leader, and a suitable worker has not connected to it yet.
     AwaitingWorker,
 }
 
-struct Watches {
+struct ChangeWatches {
     directory: AccountWatch,
     workers: watch::Receiver<ConnectionTable>,
 }
@@ -58,7 +58,7 @@ impl JobRunner {
     pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
         let mut watches =
-            Watches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
+            ChangeWatches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
         let mut declined = DeclinedWorkers::new();
         loop {
             let topology = self.topology()?;
@@ -118,7 +118,8 @@ impl JobRunner {
             cells.push((region, addresses));
         }
 
-        // An account that is being restored, or was recovered from its cell, has no recorded regions.
+        // An account that is being restored, or whose record was rebuilt from its cell when the directory was
+        // recovered, has no recorded regions.
         let recorded_regions =
             read::account(&view, self.account).map_err(transient_failure)?.map(|account| account.allowed_regions);
         let cell_regions = || cells.iter().map(|(region, _)| region.clone()).collect();
@@ -160,7 +161,7 @@ impl JobRunner {
     fn choose_location(
         &self,
         topology: &JobTopology,
-        watches: &Watches,
+        watches: &ChangeWatches,
         declined: &DeclinedWorkers,
     ) -> Result<JobLocation, CodedFailure> {
         let Dispatcher { control_plane_location, directory, .. } = &self.dispatcher;
@@ -197,12 +198,12 @@ impl JobRunner {
     }
 
     /// Waits until the job must be restarted, because its cells or the choice of worker have changed. Only long-running
-    /// background jobs (`runs_without_leader`) move when a better worker appears. The others are short or would lose
-    /// work, so they stay on their worker while it is connected.
+    /// background jobs (those that continue while the control plane has no leader) are reassigned when a better worker
+    /// appears. The others are short or would lose work, so they stay on their worker while it is connected.
     async fn wait_until_restart_needed(
         &self,
         (topology, location): (&JobTopology, &JobLocation),
-        watches: &mut Watches,
+        watches: &mut ChangeWatches,
         declined: &DeclinedWorkers,
     ) -> Result<(), CodedFailure> {
         let is_pinned = !self.kind.runs_without_leader;
@@ -252,12 +253,12 @@ impl JobRunner {
             JobLocation::AwaitingWorker => std::future::pending().await,
             JobLocation::Worker(worker) => {
                 self.increment_job_metric("process");
-                let job = env.rng.u64();
+                let job_id = env.rng.u64();
                 let kind = self.kind.name.to_owned();
-                let _assignment = worker.assign(job, sender);
+                let _assignment = worker.assign(job_id, sender);
                 let sent_at = Some(env.clock.wall_time());
                 worker.send(JobOrder::Start {
-                    job,
+                    job: job_id,
                     kind,
                     task,
                     cells: cell_accesses,
@@ -268,7 +269,7 @@ impl JobRunner {
                 tokio::select! {
                     biased;
                     result = self.forward_reports(states) => result,
-                    never = self.renew_tickets(topology, worker, job) => match never {},
+                    never = self.renew_tickets(topology, worker, job_id) => match never {},
                 }
             }
             JobLocation::BuiltIn | JobLocation::BuiltInWithoutTickets => {
@@ -289,8 +290,9 @@ impl JobRunner {
 
         let mut cell_clients = Vec::new();
         for TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
-            // Decide once, from `location`, whether secrets are encrypted for the peer cell. A cell may finish its
-            // upgrade during this loop, and both clients must use the same key.
+            // Decide once, from `location`, whether the secrets that one cell sends are encrypted with the public key
+            // of the other (its peer). A cell may finish its upgrade during this loop, and the clients of both cells
+            // must use the same key.
             let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
             let cell_client = self.dispatcher.cell_admin.transfer_client_for_peer(cell, *account, peer).await;
             cell_clients.push(cell_client.map_err(transient_failure)?);
@@ -330,14 +332,14 @@ impl JobRunner {
         Err(transient_failure("the control plane is stopping").into())
     }
 
-    async fn renew_tickets(&self, topology: &JobTopology, worker: &WorkerConnection, job: u64) -> Infallible {
+    async fn renew_tickets(&self, topology: &JobTopology, worker: &WorkerConnection, job_id: u64) -> Infallible {
         let mut pause = TICKET_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
             let unsupported = || transient_failure("a cell no longer supports tickets");
             pause = match self.issue_tickets(topology).await.and_then(|cells| cells.ok_or_else(unsupported)) {
                 Ok(cells) => {
-                    worker.send(JobOrder::Renew { job, cells });
+                    worker.send(JobOrder::Renew { job: job_id, cells });
                     TICKET_RENEWAL_INTERVAL
                 }
                 Err(failure) => {

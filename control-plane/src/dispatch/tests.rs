@@ -38,7 +38,8 @@ const WORKER_TOKEN: &str = "worker-worker-worker-worker-worker-worker";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TASK_KINDS: &[TaskKind] = &[TaskKind::for_task::<IdentifyWorker>()];
 
-/// A task that reports its worker's wall clock, which the tests set to the worker's number, and never finishes.
+/// A task that never finishes, and that reports its worker's wall-clock time. The tests set each worker's clock to the
+/// worker's number, so the report identifies the worker.
 #[derive(Clone, Serialize, Deserialize)]
 struct IdentifyWorker;
 
@@ -110,7 +111,7 @@ impl TestFleet {
             .await
             .expect("a valid configuration");
         let wait_for_connection = async {
-            while self.fixture.cx.dispatcher.connections.get(&name).is_none() {
+            while self.fixture.cx.transfer_dispatcher.connections.get(&name).is_none() {
                 tokio::task::yield_now().await;
             }
         };
@@ -121,15 +122,15 @@ impl TestFleet {
     fn job(&self, cells: &[&str]) -> Job<IdentifyWorker> {
         let account = AccountId::PROBE;
         let access = |cell: &&str| TransferAccess {
-            cell: cell.parse().expect("a label"),
+            cell: cell.parse().expect("a valid name"),
             account,
             grant: TicketGrant::ReadChunksForRepair,
             peer_cell: None,
         };
-        self.fixture.cx.dispatcher.create_job(account, cells.iter().map(access).collect(), IdentifyWorker)
+        self.fixture.cx.transfer_dispatcher.create_job(account, cells.iter().map(access).collect(), IdentifyWorker)
     }
 
-    fn built_in_worker_update(&self) -> Result<JobUpdate<u64>, TransferFailure> {
+    fn update_expected_from_built_in_worker(&self) -> Result<JobUpdate<u64>, TransferFailure> {
         Ok(JobUpdate::Progress(self.fixture.cx.env.clock.wall_time().0))
     }
 }
@@ -138,7 +139,7 @@ impl TestFleet {
 async fn job_runs_in_allowed_region_and_prefers_target_region() {
     let fleet = TestFleet::start().await;
     let mut job = fleet.job(&["c1", "c2"]);
-    assert_eq!(job.next_update().await, fleet.built_in_worker_update());
+    assert_eq!(job.next_update().await, fleet.update_expected_from_built_in_worker());
     fleet.add_worker(1, "us-east-1", TASK_KINDS).await;
     assert_eq!(timeout(TIMEOUT, job.next_update()).await, Ok(Ok(JobUpdate::Progress(1))));
 
@@ -150,7 +151,10 @@ async fn job_runs_in_allowed_region_and_prefers_target_region() {
     fleet.add_worker(2, "eu", TASK_KINDS).await;
     assert_eq!(fleet.job(&["c2", "c1"]).next_update().await, Ok(JobUpdate::Progress(1)));
     assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(2)));
-    assert_eq!(fleet.job(&["c1"]).require_built_in_worker().next_update().await, fleet.built_in_worker_update());
+    assert_eq!(
+        fleet.job(&["c1"]).require_built_in_worker().next_update().await,
+        fleet.update_expected_from_built_in_worker()
+    );
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::{
     cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::{Context, controller::Controller},
     directory::{
-        changes::ChangeTracker,
+        change_tracking::ChangeTracker,
         command::{hosts::HostCommand, workers::WorkerCommand},
         keys, read,
         record::Cell,
@@ -14,7 +14,7 @@ use crate::{
         ProvisionError,
         hosts::{
             HostProvisioner,
-            restart_permits::{FleetState, PermitDecision, is_process_ready},
+            maintenance::{FleetState, MaintenanceDecision, is_process_ready},
             rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost},
         },
     },
@@ -33,10 +33,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 pub struct HostController {
     cx: Context,
     host_provisioner: Arc<HostProvisioner>,
-    /// The version of the in-memory host index, and the number of changes to the hosts' reports, at the last pass that
+    /// The version of the cached host records, and the number of changes to the hosts' reports, at the last pass that
     /// found nothing to do.
-    idle_revision: Option<(u64, u64)>,
-    worker_tracker: ChangeTracker,
+    revision_when_idle: Option<(u64, u64)>,
+    worker_record_tracker: ChangeTracker,
 }
 
 impl HostController {
@@ -44,8 +44,8 @@ impl HostController {
         Self {
             cx,
             host_provisioner,
-            idle_revision: None,
-            worker_tracker: ChangeTracker::new(keys::META, keys::WORKER_PREFIX),
+            revision_when_idle: None,
+            worker_record_tracker: ChangeTracker::new(keys::META, keys::WORKER_PREFIX),
         }
     }
 }
@@ -57,7 +57,8 @@ impl Job for HostController {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.cx;
         let host_provisioner = &*self.host_provisioner;
-        // Wait until the local replica is up to date, so that the in-memory host index includes every committed change.
+        // Wait until the local replica of the directory is up to date, so that the cached host records include every
+        // committed change.
         drop(cx.directory.linearizable_view().await?);
 
         let host_index = host_provisioner.index()?;
@@ -68,11 +69,11 @@ impl Job for HostController {
         }
 
         let revision = (host_index.version, host_provisioner.reports.change_count());
-        if self.worker_tracker.take_changed(&cx.directory) || self.idle_revision != Some(revision) {
-            self.idle_revision = None;
-            let is_idle = advance_restart_permits(cx, host_provisioner).await?;
+        if self.worker_record_tracker.take_has_changed(&cx.directory) || self.revision_when_idle != Some(revision) {
+            self.revision_when_idle = None;
+            let is_idle = advance_maintenance(cx, host_provisioner).await?;
             remove_orphaned_workers(cx, host_provisioner).await?;
-            self.idle_revision = is_idle.then_some(revision);
+            self.revision_when_idle = is_idle.then_some(revision);
         }
 
         Ok(RECONCILE_INTERVAL)
@@ -102,9 +103,9 @@ async fn remove_orphaned_workers(cx: &Context, host_provisioner: &HostProvisione
     Ok(())
 }
 
-/// Advances the restart permit (the permission to stop a host's processes) of at most one host. Returns true if there
-/// is nothing to do until a record or a report changes.
-async fn advance_restart_permits(cx: &Context, host_provisioner: &HostProvisioner) -> Result<bool, ProvisionError> {
+/// Advances the maintenance state (the progress of a drain or restart) of at most one host. Returns true if there is
+/// nothing to do until a host's record or report changes.
+async fn advance_maintenance(cx: &Context, host_provisioner: &HostProvisioner) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
     let view = directory.linearizable_view().await?;
     let all_hosts = host_provisioner.observed_hosts(&view)?;
@@ -115,30 +116,33 @@ async fn advance_restart_permits(cx: &Context, host_provisioner: &HostProvisione
 
     let fleet_state = FleetState::new(&all_hosts, &cells, directory.raft_replica().status().members.len());
     // Change only one host per pass, because the next decision depends on this change.
-    let mut next_permit = None;
+    let mut next_change = None;
     let mut hosts_needed_for_data = Vec::new();
     for host in &all_hosts {
-        let PermitDecision::ChangeTo(to) = fleet_state.decide_permit(host) else { continue };
-        let is_stopping = to.is_out_of_service() && !host.record.restart_permit.is_out_of_service();
+        let MaintenanceDecision::ChangeTo(to) = fleet_state.decide_maintenance(host) else { continue };
+        let is_stopping = to.is_out_of_service() && !host.record.maintenance_state.is_out_of_service();
         if is_stopping && let Some(cell) = cell_needing_host(cx, host, &cells).await {
             hosts_needed_for_data.push((host.name.clone(), cell));
         } else if !is_stopping || peers_are_ready(cx, host, &all_hosts).await {
-            next_permit = Some((host, to));
+            next_change = Some((host, to));
             break;
         }
     }
 
     *host_provisioner.hosts_with_needed_data.lock() = hosts_needed_for_data;
-    if let Some((host, to)) = next_permit.filter(|(host, to)| {
-        !is_rollout_restarting || host.record.restart_permit.is_out_of_service() || !to.is_out_of_service()
+    if let Some((host, to)) = next_change.filter(|(host, to)| {
+        !is_rollout_restarting || host.record.maintenance_state.is_out_of_service() || !to.is_out_of_service()
     }) {
         tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
-        let command =
-            HostCommand::SetRestartPermit { name: host.name.clone(), from: host.record.restart_permit.clone(), to };
+        let command = HostCommand::SetMaintenanceState {
+            name: host.name.clone(),
+            from: host.record.maintenance_state.clone(),
+            to,
+        };
         directory.propose(command).await?;
     }
 
-    Ok(all_hosts.iter().all(|host| fleet_state.decide_permit(host) == PermitDecision::NoChange))
+    Ok(all_hosts.iter().all(|host| fleet_state.decide_maintenance(host) == MaintenanceDecision::NoChange))
 }
 
 /// Returns whether the processes that must take over a host's work are ready. They are queried directly, because the
@@ -162,7 +166,7 @@ fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<Socket
             nodes_in_same_cells.filter(|node| is_process_ready(other, &node.name())).map(|node| node.node.admin),
         );
         if host.record.control_plane_node_id.is_some() && is_process_ready(other, CONTROL_PLANE_PROCESS) {
-            peer_addresses.push(SocketAddr::new(other.record.address, ports::API));
+            peer_addresses.push(SocketAddr::new(other.record.address, ports::CONTROL_PLANE_API));
         }
     }
 
@@ -182,7 +186,7 @@ async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, 
             continue;
         }
 
-        let erasure_scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
+        let erasure_scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure_config()) {
             Ok(erasure) => erasure.map(|erasure| erasure.scheme),
             Err(error) => {
                 tracing::warn!(cell = %id, %error, "cannot read the blueprint; asking the nodes for the scheme");
@@ -216,7 +220,7 @@ async fn sync_membership(replica: &Replica, control_plane_hosts: &[ObservedHost]
     let has_removed_members =
         raft_status.members.iter().chain(&raft_status.learners).any(|member| !desired_ids.contains(&member.node));
 
-    // Remove the member of a removed host first, because its successor may have the same address.
+    // Remove the Raft member of a removed host first, because the host that replaces it may have the same address.
     if has_all_hosts && has_removed_members && !remaining_voters.is_empty() {
         return replica.set_members(&remaining_voters).await;
     }
@@ -229,7 +233,7 @@ async fn sync_membership(replica: &Replica, control_plane_hosts: &[ObservedHost]
             .is_some_and(|process| process.running.is_some());
 
         if is_running && !contains(&raft_status.members, *node) && !contains(&raft_status.learners, *node) {
-            let peer = SocketAddr::new(host.record.address, ports::PEER);
+            let peer = SocketAddr::new(host.record.address, ports::CONTROL_PLANE_PEER);
             replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer_address: peer }).await?;
         }
     }
@@ -255,7 +259,7 @@ mod tests {
     async fn serving_host_is_needed_while_other_azs_are_missing_shards() {
         let fixture = ControlPlaneFixture::start().await;
         let mut host = serving_hosts().0.remove(0);
-        let id: CellId = "c1".parse().expect("a label");
+        let id: CellId = "c1".parse().expect("a valid name");
         let mut cells = [(id.clone(), fixture.cell_record("c1"))];
         let erasure_coded_blueprint = built_in("dev-coded").expect("built in");
         std::fs::write(fixture.temp_dir.path().join("dev-coded.toml"), erasure_coded_blueprint).expect("writable");

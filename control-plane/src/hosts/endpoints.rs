@@ -1,6 +1,6 @@
-//! Endpoint definitions shared by the server and the CLI.
+//! Definitions of the API endpoints for hosts and supervisors. The server and the CLI share them.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
 use bulkhead_hosting::protocol::{
@@ -27,20 +27,21 @@ pub const RESUME: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/resume", "Return a drained host to service without a reboot.");
 pub const REPORT: Endpoint<HostReport, ReportResponse> =
     Endpoint::post_read_only("/v1/host/report", "Report a host's status and get its desired state.").hosts_only();
-pub const BUILD: Endpoint<(), (), 1> =
+pub const DOWNLOAD_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts_only();
 pub const SUPERVISOR_REPORT: Endpoint<ServerReport, ServerDesiredState> =
     Endpoint::post_read_only("/v1/servers/report", "Report a supervisor's status and get the build to run.")
         .require_admin()
         .allow_machine_token()
         .allow_workers();
-pub const SUPERVISOR_BUILD: Endpoint<(), (), 1> =
+pub const SUPERVISOR_DOWNLOAD_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.")
         .require_admin()
         .allow_machine_token()
         .allow_workers();
 
-// The enrolment listener serves the next two endpoints. It checks the invitation in the body instead of a token.
+// The next two endpoints are served on the separate port for machines that join the fleet. They check the invitation in
+// the request body instead of a bearer token.
 pub const JOIN_REQUIREMENTS: Endpoint<JoinRequirementsRequest, JoinRequirements> =
     Endpoint::post_read_only("/v1/terms", "Get the requirements for joining as a host.");
 pub const ENROL: Endpoint<EnrolRequest, EnrolResponse> = Endpoint::post("/v1/enrol", "Join as a host.");

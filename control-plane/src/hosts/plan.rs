@@ -5,7 +5,7 @@ use crate::{
     directory::{read, record::hosts::DesiredState},
     provision::hosts::{
         HostProvisioner,
-        restart_permits::{FleetState, PermitDecision},
+        maintenance::{FleetState, MaintenanceDecision},
     },
 };
 use bulkhead_hosting::protocol::{Host, HostState};
@@ -24,14 +24,14 @@ pub fn describe_hosts(
     let descriptions = all_hosts.iter().map(|host| {
         let record = host.record.clone();
         let report = host.report.clone();
-        let wait_reason = match fleet_state.decide_permit(host) {
-            PermitDecision::Wait(condition) => Some(format!("waiting for {condition}")),
-            PermitDecision::ChangeTo(_) => {
+        let wait_reason = match fleet_state.decide_maintenance(host) {
+            MaintenanceDecision::Wait(condition) => Some(format!("waiting for {condition}")),
+            MaintenanceDecision::ChangeTo(_) => {
                 let needed_hosts = host_provisioner.hosts_with_needed_data.lock();
                 let entry = needed_hosts.iter().find(|(name, _)| *name == host.name);
                 entry.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to repair their missing data"))
             }
-            PermitDecision::NoChange => None,
+            MaintenanceDecision::NoChange => None,
         };
 
         let processes = report.iter().flat_map(|report| &report.processes);
@@ -50,7 +50,7 @@ pub fn describe_hosts(
             az: record.az,
             address: record.address,
             build: if builds.is_empty() { record.build } else { Vec::from_iter(builds).join(", ") },
-            machine: record.machine,
+            hardware: record.machine,
             report,
         }
     });
@@ -67,7 +67,7 @@ pub fn hosts_with_problems(cx: &Context, host_provisioner: &HostProvisioner) -> 
         host_provisioner.reports.reporting_count(),
     );
     if let Some((_, cached)) = host_provisioner
-        .hosts_needing_attention
+        .cached_hosts_with_problems
         .lock()
         .as_ref()
         .filter(|(cached_revision, _)| *cached_revision == revision)
@@ -77,6 +77,6 @@ pub fn hosts_with_problems(cx: &Context, host_provisioner: &HostProvisioner) -> 
 
     let mut all_hosts = describe_hosts(cx, host_provisioner, &cx.directory.local_view())?;
     all_hosts.retain(|host| host.state != HostState::Serving || !host.blockers.is_empty());
-    *host_provisioner.hosts_needing_attention.lock() = Some((revision, all_hosts.clone()));
+    *host_provisioner.cached_hosts_with_problems.lock() = Some((revision, all_hosts.clone()));
     Ok(all_hosts)
 }

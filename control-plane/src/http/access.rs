@@ -36,14 +36,14 @@ pub struct AccessRequirements {
     pub role: Role,
     /// Whether routers and cells may also make the call, with the machine token.
     pub allows_machine_token: bool,
-    /// Whether the workers' token is accepted too.
+    /// Whether transfer workers may also make the call, with their token.
     pub allows_workers: bool,
     /// Whether the call is for hosts only.
     pub is_hosts_only: bool,
     /// Whether the call can change something, and so may carry an idempotency key.
     pub mutates: bool,
-    /// Whether a session token may make the call. False for calls that create tokens or sessions, so that a session
-    /// cannot renew itself.
+    /// Whether the call may be made with the short-lived token of an operator session. False for calls that create API
+    /// tokens or sessions, so that a session cannot renew itself.
     pub allows_sessions: bool,
     /// Whether authentication is left to the handler.
     pub allows_anonymous: bool,
@@ -83,7 +83,7 @@ pub struct Authenticator {
 impl Authenticator {
     /// Returns this fleet's id, if it is known. Rejects a router or cell that sends another fleet's id, because the two
     /// fleets could otherwise claim each other's bucket names.
-    fn check_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, HttpError> {
+    fn check_caller_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, HttpError> {
         let own_fleet = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
         let caller_fleet =
             request_headers.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
@@ -100,8 +100,8 @@ impl Authenticator {
         self.authenticate(headers, AccessRequirements::READ).is_ok()
     }
 
-    /// Issues a session in exchange for the request's permanent operator token.
-    pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, HttpError> {
+    /// Issues an operator session in exchange for the request's permanent API token.
+    pub fn exchange_token_for_session(&self, headers: &HeaderMap) -> Result<CreatedSession, HttpError> {
         let caller =
             self.authenticate(headers, AccessRequirements { allows_sessions: false, ..AccessRequirements::READ })?;
         Ok(self.tokens.sessions.issue_for_api_token(caller, &token_digest(bearer_token(headers)?.as_bytes())))
@@ -132,7 +132,7 @@ impl Authenticator {
             return self.authenticate_host(headers);
         }
 
-        // Every token is compared in full, so that the response time reveals nothing about them.
+        // Both configured tokens are compared in full, so that the response time reveals nothing about them.
         let is_admin = self.tokens.admin.is_presented_in(headers);
         let is_machine = self.tokens.machine.is_presented_in(headers);
         let caller = |name: &str, role| Caller { name: name.to_owned(), role };
@@ -203,7 +203,7 @@ impl Authenticator {
         Ok(caller)
     }
 
-    /// The digest of the token with this name, unless it is revoked.
+    /// Returns the digest of the API token with this name, unless the token is revoked.
     fn unrevoked_token_digest(&self, name: &str) -> Result<Option<String>, HttpError> {
         let view = self.directory.local_view();
         if name == INITIAL_TOKEN_NAME {
@@ -237,7 +237,7 @@ pub async fn authorize_request(
 
     let authenticated = authenticator.authenticate(request.headers(), access);
     let (caller, fleet) =
-        match authenticated.and_then(|caller| Ok((caller, authenticator.check_fleet(request.headers())?))) {
+        match authenticated.and_then(|caller| Ok((caller, authenticator.check_caller_fleet(request.headers())?))) {
             Ok(authenticated) => authenticated,
             Err(failure) => return failure.into_response(),
         };

@@ -62,7 +62,7 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
         self
     }
 
-    /// Allows routers and cells too.
+    /// Also allows routers and cells, which authenticate with the machine token.
     pub const fn allow_machine_token(mut self) -> Self {
         self.spec.access.allows_machine_token = true;
         self
@@ -80,7 +80,7 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
         self
     }
 
-    /// Requires a permanent token.
+    /// Requires a permanent API token, and rejects the short-lived token of an operator session.
     pub const fn require_permanent_token(mut self) -> Self {
         self.spec.access.allows_sessions = false;
         self

@@ -92,7 +92,7 @@ impl HttpError {
     }
 
     /// The request was started and failed.
-    pub fn failed(message: impl ToString) -> Self {
+    pub fn execution_failed(message: impl ToString) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", message)
     }
 

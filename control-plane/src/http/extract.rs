@@ -71,7 +71,7 @@ pub async fn trace_request(request: Request, next: Next) -> Response {
     response
 }
 
-/// The query parameters of a paged list. The page starts after the given account.
+/// The query parameters of a paged list of accounts. The page starts after the given account.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PageQuery {

@@ -1,7 +1,8 @@
-//! Idempotency keys: a write with a key is executed once, and retries get the same response.
+//! Idempotency keys: a write with such a key is executed once, and retries get the same response.
 //!
-//! Responses are stored without secrets, so a caller that loses a new access key's secret must create another key.
-//! Conflicts and server errors are not stored, because every call is also safe to retry without a key.
+//! Responses are stored without secrets, so a caller that loses the secret of a new access key must create another
+//! access key. Conflicts and server errors are not stored, because every call is also safe to retry without an
+//! idempotency key.
 
 use super::error::HttpError;
 use crate::{
@@ -28,7 +29,7 @@ pub const REPLAYED_HEADER: &str = "idempotent-replayed";
 /// Response fields that hold secrets. They are blanked before a response is stored.
 const SECRET_FIELDS: [&str; 2] = ["secret_access_key", "token"];
 
-/// Runs a write, unless the caller has run it before with the same key.
+/// Runs a write request, unless the caller has run it before with the same idempotency key.
 pub async fn run_once(directory: &Directory, caller: &Caller, request: Request, next: Next) -> Response {
     let Some(key) = request.headers().get(IDEMPOTENCY_KEY_HEADER) else { return next.run(request).await };
     match run_with_key(directory, caller, key.clone(), request, next).await {
@@ -79,7 +80,7 @@ async fn run_with_key(
 async fn store_response(directory: &Directory, key: String, response: Response) -> Result<Response, HttpError> {
     let (parts, body_bytes) = response.into_parts();
     let body_bytes =
-        body::to_bytes(body_bytes, usize::MAX).await.map_err(|error| HttpError::failed(error.to_string()))?;
+        body::to_bytes(body_bytes, usize::MAX).await.map_err(|error| HttpError::execution_failed(error.to_string()))?;
     // Conflicts are not stored, because a retry must see the state at the time of the retry.
     let is_transient = parts.status.is_server_error() || parts.status == StatusCode::CONFLICT;
     let should_store = !is_transient && body_bytes.len() <= IDEMPOTENT_RESPONSE_BYTES_MAX;
@@ -99,7 +100,8 @@ async fn store_response(directory: &Directory, key: String, response: Response) 
 }
 
 fn replay_response(response: StoredResponse) -> Result<Response, HttpError> {
-    let status = StatusCode::from_u16(response.status).map_err(|error| HttpError::failed(error.to_string()))?;
+    let status =
+        StatusCode::from_u16(response.status).map_err(|error| HttpError::execution_failed(error.to_string()))?;
     let mut response = (status, response.body).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));

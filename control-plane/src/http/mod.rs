@@ -1,12 +1,12 @@
 //! Code shared by all routes: access control, errors, idempotency keys and the OpenAPI document.
 
 pub mod access;
+pub mod account_names;
+mod directory_guards;
 pub mod endpoint;
 pub mod error;
 pub mod extract;
-mod guards;
 mod idempotency;
-pub mod names;
 pub mod openapi;
 pub mod periods;
 pub mod routes;

@@ -1,6 +1,6 @@
 //! `/v1/openapi.json`: the OpenAPI document, generated from the route table and its request and response types.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
     endpoint::{Endpoint, EndpointSpec},

@@ -1,4 +1,5 @@
-//! Parses the times that users specify, and splits usage reports into hours, days or months. UTC is the default zone.
+//! Parses the times that users specify, and splits usage reports into hours, days or months. The default time zone is
+//! UTC.
 
 use bulkhead_model::{Timestamp, api::usage::Granularity};
 use time::{Date, Duration, Month, OffsetDateTime, Time, format_description::well_known::Iso8601};
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_of_day_means_most_recent_and_milliseconds_round_trip() {
+    fn time_of_day_is_its_latest_occurrence_and_milliseconds_are_kept() {
         let now = parse_time("now", "2026-12-02T09:30Z").expect("a time");
         for (text, expected) in [
             ("09:30", "2026-12-02T09:30:00.000Z"),
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn periods_end_with_hours_days_and_months_in_utc() {
+    fn periods_end_at_utc_hour_day_and_month_boundaries() {
         let day = |text: &str| format!("{text}T00:00:00Z");
         for (from, to, granularity, expected) in [
             (

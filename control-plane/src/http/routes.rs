@@ -1,5 +1,5 @@
-//! Collects the routes of the API. A route needs an [`Endpoint`], so that its caller is checked and the
-//! [document](super::openapi) is complete.
+//! Collects the routes of the API. Every route needs an [`Endpoint`], so that its caller is authorised and the [OpenAPI
+//! document](super::openapi) is complete.
 
 use super::{
     access::{self, Authenticator},
@@ -18,7 +18,7 @@ use std::{any::TypeId, sync::Arc};
 
 type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
-/// A call with the schemas of its body and its response.
+/// An API call with the JSON schemas of its request body and its response.
 pub struct EndpointDescription {
     pub spec: EndpointSpec,
     pub request_schema: Option<MakeSchema>,
@@ -29,8 +29,8 @@ fn schema<T: JsonSchema + 'static>() -> Option<MakeSchema> {
     (TypeId::of::<T>() != TypeId::of::<()>()).then_some(|generator| generator.subschema_for::<T>())
 }
 
-/// Every middleware clones the router's state, so the state is a cheap `Arc<Context>`. The `Context` itself is cloned
-/// only once, for the handler.
+/// Every middleware clones the state of the axum `Router`, so that state is a cheap `Arc<Context>`. The `Context`
+/// itself is cloned only once, for the handler.
 impl FromRef<Arc<Self>> for Context {
     fn from_ref(shared: &Arc<Self>) -> Self {
         Self::clone(shared)

@@ -1,6 +1,6 @@
 //! Limits and timeouts for hosts, which are the servers that have joined the fleet.
 
-use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_RETRY_PAUSE};
+use bulkhead_hosting::limits::{AGENT_REQUEST_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_RETRY_PAUSE};
 use std::time::Duration;
 
 /// The maximum number of hosts in a fleet. Each host keeps a connection to every node of the control plane.
@@ -23,15 +23,15 @@ pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 pub const TLS_CERTIFICATE_VALIDITY_DAYS: u32 = 365;
 pub const TLS_CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
 
-/// How often the control plane checks whether a host's orders (the processes and builds that it should run) have
+/// How often the control plane checks whether a host's desired state (the processes and builds that it should run) has
 /// changed while that host's long poll is waiting.
 pub const DESIRED_STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A control plane node that has run for this long has received a report from every host, because hosts retried while
-/// it was down.
-pub const REPORT_GRACE_PERIOD: Duration = Duration::from_secs(6);
+/// A control plane node that has run for this long has received a report from every running host, because hosts keep
+/// retrying while the node is down.
+pub const FIRST_HOST_REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 /// A host that has not reported for this long is considered unreachable.
 pub const HOST_UNREACHABLE_AFTER: Duration = Duration::from_secs(16);
 const _: () = assert!(
     HOST_UNREACHABLE_AFTER.as_secs()
-        > HEARTBEAT_INTERVAL.as_secs() + 2 * CALL_TIMEOUT.as_secs() + REPORT_RETRY_PAUSE.as_secs()
+        > HEARTBEAT_INTERVAL.as_secs() + 2 * AGENT_REQUEST_TIMEOUT.as_secs() + REPORT_RETRY_PAUSE.as_secs()
 );

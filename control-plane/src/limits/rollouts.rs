@@ -3,26 +3,27 @@
 
 use std::time::Duration;
 
-/// The percentage of the maximum record size that a rollout's record may need when it starts. The rest is left for
-/// processes that join the fleet during the rollout.
+/// The percentage of the maximum size of a directory record that a rollout's record may need when the rollout starts.
+/// The rest is left for processes that join the fleet during the rollout.
 pub const INITIAL_RECORD_SIZE_PERCENT_MAX: usize = 75;
-/// The bytes that the rollout record needs for an upgraded process, in addition to its name. The boot id takes 37 of
-/// them.
+/// The bytes that the rollout's record needs for an updated process, in addition to the process's name. The boot id of
+/// its machine takes 37 of them.
 pub const RECORD_BYTES_PER_UPDATED_PROCESS: usize = 50;
 /// The number of records of proven builds that are kept.
 pub const BUILD_PROOFS_KEPT: usize = 256;
-/// The shares of all cells, in percent, that have the build after the second and the third wave of cells.
+/// The percentages of all cells that run the new build after the second and the third wave of cells.
 pub const WAVE_PERCENTS: [usize; 2] = [5, 25];
 
 pub const WAVE_REQUESTS_MAX: u64 = 10_000_000;
 /// How often the progress within a wave is written to the directory.
 pub const PROGRESS_WRITE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The probabilities that a good build is wrongly stopped for its errors, and for its latency.
+/// The probabilities that the rollout of a good build is wrongly stopped because of the build's errors, and because of
+/// its latency.
 pub const ERROR_FALSE_ALARM_PROBABILITY: f64 = 0.01;
 pub const LATENCY_FALSE_ALARM_PROBABILITY: f64 = 0.001;
-/// Once the statistical evidence that a build is worse reaches this level, a wave requires
-/// [`SUSPECTED_REGRESSION_REQUEST_FACTOR`] times as many requests.
+/// Once the statistical evidence (the e-value) that a build has more errors reaches this level, a wave requires
+/// [`SUSPECTED_REGRESSION_REQUEST_FACTOR`] times as many requests before it finishes.
 pub const SUSPECTED_REGRESSION_THRESHOLD: f64 = 10.0;
 pub const SUSPECTED_REGRESSION_REQUEST_FACTOR: u64 = 4;
 /// A request counts as slower than another if it takes this many times as long, and at least [`SLOWDOWN_DURATION_MIN`]
@@ -38,7 +39,7 @@ pub const MEMORY_LEAK_FACTOR: u64 = 2;
 pub const MEMORY_LEAK_MARGIN_BYTES: u64 = 256 << 20;
 
 /// A restarted process may take this many times as long to become ready as the slowest recent restart, within the
-/// bounds below. The maximum applies before the first restart.
+/// bounds below. The maximum applies until the duration of a restart has been measured.
 pub const RESTART_TIMEOUT_FACTOR: u32 = 3;
 pub const RESTART_DURATIONS_KEPT: usize = 10;
 pub const RESTART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
@@ -51,11 +52,13 @@ pub const UNREACHABLE_ROUTER_TIMEOUT: Duration = Duration::from_secs(900);
 const _: () = assert!(UNREACHABLE_ROUTER_TIMEOUT.as_secs() > RESTART_TIMEOUT_MAX.as_secs());
 /// How long `bulkhead health` reports a build that was rolled back.
 pub const ROLLBACK_REPORT_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
-/// After a local control plane has switched builds, how long the process that started the new one monitors it.
+/// After a locally provisioned control plane has switched to another build, how long the process that started the new
+/// build monitors it.
 pub const BUILD_SWITCH_MONITOR_DURATION: Duration = Duration::from_secs(10);
 
-/// Limits of the synthetic load that a rollout sends to nodes: the number of rounds of four requests that each node
-/// gets in one pass, and the time after which no further round starts.
+/// Limits of the synthetic load that a rollout sends to nodes. The load is sent in rounds of four requests. These are
+/// the number of rounds that each node gets in one pass of the rollout controller, and the time after which the pass
+/// starts no further round.
 pub const SYNTHETIC_LOAD_ROUNDS_MAX: usize = 25;
 pub const SYNTHETIC_LOAD_PASS_DURATION: Duration = Duration::from_secs(1);
 /// A cell endpoint that does not respond within this time is considered unreachable from the control plane.

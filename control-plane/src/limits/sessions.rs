@@ -6,9 +6,9 @@ use std::time::Duration;
 /// Default and maximum lifetime of a session.
 pub const DEFAULT_SESSION_MINUTES: u64 = 8 * 60;
 pub const SESSION_LIFETIME_MINUTES_MAX: u64 = 24 * 60;
-/// The maximum number of groups that a session records as the reason for its role.
+/// The maximum number of single sign-on groups that a session records as the source of its role.
 pub const SESSION_GROUPS_MAX: usize = 8;
-/// Size of the claim that names a person. OpenID Connect sets the same limit for `sub`.
+/// The maximum size of the name that an ID token gives for a person. OpenID Connect sets the same limit for `sub`.
 pub const PERSON_NAME_BYTES_MAX: usize = 255;
 /// Size of the body of a sign-in request, which is read before the caller is authenticated.
 pub const SIGN_IN_BYTES_MAX: usize = 24 << 10;

@@ -12,5 +12,6 @@ pub const TICKET_RETRY_PAUSE: Duration = Duration::from_secs(30);
 pub const ORDERS_PER_POLL: usize = 256;
 /// A worker is disconnected once it has this many unacknowledged orders to start, renew or stop jobs.
 pub const ORDERS_QUEUED_MAX: usize = 1 << 18;
-/// The maximum size of a worker's request. It allows for JSON escaping, which can double the size of a batch.
-pub const REQUEST_BYTES_MAX: usize = 3 * (REPORT_BYTES_MAX + REPORT_BATCH_BYTES);
+/// The maximum size of a worker's request to the control plane. It allows for JSON escaping, which can double the size
+/// of a batch of job reports.
+pub const WORKER_REQUEST_BYTES_MAX: usize = 3 * (REPORT_BYTES_MAX + REPORT_BATCH_BYTES);

@@ -13,7 +13,7 @@ use crate::{
             DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
             TokenRecord,
             backups::{BackupConfig, RestoreRecord},
-            deleted_or_lost::WrittenOffAccount,
+            disaster_recovery::WrittenOffAccount,
             fleet::FleetRecord,
             generation::VersionGeneration,
             hosts::{HostRecord, RemovedHost},

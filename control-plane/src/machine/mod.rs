@@ -1,5 +1,5 @@
-//! The Raft state machine of the control plane, which applies each command to the directory. It is pure, and gives
-//! identical results on every replica.
+//! The Raft state machine of the control plane, which applies each command to the directory. Applying a command is a
+//! pure function, and gives identical results on every replica.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -27,7 +27,7 @@ use crate::{
         apply::{lifecycle, replacements},
     },
     directory::{
-        apply::{generation, idempotent, operations, tombstones},
+        apply::{generation, idempotent_requests, operations, tombstones},
         change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{
             self, Command, CommandEnvelope, CommandOutcome, CommandResult, DirectoryCommand, DisasterRecoveryCommand,
@@ -92,7 +92,7 @@ impl StateMachine for DirectoryMachine {
                 decode_and_apply(format_version, view, command, cell_recovery::apply::record_expelled_writes)
             }
             MoveCommand::TAG => decode_and_apply(format_version, view, command, moves::apply::run),
-            HostCommand::TAG => decode_and_apply(format_version, view, command, hosts::apply::run),
+            HostCommand::TAG => decode_and_apply(format_version, view, command, hosts::apply::apply_host_command),
             RolloutCommand::TAG => {
                 decode_and_apply(format_version, view, command, rollouts::apply::apply_rollout_command)
             }
@@ -101,7 +101,7 @@ impl StateMachine for DirectoryMachine {
             DisasterRecoveryCommand::TAG => {
                 decode_and_apply(format_version, view, command, apply_disaster_recovery_command)
             }
-            AcmeCommand::TAG => decode_and_apply(format_version, view, command, acme::apply::run),
+            AcmeCommand::TAG => decode_and_apply(format_version, view, command, acme::apply::compare_and_swap),
             WorkerCommand::TAG => {
                 decode_and_apply(format_version, view, command, crate::transfers::workers::apply::run)
             }
@@ -172,13 +172,13 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::AdvanceReplacement { cell, node, to } => replacements::advance(changes, cell, node, to),
         Command::FinishReplacement { cell, node } => replacements::finish(changes, cell, node),
         Command::RestartReplacement { cell, node } => replacements::restart(changes, cell, node),
-        Command::SetLimits { account, limits } => limits::set_limits(changes, account, limits),
+        Command::SetLimits { account, limits } => limits::set_limits_and_reserve(changes, account, limits),
         Command::ConfirmLimitsApplied { account, version } => limits::confirm_applied(changes, account, version),
         Command::RequestCell { cell, blueprint, blueprint_hash, region, capacity } => {
             lifecycle::request_cell(changes, cell, blueprint, blueprint_hash, region, capacity)
         }
         Command::ResumeCell { cell } => lifecycle::resume(changes, cell),
-        Command::AdvanceCellState { cell, expected_state_entered_at, to, note } => {
+        Command::AdvanceCellState { cell, expected_state_entered_at, to, progress_message: note } => {
             lifecycle::advance_state(changes, cell, expected_state_entered_at, to, note)
         }
         Command::CertifyCell { cell, certificate_summary, document } => {
@@ -205,7 +205,7 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::SetReservation { account, reserved, other_accounts_usage } => {
             reservations::set_reservation(changes, account, reserved, other_accounts_usage)
         }
-        Command::SetQuota { account, quota } => settings::set_quota(changes, account, quota),
+        Command::SetQuota { account, quota } => settings::set_quota_and_reserve(changes, account, quota),
         Command::SetAccountState { account, to } => settings::change_account_state(changes, account, to),
         Command::SetKeyDisabled { account, key, disabled } => {
             settings::set_key_disabled(changes, account, key, disabled)
@@ -217,8 +217,10 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         }
         Command::CreateToken { name, role, digest } => access::apply::create(changes, name, role, digest),
         Command::RevokeToken { name } => access::apply::revoke(changes, name),
-        Command::BeginIdempotentRequest { key, request_digest } => idempotent::start(changes, key, request_digest),
-        Command::FinishIdempotentRequest { key, response } => idempotent::finish(changes, key, response),
+        Command::BeginIdempotentRequest { key, request_digest } => {
+            idempotent_requests::start(changes, key, request_digest)
+        }
+        Command::FinishIdempotentRequest { key, response } => idempotent_requests::finish(changes, key, response),
         Command::Recover(step) => recovery::apply::apply_step(changes, step),
         Command::SetSetting(change) => crate::settings::apply::set_setting(changes, change),
         Command::AdvanceSettingRollout { setting, expected_version, ready_nodes } => {
@@ -234,12 +236,12 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::RecordAuditEntry { action, target } => apply_infallible(|| changes.audit_action(action, target)),
         Command::RevokeInitialToken { digest } => apply_infallible(|| changes.revoke_initial_token(&digest)),
         Command::RecordProbeResults { cell, results } => monitoring::apply::record_probes(changes, &cell, results),
-        Command::SoftDeleteAccount { account, retention_seconds } => {
+        Command::SoftDeleteAccount { account, undelete_window_seconds: retention_seconds } => {
             deletions::soft_delete(changes, account, retention_seconds)
         }
         Command::UndeleteAccount { account } => deletions::undelete(changes, account),
         Command::PurgeDeletedAccount { account } => deletions::start_purge_if_due(changes, account),
-        Command::WriteOffCell { cell, note } => write_off::mark_cell_lost(changes, cell, &note),
+        Command::WriteOffCell { cell, progress_message: note } => write_off::mark_cell_lost(changes, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::remove_accounts(changes, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::release_buckets(changes, cell, buckets),
     }

@@ -1,4 +1,4 @@
-//! Tests of the commands on a directory in memory.
+//! Tests that apply commands to an in-memory directory (the control plane's database).
 
 use super::DirectoryMachine;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
         read,
         record::Cell,
     },
-    limits::{BUCKET_CLAIMS_PER_ACCOUNT_MAX, KEYS_PER_ACCOUNT_MAX, ROUTING_CHANGES_KEPT},
+    limits::{ACCESS_KEYS_PER_ACCOUNT_MAX, BUCKET_CLAIMS_PER_ACCOUNT_MAX, ROUTING_CHANGES_KEPT},
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
@@ -22,8 +22,8 @@ use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 pub struct DirectoryFixture {
     pub store: MemoryStore,
     pub time: Timestamp,
-    /// The caller that is recorded with each command. By default there is none, as in commands that use version 1 of
-    /// the directory's format.
+    /// The name of the caller that is recorded with each command. It is `None` by default, as in commands of directory
+    /// format 1.
     pub caller: Option<String>,
 }
 
@@ -89,7 +89,7 @@ impl DirectoryFixture {
             cell: cell_id(name),
             expected_state_entered_at: state_entered_at,
             to,
-            note: "n".into(),
+            progress_message: "n".into(),
         })
     }
 
@@ -118,20 +118,20 @@ pub fn key_id(n: u64) -> AccessKeyId {
 }
 
 pub fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a label")
+    name.parse().expect("a valid name")
 }
 
 pub fn node() -> CellNode {
     let address = "127.0.0.1:1".parse().expect("an address");
-    CellNode { node: NodeId(1), az: "az-a".parse().expect("a label"), s3: address, admin: address, peer: address }
+    CellNode { node: NodeId(1), az: "az-a".parse().expect("a valid name"), s3: address, admin: address, peer: address }
 }
 
-fn stamp_command(name: &str, hash: &str, capacity: u64) -> Command {
-    Command::StampCell { cell: cell_id(name), blueprint: "dev".into(), blueprint_hash: hash.into(), capacity }
+fn stamp_command(name: &str, blueprint_hash: &str, capacity: u64) -> Command {
+    Command::StampCell { cell: cell_id(name), blueprint: "dev".into(), blueprint_hash: blueprint_hash.into(), capacity }
 }
 
 #[test]
-fn account_is_placed_by_headroom_and_activated_once_cell_confirms() {
+fn account_is_placed_by_headroom_and_pending_until_activated() {
     let mut directory = DirectoryFixture::with_cells(&["c1", "c2"], 10);
     let placed = |name| Ok(CommandResult::AccountPlaced { cell: cell_id(name), epoch: Epoch(1) });
     assert_eq!(directory.create_account(1, &["c2", "c1"]), placed("c2"));
@@ -145,7 +145,7 @@ fn account_is_placed_by_headroom_and_activated_once_cell_confirms() {
 }
 
 #[test]
-fn full_or_unfinished_cell_accepts_no_account() {
+fn full_or_not_yet_active_cell_accepts_no_account() {
     let mut directory = DirectoryFixture::with_cells(&["c1"], 2);
     directory.apply_ok(stamp_command("c2", "h1", 100));
     assert!(directory.create_account(1, &["c1", "c2"]).is_ok());
@@ -216,13 +216,13 @@ fn removal_and_activation_are_rejected_in_wrong_account_state() {
 }
 
 #[test]
-fn keys_are_bounded_and_belong_to_one_account() {
+fn access_keys_are_limited_in_number_and_belong_to_one_account() {
     let mut directory = DirectoryFixture::with_cells(&["c1"], 100).with_account(1).with_account(2);
-    for n in 1..KEYS_PER_ACCOUNT_MAX as u64 {
+    for n in 1..ACCESS_KEYS_PER_ACCOUNT_MAX as u64 {
         directory.apply_ok(Command::CreateKey { account: account_id(1), key: key_id(100 + n) });
     }
 
-    let max = KEYS_PER_ACCOUNT_MAX as u64;
+    let max = ACCESS_KEYS_PER_ACCOUNT_MAX as u64;
     let outcome = directory.apply(Command::CreateKey { account: account_id(1), key: key_id(200) });
     assert_eq!(outcome, Err(Rejection::TooManyKeys { account: account_id(1), keys: max, max }));
 
@@ -254,7 +254,7 @@ fn bucket_claim_is_idempotent_exclusive_and_never_reuses_ids() {
 }
 
 #[test]
-fn bucket_names_of_one_account_are_bounded() {
+fn number_of_bucket_names_per_account_is_limited() {
     let mut directory = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
     for n in 0..BUCKET_CLAIMS_PER_ACCOUNT_MAX {
         assert!(directory.claim_bucket_name(&format!("bucket-{n}"), 1).is_ok());

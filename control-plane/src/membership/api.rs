@@ -72,41 +72,41 @@ pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStat
 /// Replaces a node that has lost its data with another node. Safe to retry until it succeeds.
 pub async fn replace_node(
     State(cx): State<Context>,
-    Path(old): Path<u64>,
-    extract::JsonBody(new): extract::JsonBody<Member>,
+    Path(old_node): Path<u64>,
+    extract::JsonBody(new_member): extract::JsonBody<Member>,
 ) -> ApiResult<ControlPlaneStatus> {
     let replica = cx.directory.raft_replica();
-    let old = NodeId(old);
+    let old_node = NodeId(old_node);
     if !replica.is_leader() {
         return Err(HttpError::unavailable(
             "this node is not the control plane's leader; send the request to another node",
         ));
     }
 
-    if old == cx.node_id {
-        return Err(HttpError::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
+    if old_node == cx.node_id {
+        return Err(HttpError::conflict(format!("node {old_node} is the control plane's leader, so it is not lost")));
     }
 
     let to_http_error = |error: bulkhead_raft_store::MembershipError| HttpError::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
     let remaining_voters: Vec<NodeId> =
-        voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
+        voters.iter().copied().filter(|node| *node != old_node && *node != new_member.node).collect();
 
     // Detect a retry. An interrupted attempt may already have added the new node, or removed the old one, which leaves
     // an even number of voters.
-    let is_retry = voters.contains(&new.node)
+    let is_retry = voters.contains(&new_member.node)
         || voters.len().is_multiple_of(2)
-        || replica.status().learners.iter().any(|learner| learner.node == new.node);
+        || replica.status().learners.iter().any(|learner| learner.node == new_member.node);
 
-    if voters.contains(&old) {
+    if voters.contains(&old_node) {
         // Remove the old node first, because the new one may have the same address.
         replica.set_members(&remaining_voters).await.map_err(to_http_error)?;
     } else if !is_retry {
-        return Err(HttpError::not_found(format!("the control plane has no node {old}")));
+        return Err(HttpError::not_found(format!("the control plane has no node {old_node}")));
     }
 
-    replica.add_learner(&new).await.map_err(to_http_error)?;
-    replica.set_members(&[remaining_voters, vec![new.node]].concat()).await.map_err(to_http_error)?;
+    replica.add_learner(&new_member).await.map_err(to_http_error)?;
+    replica.set_members(&[remaining_voters, vec![new_member.node]].concat()).await.map_err(to_http_error)?;
     get_status(State(cx)).await
 }
 

@@ -7,11 +7,11 @@ use bulkhead_raft_store::Replica;
 use bulkhead_service::jobs::Job;
 use std::{path::PathBuf, time::Duration};
 
-/// Forms the Raft group, or waits until another node has formed it. Then clears the saved `--new-fleet` bootstrap mode,
-/// so that this node does not start another fleet if it loses its directory.
+/// Forms the Raft group, or waits until another node has formed it. Then deletes the record that this node was started
+/// with `--new-fleet`, so that it does not start another fleet if it loses its data.
 pub struct FormGroupJob {
     replica: Replica,
-    /// The members, if this node forms the group.
+    /// The group's initial voters if this node forms the group, or `None` if it waits for another node to do so.
     voters: Option<Vec<Member>>,
     data_dir: PathBuf,
     is_finished: bool,

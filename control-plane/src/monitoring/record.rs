@@ -1,5 +1,5 @@
-//! The results of a cell's probes (synthetic requests), as the directory stores them. A breach is a sequence of
-//! consecutive rounds with failed or slow probes.
+//! The results of a cell's probes (synthetic requests), as the directory stores them. Probes are sent in periodic
+//! rounds. An SLO breach is a sequence of consecutive rounds with failed or slow probes.
 
 use crate::{
     directory::{
@@ -20,7 +20,7 @@ pub struct ProbeHistory {
     /// The time at which results were last recorded.
     #[serde(rename = "at")]
     pub recorded_at: Timestamp,
-    /// The counts of each day, keyed by days since 1970.
+    /// The numbers of total, failed and slow probe requests on each day, keyed by days since 1970.
     #[serde(rename = "days")]
     pub counts_by_day: BTreeMap<u64, ProbeCounts>,
     pub breaches: Vec<SloBreach>,
@@ -39,7 +39,8 @@ impl ProbeHistory {
         let ProbeCounts { failed, slow, .. } = counts;
 
         // A result that has a `symptom` (the description of an error) but no failed or slow requests also counts as a
-        // failure. It comes from the extra probe of a router that was already failing, whose requests are not counted.
+        // failure. Such a result comes from a router that is probed in every round because it is already failing. Those
+        // extra requests are left out of the counts.
         let is_failing = failed > 0 || (symptom.is_some() && slow == 0);
         match (symptom, ongoing_breach) {
             (None, _) => {}
@@ -98,14 +99,14 @@ impl ProbeHistory {
     }
 }
 
-/// Returns the midnight at which the window of the error budgets starts.
+/// Returns the midnight at which the period covered by the error budgets starts.
 pub fn slo_window_start(now: Timestamp) -> Timestamp {
     Timestamp((now.0 / DAY_MS).saturating_sub(SLO_WINDOW_DAYS - 1) * DAY_MS)
 }
 
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
-/// The allowed share of slow requests. Latency objectives apply to the 99th percentile.
+/// The allowed number of slow requests per million. It is 1%, because latency objectives apply to the 99th percentile.
 const SLOW_PER_MILLION_MAX: u64 = 10_000;
 
 records! { V8; ProbeHistory => "results of probes"; }

@@ -40,7 +40,7 @@ pub async fn show(State(cx): State<Context>, PathId(id): PathId<u64>) -> ApiResu
 /// Builds the response to a request that started an operation.
 pub async fn accepted_response(cx: &Context, result: CommandResult) -> Result<AcceptedResponse, HttpError> {
     let CommandResult::OperationStarted { operation } = result else {
-        return Err(HttpError::failed("the directory returned an unexpected result"));
+        return Err(HttpError::execution_failed("the directory returned an unexpected result"));
     };
     cx.controller_wakeup.notify_waiters();
     let record = read::operation(&cx.directory.linearizable_view().await?, operation)?;

@@ -1,5 +1,5 @@
-//! Applies the command that assigns a new account to a cell. It compares every dimension of capacity among the cells
-//! that are certified or need no certificate, and records the reason for the choice.
+//! Applies the command that assigns a new account to a cell. It compares the free capacity (bytes, objects, request
+//! rate and so on) of the cells that are certified or need no certificate, and records the reason for the choice.
 
 use super::rules::headroom;
 use crate::directory::{
@@ -17,10 +17,12 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
-/// Reserves the id, email address, key and capacity for a new account in the candidate cell with the most headroom, and
-/// records why that cell was chosen. `default_quotas` has one quota for each candidate, which supplies the values that
-/// the account's own quota leaves unset. `reserved` is `None` for commands from before version 7 of the directory's
-/// format; for them, capacity equal to the account's limits and quota is reserved.
+/// Creates the record of a new account in the candidate cell with the most free capacity, and records why that cell was
+/// chosen. This reserves the account's id, email address, access key id and capacity.
+///
+/// `default_quotas` has one quota for each candidate cell, which supplies the values that the account's own quota
+/// leaves unset. `reserved` is the capacity to reserve. It is `None` in commands from before directory format 7, which
+/// reserve capacity equal to the account's limits and quota.
 pub fn place_account(
     changes: &mut ChangeSet<'_>,
     command: PlaceAccount,
@@ -29,8 +31,9 @@ pub fn place_account(
 ) -> ApplyResult {
     let normalized_email = account::normalize_email(&command.email);
     check_identifiers_unused(changes, &normalized_email, command.account, &command.key)?;
-    // If the command has `reserved`, its regions are not checked here. The node that proposed it has already checked
-    // them, because only that node knows the default region, which applies to old cell records without a region.
+    // Check the allowed regions only for old commands, which lack `reserved`. For newer commands, the proposing node
+    // has already checked them, because only that node knows the default region, which applies to old cell records
+    // without a region.
     let regions: &[String] = if reserved.is_some() { &[] } else { &command.regions };
     let has_reservation = reserved.is_some_and(|reserved| reserved != ResourceAmounts::default());
     let reserved = reserved.unwrap_or_else(|| record::legacy_reservation(&command.limits, &command.quota));
@@ -143,8 +146,8 @@ fn explain_why_no_cell_fits(evaluations: &[EvaluatedCell], excluded_cells: &[(Ce
     format!("{}; stamp another with `bulkhead cell stamp`", reasons.join("; "))
 }
 
-/// Replaces the capacity that is reserved for an account in its cell. Does nothing for a command that records no
-/// caller, because such a command is limited to version 1 of the directory's format, which has no reservations.
+/// Replaces the capacity that is reserved for an account in its cell. Does nothing for a command in directory format 1,
+/// which has no reservations. Such a command can be recognised by not recording its caller.
 pub fn set_reservation(
     changes: &mut ChangeSet<'_>,
     record: &mut Account,

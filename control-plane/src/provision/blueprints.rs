@@ -70,10 +70,11 @@ impl BlueprintStore {
     }
 
     /// Returns the blueprint of the newest cell that uses this blueprint name, or `None` if no cell does. All cells
-    /// with one blueprint name are alike, so a changed blueprint needs another name.
+    /// with the same blueprint name must be identical, so a changed blueprint needs a new name.
     ///
     /// # Errors
-    /// Fails like [`BlueprintStore::for_cell`] if the directory, read through `view`, does not have the blueprint.
+    /// Fails like [`BlueprintStore::for_cell`] if the control plane's directory, read through `view`, does not have the
+    /// blueprint.
     pub fn find_in_use(
         &self,
         name: &str,
@@ -94,14 +95,15 @@ impl BlueprintStore {
         Ok(Some(blueprint))
     }
 
-    /// The blueprint with this hash: a cell's own copy, or one of the files. `None` when it is not on this machine.
+    /// Finds the blueprint with this hash, either in the cell's own copy or among the blueprints for new cells. Returns
+    /// `None` if it is not on this machine.
     pub fn find_by_hash(&self, cell: &CellId, hash: &str) -> Option<Blueprint> {
         let cell_copy = parse(&blueprint_file(&self.cells_dir, cell)).ok();
         let files = self.names().into_iter().filter_map(|name| self.load_current(&name).ok());
         cell_copy.into_iter().chain(files).find(|blueprint| blueprint.hash() == hash)
     }
 
-    /// Returns the current version of the blueprint with this name, for the first cell that uses it.
+    /// Returns the current version of the blueprint with this name, regardless of the copies that existing cells keep.
     ///
     /// # Errors
     /// Fails if there is no blueprint with that name, or if it is invalid.
@@ -152,7 +154,7 @@ impl BlueprintStore {
         self.save_copy_text(cell, &to_toml(blueprint))
     }
 
-    /// Like [`BlueprintStore::save_copy`], but takes the text of an earlier copy.
+    /// Like [`BlueprintStore::save_copy`], but takes the blueprint as TOML text.
     ///
     /// # Errors
     /// Fails if the copy cannot be written.
@@ -182,7 +184,7 @@ mod tests {
         let file = dir.path().join("dev.toml");
         fs::write(&file, BLUEPRINT).expect("writable");
 
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         let blueprints = BlueprintStore::new(dir.path().join("cells"), Some(dir.path().into()));
         let original = blueprints.load_current("dev").expect("valid");
         blueprints.save_copy(&cell, &original).expect("writable");

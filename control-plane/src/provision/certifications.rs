@@ -1,9 +1,9 @@
 //! Certifies cells by running the load test `bulkhead-loadtest certify` as a detached process on this machine. The
 //! process is tracked through its run file, which records its process id.
 //!
-//! Each attempt has its own directory, named after the time at which the cell entered `Certifying`. After a restart,
-//! the control plane finds the process or its certificate there, and never mistakes the certificate of an earlier
-//! attempt for that of the current one.
+//! Each run of the load test is an *attempt*, and has its own file system directory, named after the time at which the
+//! cell entered `Certifying`. After a restart, the control plane finds the process or its certificate there, and never
+//! mistakes the certificate of an earlier attempt for that of the current one.
 
 use super::{ProvisionError, local::files::blueprint_file, tokens::CellTokens};
 use crate::{
@@ -25,7 +25,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The name of the process, and of the directory with all attempts of a cell.
+/// The name of the load test's process, and of the subdirectory that holds all attempts of a cell.
 const CERTIFICATION_NAME: &str = "certification";
 /// Lines from the end of the log that are reported when an attempt fails.
 const LOG_TAIL_LINES: usize = 4;
@@ -181,7 +181,7 @@ impl CertificationRunner {
             log_file: dir.join("log"),
         };
 
-        Ok(ProcessManager::new(dir).start(&spec, OperatorStopPolicy::Respect)?)
+        Ok(ProcessManager::new(dir).start(&spec, OperatorStopPolicy::LeaveStopped)?)
     }
 
     /// Stops all attempts of a cell except the one in the directory `except`, and deletes their files.

@@ -5,7 +5,7 @@ use super::ProvisionError;
 use crate::{
     directory::{
         Directory,
-        changes::{CachedTable, ChangeTracker},
+        change_tracking::{CachedTable, ChangeTracker},
         format, keys, read,
         record::{Cell, rollout::BuildRollout},
     },
@@ -30,8 +30,8 @@ pub fn desired_state_etag(desired_state: &impl Serialize) -> String {
     hex::encode(Sha256::digest(serde_json::to_vec(desired_state).expect("plain data with string keys")))
 }
 
-/// Holds the waiting requests until a desired state may have changed. `S` contains the values, other than the
-/// directory's records, that the desired states of many machines depend on.
+/// Delays the responses to machines' reports until a desired state may have changed. `S` holds the additional inputs,
+/// supplied by the caller, on which the desired states of many machines depend.
 pub struct LongPoll<S> {
     directory: Directory,
     rollout: Mutex<CachedTable<(), Arc<BuildRollout>>>,
@@ -41,10 +41,10 @@ pub struct LongPoll<S> {
 
 struct Watcher<S> {
     certifying_cells: CachedTable<CellId, ()>,
-    last_inputs: Option<Inputs<S>>,
+    last_inputs: Option<DesiredStateInputs<S>>,
 }
 
-type Inputs<S> = (S, Option<Arc<BuildRollout>>, Arc<BTreeMap<CellId, ()>>);
+type DesiredStateInputs<S> = (S, Option<Arc<BuildRollout>>, Arc<BTreeMap<CellId, ()>>);
 
 impl<S: PartialEq> LongPoll<S> {
     pub fn new(directory: Directory) -> Self {
@@ -64,7 +64,8 @@ impl<S: PartialEq> LongPoll<S> {
         Self { directory, rollout: Mutex::new(rollout), watcher, changed: Notify::new() }
     }
 
-    /// The last rollout, without its progress and version, which do not affect any desired state.
+    /// Returns the last rollout with its `progress` and `version` fields cleared, because they do not affect any
+    /// desired state.
     pub fn rollout(&self) -> Result<Option<Arc<BuildRollout>>, StoreError> {
         Ok(self.rollout.lock().get(&self.directory)?.get(&()).cloned())
     }

@@ -1,9 +1,9 @@
 //! Provisioners start the nodes of a cell that is recorded in the directory: as processes of this machine, on hosts, or
 //! on machines that Terraform creates.
 //!
-//! All implement [`NodeProvisioner`], and share the handling of blueprints, tokens and certifications.
+//! All implement [`NodeProvisioner`], and share the handling of blueprints, the cells' admin tokens and certifications.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 pub mod blueprints;
 pub mod certifications;
@@ -72,7 +72,7 @@ pub enum ProvisionError {
     Token(#[from] TokenError),
     #[error("the directory cannot be read: {0}")]
     Store(#[from] StoreError),
-    /// This error is transient, so it does not fail a cell.
+    /// This error is transient, so it does not put the cell into the failed state.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{0}")]
@@ -224,9 +224,9 @@ impl Provisioner {
         }
     }
 
-    /// Returns the time at which the cell was requested, according to the marker file among the cell's files on this
-    /// machine. It distinguishes cells of the same name: only the cell whose record has this time may change or remove
-    /// those files.
+    /// Returns the time at which the cell was requested, as recorded in a marker file next to the cell's files on this
+    /// machine. The time distinguishes cells of the same name: only the cell whose record has this creation time may
+    /// change or remove those files.
     pub fn cell_requested_at(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
         files::requested_at(&self.cells_dir.join(id.as_str()))
     }
@@ -268,7 +268,7 @@ impl Provisioner {
     /// Fails if a file cannot be written.
     pub fn prepare_files(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
         self.blueprints.save_copy(cell_ref.id, &self.blueprint(cell_ref.id, cell_ref.record)?)?;
-        self.node_provisioner.prepare(cell_ref, nodes)
+        self.node_provisioner.prepare_node_files(cell_ref, nodes)
     }
 
     /// Removes the processes or machines of a cell, then its files. Safe to retry.

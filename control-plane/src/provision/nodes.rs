@@ -63,7 +63,7 @@ pub trait NodeProvisioner: Send + Sync {
     ) -> Result<Progress<CellNode>, ProvisionError>;
 
     /// Writes the files that planned nodes need before their first start.
-    fn prepare(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError>;
+    fn prepare_node_files(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError>;
 
     /// Ensures that a node is running, unless it was retired or an operator stopped it.
     async fn ensure_running(&self, cell_ref: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError>;
@@ -78,7 +78,7 @@ pub trait NodeProvisioner: Send + Sync {
     /// Frees the resources of a retired node. Called once the cell's data is fully replicated again.
     async fn free_retired_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError>;
 
-    /// Stops the new nodes of abandoned replacements.
+    /// Stops the nodes that were started to replace another node, if that replacement has since been abandoned.
     async fn stop_abandoned_replacements(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError>;
 
     /// Stops a cell that has failed or is lost. Its data is kept for diagnosis.

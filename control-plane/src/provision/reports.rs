@@ -1,7 +1,7 @@
-//! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory
-//! only.
+//! The last status report of each host or Terraform machine. Machines send their reports to every node of the control
+//! plane, so the reports are kept in memory only.
 
-use crate::limits::hosts::{HOST_UNREACHABLE_AFTER, HOSTS_MAX, REPORT_GRACE_PERIOD};
+use crate::limits::hosts::{FIRST_HOST_REPORT_TIMEOUT, HOST_UNREACHABLE_AFTER, HOSTS_MAX};
 use bulkhead_hosting::protocol::HasMeasurements;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
@@ -47,8 +47,8 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
         latest.insert(name, (now, report));
     }
 
-    /// Returns the number of reports so far that differed from the previous one or came from a machine that had been
-    /// unreachable.
+    /// Returns the number of reports so far that differed from the machine's previous report in more than measurements
+    /// such as free space, or that came from a machine that was new or had been unreachable.
     pub fn change_count(&self) -> u64 {
         self.change_count.load(Ordering::SeqCst)
     }
@@ -61,7 +61,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
 
     /// Whether this process has been running long enough that a machine without a report counts as unreachable.
     pub fn is_report_grace_period_over(&self) -> bool {
-        self.clock.now() >= self.started_at + REPORT_GRACE_PERIOD
+        self.clock.now() >= self.started_at + FIRST_HOST_REPORT_TIMEOUT
     }
 
     /// Returns the machine's latest report, or `None` if the machine is unreachable.

@@ -1,5 +1,5 @@
-//! The provisioner's interface for rollouts. The rollout record specifies each process's build and which process may be
-//! restarted.
+//! The interface through which a provisioner carries out rollouts. The rollout's record in the directory specifies
+//! which build each process must run, and which process may be restarted.
 
 use super::ProvisionError;
 use crate::directory::record::rollout::BuildRollout;
@@ -17,7 +17,8 @@ pub trait RolloutProvisioner: Send + Sync {
     /// Returns the directory on this machine that contains `builds/`.
     fn builds_parent_dir(&self) -> PathBuf;
 
-    /// Whether this process has been running long enough to have received a report from every machine that sends them.
+    /// Whether this control plane node has been running long enough to have received a status report from every machine
+    /// that sends them.
     fn is_report_grace_period_over(&self) -> bool;
 
     /// Returns all cell nodes, routers, control plane nodes and workers. The result omits their readiness, which only
@@ -52,7 +53,7 @@ pub struct Process {
     pub running: Option<RunningProcess>,
     /// The installed build with which the process was last started.
     pub started_with_build: Option<String>,
-    /// The most recent instance of this process that an operator stopped, if the provisioner knows it.
+    /// The most recent execution of this process that an operator stopped, if the provisioner knows it.
     pub last_stopped_instance: Option<ProcessInstance>,
     /// Whether an operator has stopped the process, or its host is drained or not reporting. If so, its exit does not
     /// count as a crash.

@@ -84,8 +84,8 @@ pub fn derive_cell_secret(key_file: &Path, cell: &CellId, purpose: &str) -> Resu
     hmac_hex(key_file, &format!("bulkhead cell {cell} {purpose}"))
 }
 
-/// Derives the token of the transfer worker on a host. It depends on the digest of the host's own token, because a
-/// removed host's name can be reused.
+/// Derives the token of the transfer worker on a host. It is derived from the digest of the host's own token and not
+/// from the host's name, because a removed host's name can be reused.
 ///
 /// # Errors
 /// Fails if the key cannot be read.
@@ -130,7 +130,7 @@ mod tests {
     fn cell_key_derivation_matches_released_builds() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), "07".repeat(32)).expect("writable");
-        let cell_key = derive_cell_secret(file.path(), &"c1".parse().expect("a label"), "key").expect("a key");
+        let cell_key = derive_cell_secret(file.path(), &"c1".parse().expect("a valid name"), "key").expect("a key");
         assert_eq!(cell_key, "5019e6468f7e0c95ca9f89824bff01850d4692b3645e177c6d6aeb78e3ce7bb2");
     }
 }

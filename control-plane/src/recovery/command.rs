@@ -4,7 +4,7 @@
 use crate::directory::{
     command::DirectoryCommand,
     format::V13,
-    record::{Cell, deleted_or_lost::WrittenOffCell, rollout::BuildRollout},
+    record::{Cell, disaster_recovery::WrittenOffCell, rollout::BuildRollout},
 };
 use bulkhead_api::ConfiguredValues;
 use bulkhead_model::{AccountId, CellId, Timestamp};
@@ -33,7 +33,7 @@ pub struct RestoreConfiguration {
     /// The names of buckets that were lost in a write-off, each with the account for which the name is reserved.
     #[serde(rename = "reserved_names")]
     pub reserved_bucket_names: Vec<(String, AccountId)>,
-    /// The last rollout, which decides which build a process runs.
+    /// The last rollout. It determines which build each process must run.
     pub rollout: Option<BuildRollout>,
     /// The written-off cells, whose nodes may come back online with writes that must be saved.
     #[serde(rename = "written_off")]

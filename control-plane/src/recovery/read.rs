@@ -2,8 +2,8 @@
 
 use crate::directory::{
     format, keys,
-    read::{account_key_after, decode_account_id, parse_text_id, scan},
-    record::{AccessKeyRecord, BucketRecord, deleted_or_lost::WrittenOffAccount},
+    read::{decode_account_id, first_key_after_account, parse_text_id, scan},
+    record::{AccessKeyRecord, BucketRecord, disaster_recovery::WrittenOffAccount},
 };
 use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -64,7 +64,7 @@ pub fn written_off_accounts(
     let mut accounts = Vec::<(AccountId, WrittenOffAccount, Vec<String>)>::new();
     let mut name_count = 0;
     let mut cursor = view.cursor(keys::WRITTEN_OFF);
-    cursor.seek(&account_key_after(after))?;
+    cursor.seek(&first_key_after_account(after))?;
     while let Some((key, value)) = cursor.entry() {
         let (account, name) = key.split_at(key.len().min(size_of::<u64>()));
         let account = decode_account_id(account)?;
@@ -87,7 +87,7 @@ pub fn written_off_accounts(
             accounts.push((account, record, Vec::new()));
             cursor.advance()?;
         } else {
-            cursor.seek(&account_key_after(Some(account)))?;
+            cursor.seek(&first_key_after_account(Some(account)))?;
         }
     }
 

@@ -1,13 +1,14 @@
 //! The file format of directory snapshots. Every later build can read it.
 //!
 //! ```text
-//! one line of JSON ([`Header`])
-//! for each record:  family (1 byte), length of the key (4), key, length of the value (4), value
-//! at the end:  ff, number of records (8), SHA-256 of everything before (32)
+//! header:    one line of JSON ([`Header`])
+//! each row:  column family (1 byte), key length (4), key, value length (4), value
+//! trailer:   0xFF, number of rows (8), SHA-256 of everything before (32)
 //! ```
-//! Numbers are big-endian. Keys and values are encoded as in the directory, and each value starts with its format
-//! version. The fleet id is in the header. A snapshot contains no secrets, and omits the short-lived records kept for
-//! routers and the API.
+//! Numbers are big-endian. Each row is one record of the directory. Keys and values are encoded as in the directory,
+//! and each value starts with its format version. The fleet id is in the header. A snapshot contains no secrets, and
+//! omits two kinds of short-lived records: recent changes to the routing table, and the stored responses of idempotent
+//! API requests.
 
 use crate::directory::{
     command::recovery::ImportedRow,
@@ -42,7 +43,7 @@ pub struct Header {
     pub kind: String,
     pub format: u32,
     pub fleet: FleetId,
-    /// The newest format of the records.
+    /// The directory format version that a build must support to read the records.
     #[serde(rename = "records")]
     pub record_format: u8,
     pub build: String,
@@ -78,10 +79,10 @@ pub fn write(
     writer: &mut dyn Write,
 ) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
-    // Declare version 7 of the directory's format unless there are records of version 8, so that older builds can read
-    // the snapshot.
+    // Declare directory format 7 unless there are records that require format 8, so that older builds can read the
+    // snapshot.
     let kind = SNAPSHOT_KIND.to_owned();
-    let record_format = if has_version_8_records(view)? { format::V8 } else { format::V7 };
+    let record_format = if has_format_8_records(view)? { format::V8 } else { format::V7 };
     let header = Header { kind, format: FILE_FORMAT_VERSION, fleet, record_format, build: build.into(), taken_at };
     let mut sink = HashingWriter { writer, hash: Sha256::new() };
     let file_error = |reason| SnapshotError::File { file: "the snapshot".into(), reason };
@@ -108,7 +109,7 @@ pub fn write(
     writer.write_all(&hash).and_then(|()| writer.flush()).map_err(file_error)
 }
 
-fn has_version_8_records(view: &dyn StateReader) -> Result<bool, StoreError> {
+fn has_format_8_records(view: &dyn StateReader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::META);
     for prefix in [keys::PROBE_RESULTS_PREFIX, keys::REVOKED_TOKEN_PREFIX].map(str::as_bytes) {
         cursor.seek(prefix)?;

@@ -22,10 +22,10 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CANCEL, cancel)
         .add(endpoints::PAUSED_ACTIONS, get_paused_actions)
-        .add(endpoints::RESUME_PAUSED_ACTIONS, resume_lifecycle_rules)
+        .add(endpoints::RESUME_PAUSED_ACTIONS, resume_paused_actions)
         .add(endpoints::UNDO_LOG, show_undo_log)
         .add(endpoints::SET_UNDO_DAYS, set_undo_days)
-        .add(endpoints::BEGIN, start)
+        .add(endpoints::START, start)
         .add(endpoints::PLAN, plan)
 }
 
@@ -116,7 +116,7 @@ async fn get_paused_actions(State(cx): State<Context>, Path(account): Path<Strin
         .map_err(cell_error_to_http)
 }
 
-async fn resume_lifecycle_rules(
+async fn resume_paused_actions(
     State(cx): State<Context>,
     Path(account): Path<String>,
     JsonBody(request): JsonBody<ResumePausedActions>,

@@ -22,7 +22,7 @@ pub const SET_UNDO_DAYS: Endpoint<SetUndoDays, UndoLogStatus, 1> = Endpoint::put
     "Set the undo log's retention in days. Lowering it permanently deletes older records.",
 )
 .require_admin();
-pub const BEGIN: Endpoint<BeginRewind, UndoLogStatus, 1> =
+pub const START: Endpoint<BeginRewind, UndoLogStatus, 1> =
     Endpoint::post("/v1/accounts/{account}/restores", "Rewind the account, a bucket or a prefix to an earlier time.")
         .require_admin();
 /// Requires the admin role, because a plan lists the keys of tenants' objects.

@@ -22,7 +22,7 @@ use crate::{
     },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_TIMEOUT, POLL_INTERVAL, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
-        hosts::REPORT_GRACE_PERIOD,
+        hosts::FIRST_HOST_REPORT_TIMEOUT,
         rollouts::{INITIAL_RECORD_SIZE_PERCENT_MAX, RECORD_BYTES_PER_UPDATED_PROCESS, WAVE_REQUESTS_MAX},
     },
     provision::rollout_provisioner::{Process, ProcessGroup},
@@ -105,20 +105,20 @@ async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> 
 
 async fn start(
     State(cx): State<Context>,
-    JsonBody(StartRollout { build_info, pace, certify_in_new_cell }): JsonBody<StartRollout>,
+    JsonBody(StartRollout { build_info, criteria, certify_in_new_cell }): JsonBody<StartRollout>,
 ) -> Result<(StatusCode, Json<RolloutStatus>), HttpError> {
     builds::check_name(&build_info.build).map_err(HttpError::bad_request)?;
-    if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests_min) {
+    if criteria.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&criteria.requests_min) {
         return Err(HttpError::bad_request(format!(
             "a wave must last at most {BAKE_SECONDS_MAX} seconds and require 1 to {WAVE_REQUESTS_MAX} requests; got {} \
              and {}",
-            pace.bake_seconds, pace.requests_min
+            criteria.bake_seconds, criteria.requests_min
         )));
     }
 
     cx.require_directory_not_on_hold().await?;
-    // Wait for version 10 of the directory's format, which rollouts require. A control plane that was just upgraded by
-    // hand switches to it after about a second.
+    // Wait for directory format 10, which rollouts require. A control plane that was just upgraded by hand switches to
+    // it after about a second.
     let deadline = cx.env.clock.now() + CELL_CALL_TIMEOUT;
     while cx.directory.raft_replica().format_version() < format::V10 && cx.env.clock.now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -131,15 +131,15 @@ async fn start(
     drop(view);
 
     let processes = wait_for_build(&cx, &cells, &build_info.build).await?;
-    let has_new_format = has_new_format(&cx, &build_info, &cells).await?;
-    let mut trial_cell_names = (last_rollout.map_or(0, |last_rollout| last_rollout.version) + 1..)
+    let has_new_data_format = has_new_data_format(&cx, &build_info, &cells).await?;
+    let mut certification_cell_names = (last_rollout.map_or(0, |last_rollout| last_rollout.version) + 1..)
         .map(|number| format!("trial-{number}").parse());
     let waves = rules::plan_waves(&cells, |cell| {
         let is_certified = proofs
             .find(&build_info.build, &cell.blueprint_hash)
             .is_some_and(|proof| proof.certificate_digest.is_some());
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
-        trial_cell_names
+        certification_cell_names
             .by_ref()
             .take(cells.len() + 1)
             .flatten()
@@ -148,8 +148,8 @@ async fn start(
     });
 
     let rollout = BuildRollout {
-        criteria: pace,
-        has_new_data_format: has_new_format,
+        criteria,
+        has_new_data_format,
         state: RolloutState::Running,
         waves,
         initial_builds: running_builds(&processes)
@@ -191,7 +191,7 @@ fn check_record_size(rollout: &BuildRollout, processes: &[Process], directory_fo
 /// Waits until a machine of the control plane has reported that it has the build, and returns all processes.
 async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, HttpError> {
     let provisioner = &*cx.provisioner.rollout_provisioner;
-    let deadline = cx.env.clock.now() + REPORT_GRACE_PERIOD;
+    let deadline = cx.env.clock.now() + FIRST_HOST_REPORT_TIMEOUT;
     loop {
         let is_grace_period_over = provisioner.is_report_grace_period_over();
         let fleet_processes = list_processes(provisioner, cells, build)?;
@@ -223,13 +223,18 @@ fn most_common_build(processes: &[Process]) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the build cannot read the format that the directory or a cell writes, or if a cell does not respond.
-async fn has_new_format(cx: &Context, build_info: &BuildInfo, cells: &[(CellId, Cell)]) -> Result<bool, HttpError> {
+async fn has_new_data_format(
+    cx: &Context,
+    build_info: &BuildInfo,
+    cells: &[(CellId, Cell)],
+) -> Result<bool, HttpError> {
     let check = |component: &str, readable_formats: FormatRange, written_format: u8| {
         readable_formats
             .supports_newer_format_than(written_format)
             .map_err(|reason| HttpError::unprocessable(format!("{component} {reason}")))
     };
-    let mut is_newer = check("the control plane", build_info.directory, cx.directory.raft_replica().format_version())?;
+    let mut is_newer =
+        check("the control plane", build_info.directory_formats, cx.directory.raft_replica().format_version())?;
     let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part_in_rollouts(cell)).collect();
     let formats = join_all(cells.iter().map(|(id, cell)| cx.cell_admin.index_format(id, &cell.nodes))).await;
 
@@ -238,7 +243,7 @@ async fn has_new_format(cx: &Context, build_info: &BuildInfo, cells: &[(CellId, 
             let reason = "so it is not known whether the build can read its data; start its nodes, or write it off";
             HttpError::unprocessable(format!("cell {id} is unreachable ({error}), {reason}"))
         })?;
-        is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), build_info.index, format))?;
+        is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), build_info.index_formats, format))?;
     }
 
     Ok(is_newer)
@@ -282,15 +287,15 @@ mod tests {
 
     #[tokio::test]
     async fn largest_rollout_is_stored_and_recovered_from_a_snapshot() {
-        let old = ControlPlaneFixture::start().await;
-        let new = ControlPlaneFixture::start().await;
+        let original = ControlPlaneFixture::start().await;
+        let recovered = ControlPlaneFixture::start().await;
         let fleet = FleetId(1);
         let stored = |fixture: &ControlPlaneFixture| {
             read::last_rollout(&fixture.cx.directory.local_view()).expect("readable").expect("started")
         };
         let (rollout, fleet_processes) = rollout_with_processes(28_000);
-        old.propose(Command::Recover(RecoveryStep::InitialiseFleet { fleet })).await;
-        old.propose(RolloutCommand::StartRollout(Box::new(rollout))).await;
+        original.propose(Command::Recover(RecoveryStep::InitialiseFleet { fleet })).await;
+        original.propose(RolloutCommand::StartRollout(Box::new(rollout))).await;
 
         let instance = Some(ProcessInstance { pid: 1 << 22, start_ticks: 1 << 35, boot_id: "b".repeat(36) });
         let updated_processes = fleet_processes
@@ -298,35 +303,36 @@ mod tests {
             .map(|process| UpdatedProcess { process: process.name, instance: instance.clone() })
             .collect();
 
-        let next = Box::new(BuildRollout { updated_processes, ..stored(&old) });
-        old.propose(RolloutCommand::UpdateRollout { next, step_description: None }).await;
+        let next = Box::new(BuildRollout { updated_processes, ..stored(&original) });
+        original.propose(RolloutCommand::UpdateRollout { next, step_description: None }).await;
 
-        let file = old.temp_dir.path().join("snapshot");
+        let file = original.temp_dir.path().join("snapshot");
         let mut bytes = Vec::new();
-        snapshot::write(&old.cx.directory.local_view(), "1", Timestamp(0), &mut bytes).expect("written");
+        snapshot::write(&original.cx.directory.local_view(), "1", Timestamp(0), &mut bytes).expect("written");
         std::fs::write(&file, bytes).expect("writable");
 
         let opened_snapshot = DirectorySnapshot::open(&file).expect("valid");
-        new.propose(Command::Recover(RecoveryStep::StartRecovery {
-            fleet,
-            snapshot_hash: Some(opened_snapshot.digest.clone()),
-        }))
-        .await;
+        recovered
+            .propose(Command::Recover(RecoveryStep::StartRecovery {
+                fleet,
+                snapshot_hash: Some(opened_snapshot.digest.clone()),
+            }))
+            .await;
 
         for rows in opened_snapshot.batches(IMPORT_BYTES_PER_COMMAND).expect("readable") {
-            new.propose(Command::Recover(RecoveryStep::ImportSnapshotRows { rows: rows.expect("valid") })).await;
+            recovered.propose(Command::Recover(RecoveryStep::ImportSnapshotRows { rows: rows.expect("valid") })).await;
         }
-        assert_eq!(stored(&new).updated_processes.len(), 28_000);
+        assert_eq!(stored(&recovered).updated_processes.len(), 28_000);
     }
 
     #[tokio::test]
     async fn cell_that_fails_to_report_format_is_not_treated_as_old() {
         let fixture = ControlPlaneFixture::start().await;
-        let cells = [("c1".parse().expect("a label"), fixture.cell_record("c1"))];
+        let cells = [("c1".parse().expect("a valid name"), fixture.cell_record("c1"))];
         let build_info = BuildInfo::current(1, crate::directory::format::NEWEST);
         fixture.fake_cell.lock().is_old_build = true;
-        assert!(has_new_format(&fixture.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
+        assert!(has_new_data_format(&fixture.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
         fixture.fake_cell.lock().is_old_build = false;
-        assert!(has_new_format(&fixture.cx, &build_info, &cells).await.is_err());
+        assert!(has_new_data_format(&fixture.cx, &build_info, &cells).await.is_err());
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutCommand {
     StartRollout(Box<BuildRollout>),
-    /// Replaces the record, unless it has changed since the version in `next`.
+    /// Replaces the rollout's record with `next`, unless the stored record's version differs from `next.version`.
     #[serde(rename = "StepRollout")]
     UpdateRollout {
         next: Box<BuildRollout>,

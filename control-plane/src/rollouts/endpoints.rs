@@ -1,6 +1,6 @@
 //! The rollout endpoints, shared by the server and the CLI.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     directory::record::rollout::{BuildProof, BuildRollout, RolloutCriteria},
@@ -30,7 +30,8 @@ pub struct StartRollout {
     /// The output of the build's `bulkhead about`. The executable must be in `builds/` on a control plane machine.
     #[serde(rename = "about")]
     pub build_info: BuildInfo,
-    pub pace: RolloutCriteria,
+    #[serde(rename = "pace")]
+    pub criteria: RolloutCriteria,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.
     #[serde(rename = "new_cell")]
     pub certify_in_new_cell: bool,

@@ -11,7 +11,8 @@ use crate::{
 use bulkhead_model::CellId;
 use std::collections::BTreeMap;
 
-/// Lists the processes in a rollout. The caller fills in their readiness and leadership.
+/// Lists the processes that take part in a rollout. The caller fills in whether each is ready and whether it is a Raft
+/// leader.
 ///
 /// # Errors
 /// Fails if the provisioner cannot list them.

@@ -1,4 +1,4 @@
-//! Synthetic requests with known results, sent to a cell's probe bucket.
+//! Synthetic requests with known results, sent to the bucket that each cell reserves for probes.
 //!
 //! One *round* writes, reads, lists and deletes a test object. A probe sends one round. A rollout sends the same number
 //! of rounds to every node or router.
@@ -107,8 +107,8 @@ impl SyntheticLoad {
         }))
     }
 
-    /// Sends rounds of requests to each process for one pass of the rollout controller, and returns the request
-    /// statistics of each process.
+    /// Sends rounds of requests to each process for about [`SYNTHETIC_LOAD_PASS_DURATION`] at most, and returns the
+    /// request statistics of each process.
     ///
     /// # Errors
     /// Fails at the first successful response with incorrect content, and describes it.
@@ -147,7 +147,8 @@ impl SyntheticLoad {
         Ok(Some(stats))
     }
 
-    /// Deletes one page of the objects whose deletion failed in earlier waves. The next wave deletes the rest.
+    /// Deletes test objects whose deletion failed in earlier waves of a rollout. Only one page of the listing is
+    /// processed, and later waves delete the rest.
     pub async fn delete_leftover_objects(&self, process: &Process) {
         let Some(address) = process.s3_address else { return };
         let send = async |object: &TestObject, kind| {

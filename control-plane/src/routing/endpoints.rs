@@ -6,7 +6,7 @@ use bulkhead_model::{
     RoutingTable, Timestamp,
     api::{
         control_plane::{DnsZone, RoutingChanges},
-        endpoint::{CellRoutes, FRESHNESS_MARKER_PATH, FreshnessMarkerLookup, LOOKUP_PATH, RouteLookup},
+        endpoint::{CellRoutes, FRESHNESS_MARKER_PATH, FreshnessMarkerLookup, ROUTE_LOOKUP_PATH, RouteLookup},
     },
     routing::TableDigest,
 };
@@ -19,7 +19,7 @@ pub const DNS_ZONE: Endpoint<(), DnsZone> =
 pub const TABLE: Endpoint<(), RoutingTable> =
     Endpoint::get("/v1/routing", "Get the whole routing table.").allow_machine_token();
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
-    Endpoint::post_read_only(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
+    Endpoint::post_read_only(ROUTE_LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
         .allow_machine_token();
 pub const FRESHNESS_MARKER: Endpoint<FreshnessMarkerLookup, Timestamp> =
     Endpoint::post_read_only(FRESHNESS_MARKER_PATH, "Get the checkpoint that a node needs before it serves requests.")

@@ -2,7 +2,7 @@
 
 use crate::directory::{
     format, keys,
-    read::{account_key_after, decode_account_id, meta, parse_big_endian, parse_text_id, scan},
+    read::{decode_account_id, first_key_after_account, meta, parse_big_endian, parse_text_id, scan},
     record::{AccessKeyRecord, Account, BucketRecord, KeyState, RoutingChangeRecord},
     rules::account::is_routed,
 };
@@ -72,5 +72,5 @@ pub fn account_ids_after(
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<AccountId>, StoreError> {
-    scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, _| decode_account_id(key))
+    scan(view, keys::ACCOUNTS, &first_key_after_account(after), max, |key, _| decode_account_id(key))
 }

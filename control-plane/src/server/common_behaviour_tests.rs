@@ -1,10 +1,10 @@
-//! Tests of behaviour common to all endpoints (roles, audit log, idempotency keys, OpenAPI), of certificate checks and
-//! of placement.
+//! Tests of behaviour common to all API endpoints (roles, audit log, idempotency keys, OpenAPI), of the checks of cell
+//! certificates, and of the placement, quotas and settings of accounts.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use crate::{
-    certification::gate::tests::{passing_statement, signed_document},
+    certification::verification::tests::{passing_statement, signed_document},
     context::dns::{DnsConfig, PublishedRouter},
     testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN},
 };
@@ -206,7 +206,7 @@ async fn openapi_document_describes_every_route_with_role_and_types() {
 async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
     let fixture = ControlPlaneFixture::start().await;
     let blueprint_hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-    let cell = "c1".parse().expect("a label");
+    let cell = "c1".parse().expect("a valid name");
     let now = fixture.cx.env.clock.wall_time();
     let valid_statement = || passing_statement(&cell, &blueprint_hash, BUILD, now);
     let tampered =
@@ -218,7 +218,7 @@ async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
         (tampered, "tampered with"),
         (signed_document(CertificateStatement { build: "0.0.9".into(), ..valid_statement() }), "another build, 0.0.9"),
         (
-            signed_document(CertificateStatement { cell: "c9".parse().expect("a label"), ..valid_statement() }),
+            signed_document(CertificateStatement { cell: "c9".parse().expect("a valid name"), ..valid_statement() }),
             "another cell, c9",
         ),
     ];
@@ -278,7 +278,7 @@ async fn next_cell_uses_blueprint_of_existing_cells_even_if_file_changed() {
     assert_eq!(status, StatusCode::CONFLICT, "this node has no copy of the old blueprint: {response}");
 
     let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
-    fixture.cx.provisioner.blueprints.save_copy(&"c1".parse().expect("a label"), &blueprint).expect("writable");
+    fixture.cx.provisioner.blueprints.save_copy(&"c1".parse().expect("a valid name"), &blueprint).expect("writable");
     assert_eq!(stamp().await.0, StatusCode::ACCEPTED);
     assert_eq!(fixture.cell_record("c3").blueprint_hash, blueprint.hash());
 }
@@ -308,7 +308,7 @@ async fn placement_respects_constraints_and_records_reasons() {
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(error_message(&response).contains("1.0 TiB requested"), "{response}");
 
-    // Deleting an account lets another account of the group use its cell.
+    // Deleting an account lets another account of the same anti-affinity group use its cell.
     let path = format!("/v1/accounts/{}", eu_account["account_id"].as_str().expect("an id"));
     assert_eq!(fixture.call_api(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
@@ -409,7 +409,7 @@ async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
     fixture.fake_cell.lock().forced_status = None;
 
     let mut reconciler = crate::accounts::controller::AccountReconciler(fixture.cx.clone());
-    crate::context::rounds::run_once(&mut reconciler).await.expect("readable");
+    crate::context::per_cell_controller::run_once(&mut reconciler).await.expect("readable");
     assert_eq!(
         (cell_settings().quota.objects, cell_settings().quota.bytes, cell_settings().suspended),
         (Some(5), None, false)
@@ -502,7 +502,7 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
     });
 
     assert_eq!(page.names, expected.collect::<Vec<_>>());
-    assert_eq!(page.next, None, "there are no more");
+    assert_eq!(page.next, None, "there is no further page");
     let (_, next_page) = fixture.call_api(Method::GET, &format!("/v1/dns?after={}", accounts[0]), None).await;
     assert_eq!(next_page["names"].as_array().map(Vec::len), Some(1));
     for (after, expected_ids) in [(accounts[0], json!([accounts[1]])), (accounts[1], json!([]))] {
@@ -515,8 +515,8 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
 #[tokio::test]
 async fn releasing_bucket_name_requires_admin_or_machine_token() {
     let fixture = ControlPlaneFixture::start().await;
-    let token_json = json!({ "name": "ci", "role": "operator" });
-    let (_, token_json) = fixture.call_api(Method::POST, "/v1/tokens", Some(token_json)).await;
+    let token_request = json!({ "name": "ci", "role": "operator" });
+    let (_, token_json) = fixture.call_api(Method::POST, "/v1/tokens", Some(token_request)).await;
     let operator_token = token_json["token"].as_str().expect("a token");
     let release_path = "/v1/buckets/photos?claim=1";
     let (status, response) = fixture.call_api_as(Some(operator_token), Method::DELETE, release_path, None).await;

@@ -12,8 +12,9 @@ use crate::{
     hosts,
     http::{
         access::{Authenticator, ConfiguredTokens, token_digest},
+        account_names,
         error::HttpError,
-        extract, names, openapi,
+        extract, openapi,
         routes::Routes,
     },
     limits::BODY_BYTES_MAX,
@@ -62,11 +63,11 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
         .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(openapi_document.as_ref().clone())))
         .fallback(async || HttpError::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
-        // The layers are listed outermost first. They are added in one call, because each call to `layer` allocates a
-        // boxed service that every request has to clone.
+        // The middleware layers are listed outermost first. They are added in one call, because each call to `layer`
+        // allocates a boxed service that every request has to clone.
         .layer((
             middleware::from_fn(extract::trace_request),
-            middleware::from_fn(names::explain_unknown_account),
+            middleware::from_fn(account_names::explain_unknown_account),
             DefaultBodyLimit::max(BODY_BYTES_MAX),
             Extension(publisher),
             Extension(Arc::clone(&authenticator)),
@@ -74,6 +75,7 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
         ))
         .with_state(Arc::new(cx));
 
-    Router::new()
-        .fallback_service(service.map_request(move |request| names::resolve_account_in_uri(&authenticator, request)))
+    Router::new().fallback_service(
+        service.map_request(move |request| account_names::resolve_account_in_uri(&authenticator, request)),
+    )
 }

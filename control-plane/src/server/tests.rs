@@ -129,7 +129,7 @@ async fn each_token_grants_only_its_endpoints() {
 }
 
 #[tokio::test]
-async fn status_lists_expiring_certificates_that_processes_report() {
+async fn status_lists_expiring_tls_certificates_that_processes_report() {
     let fixture = ControlPlaneFixture::start().await;
     let env = &fixture.cx.env;
     let token = |text| Token::new(text).expect("long enough");
@@ -166,11 +166,11 @@ async fn status_lists_expiring_certificates_that_processes_report() {
         (&json(r#""router 127.0.0.1:9001""#), &json(r#""/tls/s3.crt""#))
     );
 
-    let (_, targets) = fixture.call_api(Method::GET, "/v1/targets", None).await;
-    let targets = targets.as_array().expect("a list");
-    assert!(targets.contains(&json(r#"{ "targets": ["127.0.0.1:9001"], "labels": { "role": "router" } }"#)));
-    let cell_targets: Vec<_> = targets.iter().filter(|target| target["labels"]["cell"] == "c1").collect();
-    assert_eq!(cell_targets.len(), fixture.cell_record("c1").nodes.len(), "{targets:?}");
+    let (_, scrape_targets) = fixture.call_api(Method::GET, "/v1/targets", None).await;
+    let scrape_targets = scrape_targets.as_array().expect("a list");
+    assert!(scrape_targets.contains(&json(r#"{ "targets": ["127.0.0.1:9001"], "labels": { "role": "router" } }"#)));
+    let cell_targets: Vec<_> = scrape_targets.iter().filter(|target| target["labels"]["cell"] == "c1").collect();
+    assert_eq!(cell_targets.len(), fixture.cell_record("c1").nodes.len(), "{scrape_targets:?}");
 }
 
 #[tokio::test]
@@ -229,24 +229,25 @@ async fn rejections_explain_what_input_is_valid() {
 #[tokio::test]
 async fn bucket_name_belongs_to_first_claimant_until_released() {
     let fixture = ControlPlaneFixture::start().await;
-    let first = create_account(&fixture).await;
-    let (_, second) = fixture
+    let first_account = create_account(&fixture).await;
+    let (_, second_account) = fixture
         .call_api(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#)))
         .await;
     let claim_body = |account: &Value| Some(json(&format!(r#"{{ "bucket": "photos", "account": {account} }}"#)));
     let (_, claim_response) =
-        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&Value::from(first.clone()))).await;
+        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&Value::from(first_account.clone()))).await;
     assert_eq!(claim_response, json(r#"{ "claim": 1 }"#));
 
-    let (status, response) = fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second["account_id"])).await;
+    let (status, response) =
+        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second_account["account_id"])).await;
     assert_eq!((status, error_code(&response)), (StatusCode::CONFLICT, "conflict"));
-    let account_path = format!("/v1/accounts/{first}");
+    let account_path = format!("/v1/accounts/{first_account}");
     assert_eq!(fixture.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
 
     let release_path = "/v1/buckets/photos?claim=1";
     assert_eq!(fixture.call_api(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second["account_id"])).await.1,
+        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second_account["account_id"])).await.1,
         json(r#"{ "claim": 2 }"#)
     );
 
@@ -281,7 +282,7 @@ async fn account_creation_that_fails_in_cell_is_undone() {
     let (_, list_response) = fixture.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(list_response[0]["state"], Value::from("deleting"));
     let mut reconciler = crate::accounts::controller::AccountReconciler(fixture.cx.clone());
-    let reconciliation = crate::context::rounds::run_once(&mut reconciler);
+    let reconciliation = crate::context::per_cell_controller::run_once(&mut reconciler);
     fixture.fake_cell.lock().forced_status = None;
     reconciliation.await.expect("readable");
     assert_eq!(fixture.call_api(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));

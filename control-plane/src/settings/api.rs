@@ -1,7 +1,7 @@
 //! `/v1/settings`: reads and changes settings, and serves them to routers and cells.
 //!
-//! Values are validated here, against the settings of this build, because the replicas that apply a change may run
-//! other builds.
+//! Values are validated here, against the settings of this build, because the control plane nodes that apply a change
+//! may run other builds.
 
 use super::{
     endpoints,
@@ -133,7 +133,7 @@ fn find_setting(name: &str) -> Result<&'static settings::Setting, HttpError> {
 
 fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, HttpError> {
     let record = super::read::setting(view, setting.name)?.unwrap_or_default();
-    let SettingRecord { version, configured, rollout, history, last_change_description: note } = record;
+    let SettingRecord { version, configured, rollout, history, last_change_description: change_description } = record;
     let next_step_text = match &rollout {
         None => "nothing".to_owned(),
         Some(rollout) => {
@@ -153,7 +153,7 @@ fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> R
         values: configured,
         rollout,
         history,
-        last_change_description: note,
+        last_change_description: change_description,
         next_step: next_step_text,
     })
 }
@@ -188,12 +188,12 @@ pub async fn settings_for_process(
 
     let view = cx.directory.local_view();
     let long_poll = read::meta(&view)?.cell_count >= SETTINGS_LONG_POLL_CELLS_MIN;
-    let version = read::generation(&view)?.published_version(read::settings_version(&view)?);
+    let version = read::version_generation(&view)?.published_version(read::settings_version(&view)?);
     let response_without_values = ProcessSettings { version, long_poll, ..ProcessSettings::default() };
 
-    // During a recovery, a cell receives the setting values in `rules_during_recovery` instead of `rules`, and then
-    // applies only some of them. The recovery restores `cell.undo-days` only at its end, and until then the directory's
-    // value could make a cell delete undo logs.
+    // During a recovery of the directory, a cell receives the settings in `values_during_recovery` instead of
+    // `scoped_values`, and then applies only some of them. The recovery restores `cell.undo-days` only at its end, and
+    // until then the directory's value could make a cell delete undo logs.
     let is_cell_during_recovery = cell.is_some() && read::is_on_hold(&view)?;
     let has_update = if is_cell_during_recovery {
         cx.directory_verification.unverified_reason(&cx.directory)?.is_none()
@@ -204,7 +204,7 @@ pub async fn settings_for_process(
         return Ok(Json(response_without_values));
     }
 
-    // Nodes also get the routers' settings, which apply to their cell endpoints.
+    // A cell also receives the settings that routers read, because they apply to its cell endpoint too.
     let is_relevant = |name: &str| {
         settings::find_setting(name).is_some_and(|setting| cell.is_some() || setting.read_by == SettingReader::Routers)
     };

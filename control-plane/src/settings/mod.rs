@@ -1,4 +1,4 @@
-//! Settings that running routers and cells pick up, and their rollout in waves.
+//! Settings that can be changed while routers and cells are running, and their rollout in waves.
 
 pub mod api;
 pub mod apply;

@@ -1,4 +1,4 @@
-//! Collects the inputs that decide the next step of a setting's rollout.
+//! Determines the health of cells, which decides the next step of a setting's rollout.
 
 use crate::{
     context::{cell_monitor::CellMonitor, observation::CellHealth},

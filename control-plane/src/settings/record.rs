@@ -14,7 +14,8 @@ pub struct SettingRecord {
     #[serde(rename = "said")]
     pub configured: ConfiguredValues,
     pub rollout: Option<SettingRollout>,
-    /// The last [`crate::limits::SETTING_HISTORY_KEPT`] earlier configured values, oldest first.
+    /// The values that were configured before each of the last [`crate::limits::SETTING_HISTORY_KEPT`] changes, oldest
+    /// first.
     pub history: Vec<PastValues>,
     /// A human-readable description of the last change.
     #[serde(rename = "note")]

@@ -13,7 +13,7 @@ use bulkhead_model::{
     api::{
         cell::{
             AccessExplanation, AccountDocument, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle,
-            CellUsage, ChangeUsers, ClaimOutcome, ExplainAccess, FindLocks, IndexReplicaStatus, Member, NodeJobs,
+            CellUsage, ChangeUsers, ClaimOutcome, ExplainAccess, FindLocks, IndexFormatAndDigests, Member, NodeJobs,
             NodeLoad, NodeStatus, PlaintextSecretKey, PutAccount, PutLimits, PutSettings, ResolveClaim, StoredAccount,
             StoredBucket, User, UserChangeResult,
         },
@@ -37,8 +37,8 @@ pub struct FakeCell {
     pub keys: BTreeMap<AccessKeyId, String>,
     pub limits: BTreeMap<AccountId, PutLimits>,
     pub settings: BTreeMap<AccountId, PutSettings>,
-    /// Usage that the cell reports, in addition to that of its accounts.
-    pub extra_usage: CellUsage,
+    /// The usage that the cell's node reports in its status.
+    pub reported_usage: CellUsage,
     /// The number of bytes that each account stores.
     pub stored_bytes: BTreeMap<AccountId, u64>,
     /// Build that the cell reports; [`BUILD`] by default.
@@ -46,7 +46,7 @@ pub struct FakeCell {
     /// Buckets that exist, by name.
     pub buckets: BTreeSet<String>,
     pub resolve_claim_requests: Vec<ResolveClaim>,
-    /// `None` if the cell's build has no tombstones.
+    /// The cell's tombstones. `None` simulates a build that does not support them.
     pub tombstones: Option<Vec<Tombstone>>,
     /// The object locks that the cell reports for every account.
     pub locks: AccountLocks,
@@ -63,14 +63,15 @@ pub struct FakeCell {
     pub change_users_response: Option<UserChangeResult>,
     /// The cell's node reports that it is not ready.
     pub is_unready: bool,
-    /// The cell has just lost its majority, and its nodes have not noticed yet.
+    /// Simulates a cell that has just lost its Raft majority: its node still reports that it is ready, but reading an
+    /// account fails.
     pub has_lost_quorum: bool,
     /// The number of failed requests that the cell reports.
     pub failed_requests: u64,
     /// The accounts and buckets that the cell contains. `None` if its build cannot list them.
     pub inventory: Option<CellContents>,
-    /// How long the next digest of the inventory takes to compute. The delay is simulated by advancing the clock, which
-    /// requires a single-threaded runtime.
+    /// How long the cell takes to respond to the next request for a digest (counts and hash) of `inventory`. The delay
+    /// is simulated by advancing the clock, which requires a single-threaded runtime.
     pub inventory_digest_delay: std::time::Duration,
     /// If set, calls that change the cell, and some queries, respond with this status and have no effect.
     pub forced_status: Option<StatusCode>,
@@ -81,9 +82,10 @@ pub struct FakeCell {
     pub has_empty_disk: bool,
     /// The format version that the cell reports for its index.
     pub format_version: Option<u8>,
-    /// The cell's public key. `None` if the cell's build does not support worker tickets.
+    /// The cell's public key. `None` if the cell's build does not support tickets for transfer workers.
     pub public_key: Option<PublicKey>,
-    /// Handles transfer calls. `None` if the cell does not support them.
+    /// Handles the calls of the transfer protocol, which moves, standbys and backups use. `None` if the cell does not
+    /// support them.
     pub transfer_handler: Option<fn(&Call) -> Bytes>,
 }
 
@@ -97,12 +99,12 @@ pub fn routes(cell: SharedFakeCell) -> Router {
         .route("/admin/v1/accounts/{account}/limits", put(put_limits))
         .route("/admin/v1/accounts/{account}/locks", post(find_locks))
         .route("/admin/v1/accounts/{account}/purge", post(purge))
-        .route("/admin/v1/accounts/{account}/move", post(transfer))
+        .route("/admin/v1/accounts/{account}/move", post(handle_transfer_call))
         .route("/admin/v1/accounts/{account}/users", get(users).post(change_users))
         .route("/admin/v1/accounts/{account}/access", post(explain_access))
         .route("/admin/v1/accounts/{account}/settings", put(put_settings))
         .route("/admin/v1/status", axum::routing::get(status))
-        .route("/admin/v1/load", axum::routing::get(load))
+        .route("/admin/v1/load", axum::routing::get(node_load))
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))
         .route("/admin/v1/jobs", axum::routing::get(jobs))
         .route("/admin/v1/replica", get(replica_status))
@@ -127,10 +129,10 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
 
 /// Reports the format version of the cell's index. If the test has not set one, responds with 404 if the cell simulates
 /// an old build, and otherwise with 503.
-async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexReplicaStatus>, StatusCode> {
+async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexFormatAndDigests>, StatusCode> {
     let cell = cell.lock();
     let error_status = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(axum::Json(IndexReplicaStatus { format: cell.format_version.ok_or(error_status)?, digests: BTreeMap::new() }))
+    Ok(axum::Json(IndexFormatAndDigests { format: cell.format_version.ok_or(error_status)?, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {
@@ -250,9 +252,9 @@ async fn put_settings(
 async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
     let cell = cell.lock();
     axum::Json(NodeStatus {
-        cell: "c1".parse().expect("a label"),
+        cell: "c1".parse().expect("a valid name"),
         node: NodeId(1),
-        az: "az-a".parse().expect("a label"),
+        az: "az-a".parse().expect("a valid name"),
         blueprint_hash: String::new(),
         build: cell.build.clone().unwrap_or_else(|| BUILD.into()),
         ready: !cell.is_unready,
@@ -266,7 +268,7 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         roles: Vec::new(),
         must_be_replaced: false,
         missing_copies: Some(0),
-        usage: cell.extra_usage,
+        usage: cell.reported_usage,
         fleet: None,
         region: None,
         s3_address: None,
@@ -274,14 +276,14 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
 }
 
 fn member() -> Member {
-    Member { node: NodeId(1), az: "az-a".parse().expect("a label"), peer_address: loopback() }
+    Member { node: NodeId(1), az: "az-a".parse().expect("a valid name"), peer_address: loopback() }
 }
 
 async fn purge(State(cell): State<SharedFakeCell>) -> Result<axum::Json<AccountPurgeStatus>, StatusCode> {
     cell.lock().purge_status.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn transfer(State(cell): State<SharedFakeCell>, body: Bytes) -> Result<Bytes, StatusCode> {
+async fn handle_transfer_call(State(cell): State<SharedFakeCell>, body: Bytes) -> Result<Bytes, StatusCode> {
     let handler = cell.lock().transfer_handler.ok_or(StatusCode::NOT_FOUND)?;
     Ok(handler(&call::decode(&body).expect("a call")))
 }
@@ -290,7 +292,7 @@ async fn jobs() -> axum::Json<NodeJobs> {
     axum::Json(NodeJobs { node: NodeId(1), now: Timestamp(5), jobs: Vec::new(), queues: None })
 }
 
-async fn load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
+async fn node_load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
     axum::Json(NodeLoad {
         node: NodeId(1),
         is_isolation_enabled: true,

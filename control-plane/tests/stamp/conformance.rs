@@ -1,6 +1,6 @@
 //! Conformance test for provisioners: plans a cell's nodes, starts them, replaces one and removes them all.
 //!
-//! Like the controller, the test retries each call until it takes effect.
+//! Like the control plane, the test retries each call to the provisioner until it takes effect.
 
 use super::fleet::{Fleet, FleetProvisioner, TIMEOUT};
 use anyhow::{Context as _, ensure};
@@ -11,7 +11,7 @@ use bulkhead_control_plane::{
         Directory,
         command::{Command, hosts::HostCommand},
         read,
-        record::hosts::{HostRecord, RestartPermit},
+        record::hosts::{HostRecord, MaintenanceState},
     },
     machine::DirectoryMachine,
     provision::{
@@ -131,7 +131,8 @@ impl Fixture {
         Ok(fixture)
     }
 
-    /// Adds a host with a real agent. This process calls the agent directly instead of over the network.
+    /// Adds a host with a real host agent. The agent runs in this process and is called directly instead of over the
+    /// network.
     async fn add_host(&self, number: u8) -> anyhow::Result<()> {
         let name: HostName = format!("h{number}").parse()?;
         let az: bulkhead_model::Az = ["az-c", "az-a", "az-b"][usize::from(number % 3)].parse()?;
@@ -148,7 +149,7 @@ impl Fixture {
             control_plane_node_id: None,
             runs_router: false,
             build: BUILD.into(),
-            restart_permit: RestartPermit::None,
+            maintenance_state: MaintenanceState::None,
             nodes: Vec::new(),
             version: 1,
         };

@@ -28,7 +28,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest port that any test fleet uses, and the number of ports per fleet. The ports are below the kernel's range
-/// for outgoing connections, and above the ports of the load test's clusters, which run at the same time.
+/// for outgoing connections, and above those that the load test crate's own tests use, because those tests may run at
+/// the same time.
 const FIRST_PORT: u16 = 26_000;
 const PORTS_PER_FLEET: u16 = 600;
 const FLEETS_MAX: u16 = 11;
@@ -56,7 +57,7 @@ pub struct Fleet {
     clock: Clock,
     /// The control plane processes that were started and not killed, by node index.
     control_plane_processes: BTreeMap<usize, Child>,
-    /// Binds the first port of the range, so that no other fleet uses the range.
+    /// Holds the first port of this fleet's port range, so that no other test fleet uses the range.
     _port_guard: TcpListener,
 }
 
@@ -167,7 +168,7 @@ impl Fleet {
     }
 
     /// Starts the control plane nodes that are not running, and waits until all nodes report a leader. If `fail_point`
-    /// is set, the nodes abort there.
+    /// is set, the nodes abort when they reach that named point in the code.
     pub async fn start_control_plane(&mut self, fail_point: Option<&str>) -> anyhow::Result<()> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path("control-plane.log"))?;
         for index in 0..self.api_addresses.len() {
@@ -345,12 +346,12 @@ impl Fleet {
         }
     }
 
-    /// Returns the number of a cell's last operation, and the descriptions of its steps.
+    /// Returns the id of a cell's last operation (such as a stamp), and the descriptions of its steps.
     pub async fn last_operation(&self, cell: &str) -> anyhow::Result<(u64, Vec<String>)> {
         let record: Cell = self.send(Method::GET, &format!("/v1/cells/{cell}")).await?;
-        let number = record.last_operation_id.context("a cell has an operation")?;
-        let operation: Operation = self.send(Method::GET, &format!("/v1/operations/{number}")).await?;
-        Ok((number, operation.steps.into_iter().map(|step| step.description).collect()))
+        let operation_id = record.last_operation_id.context("a cell has an operation")?;
+        let operation: Operation = self.send(Method::GET, &format!("/v1/operations/{operation_id}")).await?;
+        Ok((operation_id, operation.steps.into_iter().map(|step| step.description).collect()))
     }
 
     pub fn set_certification_fails(&self, should_fail: bool) -> anyhow::Result<()> {
@@ -361,7 +362,7 @@ impl Fleet {
 
     /// Checks that exactly three node processes are running for a cell, and that the cell was certified exactly once.
     pub fn check_stamped_once(&self, cell: &str) -> anyhow::Result<()> {
-        let mut running_configs: Vec<String> = self.process_last_arguments(cell)?;
+        let mut running_configs: Vec<String> = self.running_node_config_paths(cell)?;
         running_configs.sort();
         let expected: Vec<String> = (1..=3)
             .map(|node| self.path("cells").join(format!("{cell}/{node}/config.toml")).display().to_string())
@@ -380,15 +381,15 @@ impl Fleet {
         Ok(fs::read_to_string(&run_files[0])?)
     }
 
-    /// Kills the processes of the cells whose names start with `cell`. The control plane restarts them if the cell's
-    /// files still exist.
+    /// Kills the node processes of all cells whose names start with `cell`. The control plane restarts them if the
+    /// cell's files still exist.
     pub fn kill_nodes(&self, cell: &str) {
         let belongs_to_cell =
             |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(cell));
         for file in list_dir(&self.path("run")).unwrap_or_default().into_iter().filter(belongs_to_cell) {
-            let run_file =
+            let pid_file =
                 fs::read_to_string(&file).ok().and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
-            let pid = run_file.and_then(|run_file| run_file["pid"].as_i64()).and_then(|pid| i32::try_from(pid).ok());
+            let pid = pid_file.and_then(|pid_file| pid_file["pid"].as_i64()).and_then(|pid| i32::try_from(pid).ok());
             let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { continue };
 
             // Check the command line first, because the pid may have been reused by another process.
@@ -402,20 +403,21 @@ impl Fleet {
 
     /// Checks that a cell has left no processes, files or port reservations behind.
     pub fn check_removed(&self, cell: &str) -> anyhow::Result<()> {
-        let running_processes = self.process_last_arguments(cell)?;
+        let running_processes = self.running_node_config_paths(cell)?;
         anyhow::ensure!(running_processes.is_empty(), "of {cell} there still run {running_processes:?}");
         let cell_dir = self.path("cells").join(cell);
         anyhow::ensure!(!cell_dir.exists(), "{} is still there", cell_dir.display());
 
-        let run_files = list_dir(&self.path("run"))?;
+        let pid_files = list_dir(&self.path("run"))?;
         let remaining_files: Vec<_> =
-            run_files.iter().filter(|file| file.to_string_lossy().contains(&format!("/{cell}-"))).collect();
+            pid_files.iter().filter(|file| file.to_string_lossy().contains(&format!("/{cell}-"))).collect();
         anyhow::ensure!(remaining_files.is_empty(), "run files are left: {remaining_files:?}");
         Ok(())
     }
 
-    /// Returns the last argument of each process whose last argument is a path in the cell's directory.
-    fn process_last_arguments(&self, cell: &str) -> anyhow::Result<Vec<String>> {
+    /// Finds the cell's running processes, and returns the last argument of each, which for a node is its configuration
+    /// file. A process belongs to the cell if that argument is a path in the cell's directory.
+    fn running_node_config_paths(&self, cell: &str) -> anyhow::Result<Vec<String>> {
         let cell_dir = format!("{}/", self.path("cells").join(cell).display());
         let mut last_arguments = Vec::new();
         for entry in list_dir(Path::new("/proc"))? {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const KILL_STATES: [CellState; 3] = [CellState::Provisioning, CellState::Forming, CellState::Certifying];
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const NAMES_PER_ACCOUNT: usize = 20;
+const BUCKETS_PER_ACCOUNT: usize = 20;
 /// The number of bucket names to claim before the leader is killed, and again afterwards.
 const CLAIMS_PER_PHASE: usize = 40;
 
@@ -25,7 +25,7 @@ const CLAIMS_PER_PHASE: usize = 40;
 #[derive(Default)]
 struct Workload {
     accounts: Vec<AccountId>,
-    claimed_names: Vec<(String, AccountId)>,
+    claimed_buckets: Vec<(String, AccountId)>,
     /// The time of the last acknowledged claim, and the longest interval between two claims.
     last_claim_at: Option<Instant>,
     longest_gap: Duration,
@@ -69,7 +69,7 @@ pub async fn run() -> anyhow::Result<Duration> {
             );
         }
 
-        for (name, account) in &workload.claimed_names {
+        for (name, account) in &workload.claimed_buckets {
             let bucket: Bucket =
                 node_client.call_json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
             anyhow::ensure!(bucket.account == *account, "{name} is another account's");
@@ -113,9 +113,9 @@ async fn kill_leader_during_stamp(
 /// Waits until another `CLAIMS_PER_PHASE` bucket names have been claimed.
 async fn wait_for_more_claims(workload: &RefCell<Workload>) -> anyhow::Result<()> {
     let clock = Clock::system();
-    let initial_count = workload.borrow().claimed_names.len();
+    let initial_count = workload.borrow().claimed_buckets.len();
     let deadline = clock.now() + TIMEOUT;
-    while workload.borrow().claimed_names.len() < initial_count + CLAIMS_PER_PHASE {
+    while workload.borrow().claimed_buckets.len() < initial_count + CLAIMS_PER_PHASE {
         anyhow::ensure!(clock.now() < deadline, "nothing is made any more");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -133,7 +133,7 @@ async fn run_workload(api: &FailoverClient, round: usize, workload: &RefCell<Wor
 
         let Ok(account) = create_account(api, &format!("{round}-{number}")).await else { continue };
         workload.borrow_mut().accounts.push(account);
-        for bucket_number in 0..NAMES_PER_ACCOUNT {
+        for bucket_number in 0..BUCKETS_PER_ACCOUNT {
             let bucket = format!("b{round}-{number}-{bucket_number}");
             let request = ClaimBucket { bucket: bucket.clone(), account };
             // Retry the claim in the same way as a cell does.
@@ -148,7 +148,7 @@ async fn run_workload(api: &FailoverClient, round: usize, workload: &RefCell<Wor
                     .map_or(Duration::ZERO, |last_claim_at| now.saturating_duration_since(last_claim_at));
                 workload.longest_gap = workload.longest_gap.max(gap);
                 workload.last_claim_at = Some(now);
-                workload.claimed_names.push((bucket, account));
+                workload.claimed_buckets.push((bucket, account));
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Crashes the control plane at every recorded step of a stamp (the creation of a cell), and checks that the stamp
-//! finishes without orphans or duplicates. Also tests losing the leader.
+//! finishes without orphaned or duplicate processes. Also tests the loss of the control plane's leader.
 //!
-//! The control plane is the real program, aborted by a fail point before and after each step. This test binary stands
-//! in for the nodes and the load test, so a stamp takes only seconds.
+//! The control plane is the real program, aborted by a fail point before and after each step. This test binary also
+//! acts as the cell's nodes and as the load test, depending on the name under which it is started, so a stamp takes
+//! only seconds.
 
 mod conformance;
 mod fleet;
@@ -19,7 +20,7 @@ use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _};
 use libtest_mimic::{Arguments, Trial};
 use std::process::{Command, ExitCode};
 
-/// The fail points before and after a step is recorded.
+/// The fail points before and after a step of a stamp is recorded in the directory.
 const STEP_FAIL_POINTS: [&str; 2] = ["cell-step-taken", "cell-step-recorded"];
 /// The fail point between starting a process and recording its pid.
 const PROCESS_START_FAIL_POINT: &str = "process-started";
@@ -101,7 +102,7 @@ async fn crash_at_each_hit(fail_point: &str) -> anyhow::Result<u64> {
         anyhow::ensure!(hits < STEPS_MAX, "the stamp has more steps than expected");
     }
 
-    // A removal starts no process, so it reaches only the step fail points.
+    // Removing a cell starts no process, so it reaches only the fail points in `STEP_FAIL_POINTS`.
     if STEP_FAIL_POINTS.contains(&fail_point) {
         tear_down_with_crash(&mut fleet, "r", fail_point).await?;
     }

@@ -62,7 +62,7 @@ async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Res
     let routes = Router::new()
         .route("/admin/v1/status", get(status))
         .route("/admin/v1/form", post(form_group))
-        .route("/admin/v1/load", get(load))
+        .route("/admin/v1/load", get(node_load))
         // Accept every change to an account, and report that every claimed bucket exists.
         .route("/admin/v1/accounts/{*what}", put(no_content).delete(no_content))
         .route("/admin/v1/claims/settle", post(async || Json(ClaimOutcome::BucketExists)))
@@ -106,7 +106,7 @@ async fn status(State(config): State<Config>) -> Json<NodeStatus> {
     })
 }
 
-async fn load(State(config): State<Config>) -> Json<NodeLoad> {
+async fn node_load(State(config): State<Config>) -> Json<NodeLoad> {
     Json(NodeLoad {
         node: config.node,
         is_isolation_enabled: true,

@@ -49,7 +49,8 @@ pub async fn run() -> anyhow::Result<()> {
     anyhow::ensure!(reason.contains("terraform plan failed") && reason.contains("There is no room for it"), "{reason}");
     write_variables("")?;
 
-    // An operator who investigates the failure may also change the blueprint. The cell must continue with its own copy.
+    // An operator who investigates the failure may also change the blueprint. The stamp must continue with the cell's
+    // own copy of the original blueprint.
     let blueprint = fleet.path("blueprints/dev.toml");
     let changed_blueprint = fs::read_to_string(&blueprint)?.replace("accounts = 1000", "accounts = 999");
     fs::write(&blueprint, changed_blueprint)?;

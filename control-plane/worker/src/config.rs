@@ -1,6 +1,6 @@
 //! The configuration file of a transfer worker.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::limits::workers::REGION_OR_BUILD_BYTES_MAX;
 use bulkhead_model::HostName;

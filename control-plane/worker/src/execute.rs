@@ -1,4 +1,5 @@
-//! Runs a task from its JSON form. Worker processes and the built-in worker both use this.
+//! Deserializes a task from JSON and runs it. Used both by transfer worker processes and by the control plane's
+//! built-in worker.
 
 use super::{
     messages::JobState,
@@ -22,7 +23,7 @@ type TaskFuture = BoxFuture<'static, Result<String, TaskError>>;
 /// Receives each new state of a job.
 pub type JobStateReporter = Arc<dyn Fn(JobState) + Send + Sync>;
 
-/// A type of task.
+/// Describes one implementation of [`Task`], so that a task can be looked up by name and run from its JSON form.
 #[derive(Clone, Copy)]
 pub struct TaskKind {
     pub name: &'static str,

@@ -32,7 +32,8 @@ pub struct RunningJobs {
 struct State {
     running_jobs: BTreeMap<u64, RunningJob>,
     queued_reports: BTreeMap<u64, JobState>,
-    /// The next batch starts after this job, so that jobs that report often cannot starve the others.
+    /// The id of the last job whose report was sent. The next batch of reports starts after it, so that jobs that
+    /// report often cannot starve the others.
     last_sent_job: u64,
     /// When the control plane's leader last responded.
     last_contact: Option<Instant>,
@@ -55,8 +56,9 @@ impl RunningJobs {
         self.state.lock().last_contact.is_some()
     }
 
-    /// Applies the orders (to start, renew or stop jobs) in the leader's response to a poll. If the response starts a
-    /// new connection, all running jobs are stopped first.
+    /// Applies the orders (to start, renew or stop jobs) that the control plane's leader has sent in response to a
+    /// poll. If the response has a new connection id, the leader no longer tracks the running jobs, so they are all
+    /// stopped first.
     pub fn apply_orders(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
         let mut state = self.state.lock();
         let now = self.env.clock.now();

@@ -17,7 +17,7 @@ pub mod program;
 pub mod replication;
 pub mod standbys;
 pub mod task;
-mod tasks;
+mod task_kinds;
 
 pub use config::Config;
 
@@ -67,7 +67,7 @@ impl Worker {
     /// # Errors
     /// Returns a [`StartError`]. An unreachable control plane is not an error.
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with_task_kinds(tasks::KINDS, config, env, metrics).boxed()
+        Self::start_with_task_kinds(task_kinds::KINDS, config, env, metrics).boxed()
     }
 
     /// Starts a worker that runs only the given kinds of tasks.
@@ -117,7 +117,7 @@ impl Worker {
     }
 }
 
-/// The worker's side of its connection to the leader.
+/// The worker's side of its connection to the control plane's leader.
 struct LeaderClient {
     control_plane_client: FailoverClient,
     config: Config,

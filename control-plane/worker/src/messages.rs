@@ -2,7 +2,7 @@
 //! renew its tickets or stop it. Orders contain credentials (tickets) and encryption keys, so they do not implement
 //! `Debug`.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::task::TaskError;
 use bulkhead_model::{AccountId, CellId, Timestamp};
@@ -72,7 +72,7 @@ pub struct CellAccess {
     pub ticket: Ticket,
 }
 
-/// The latest state of each job that has changed.
+/// The job id and latest state of each job whose state has changed.
 pub type JobReports = Vec<(u64, JobState)>;
 
 /// The strings are the JSON form of the task's reports.

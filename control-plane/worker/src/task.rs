@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-/// The parameters of a job. They are sent as JSON, possibly to another build.
+/// The work that a job does, with its parameters. It is sent to a worker as JSON, and the worker may run another build.
 ///
 /// A task can be cancelled at any point and started again from the same parameters, even while an unreachable worker
 /// still runs it. Its progress must therefore be stored in the cells or the backup target.
@@ -20,7 +20,8 @@ pub trait Task: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// Whether the task stores timestamps from the worker's clock. A worker whose clock is ahead of the control plane's
     /// declines such a task.
     const STORES_TIMESTAMPS: bool = false;
-    /// Describes progress, and finally the result. A report replaces any earlier one that has not been delivered.
+    /// Describes the task's progress, and finally its result. A report replaces any earlier one that has not been
+    /// delivered.
     type Report: Serialize + DeserializeOwned + Send + 'static;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>>;

@@ -1,7 +1,8 @@
 //! Reads and writes POSIX access control lists, which Linux stores in extended attributes.
 //!
-//! The group bits of a file with an ACL are only an upper bound. Restoring them without the ACL could give the file's
-//! whole group access. The mode in an archive entry is therefore reduced to permissions that are safe without the ACL.
+//! The group permission bits of a file with an ACL are only an upper bound on the ACL's entries. Restoring those bits
+//! without the ACL could give the file's whole group access. The mode that an archive stores for a file is therefore
+//! reduced to permissions that are safe without the ACL.
 
 use crate::{
     Result,
@@ -15,8 +16,8 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use std::{fs::File, os::fd::AsRawFd as _};
 
-const ACCESS_ATTRIBUTE: &str = "system.posix_acl_access";
-const DEFAULT_ATTRIBUTE: &str = "system.posix_acl_default";
+const ACCESS_ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+const DEFAULT_ACL_ATTRIBUTE: &str = "system.posix_acl_default";
 
 const HEADER_BYTES: usize = 4;
 const ACL_ENTRY_BYTES: usize = 8;
@@ -69,12 +70,12 @@ impl Acl {
 /// Reads the ACLs of the file `name` in the directory `file_or_dir`, and stores them in `entry`. If `name` is empty,
 /// reads those of `file_or_dir` itself.
 pub fn read(file_or_dir: &File, name: &[u8], entry: &mut ManifestEntry) -> Result<()> {
-    entry.acl = get(file_or_dir, name, ACCESS_ATTRIBUTE)?;
+    entry.acl = get(file_or_dir, name, ACCESS_ACL_ATTRIBUTE)?;
     if let Some(acl) = &entry.acl {
         entry.mode = acl.mode_without_acl(entry.mode);
     }
     if entry.kind == EntryKind::Directory {
-        entry.default_acl = get(file_or_dir, name, DEFAULT_ATTRIBUTE)?;
+        entry.default_acl = get(file_or_dir, name, DEFAULT_ACL_ATTRIBUTE)?;
     }
     Ok(())
 }
@@ -98,8 +99,8 @@ fn get(file_or_dir: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> 
 
 /// Removes the ACLs that a file has inherited from its directory.
 pub fn clear(file: &File, kind: EntryKind) -> Result<()> {
-    let default_attribute = (kind == EntryKind::Directory).then_some(DEFAULT_ATTRIBUTE);
-    for attribute in default_attribute.into_iter().chain([ACCESS_ATTRIBUTE]) {
+    let default_attribute = (kind == EntryKind::Directory).then_some(DEFAULT_ACL_ATTRIBUTE);
+    for attribute in default_attribute.into_iter().chain([ACCESS_ACL_ATTRIBUTE]) {
         match fs::fremovexattr(file, attribute) {
             Err(Errno::NODATA | Errno::NOTSUP) => {}
             result => result?,
@@ -108,9 +109,9 @@ pub fn clear(file: &File, kind: EntryKind) -> Result<()> {
     Ok(())
 }
 
-/// Sets the entry's ACLs, and with them the file's original permission bits.
+/// Gives `file` the ACLs that are stored in `entry`. This also restores the file's original permission bits.
 pub fn write(file: &File, entry: &ManifestEntry) -> Result<(), Errno> {
-    for (attribute, acl) in [(ACCESS_ATTRIBUTE, &entry.acl), (DEFAULT_ATTRIBUTE, &entry.default_acl)] {
+    for (attribute, acl) in [(ACCESS_ACL_ATTRIBUTE, &entry.acl), (DEFAULT_ACL_ATTRIBUTE, &entry.default_acl)] {
         if let Some(Acl(value)) = acl {
             fs::fsetxattr(file, attribute, value, XattrFlags::empty())?;
         }

@@ -127,7 +127,7 @@ impl<'b> Archive<'b> {
             for file in files {
                 intact_files.extend(
                     monitor
-                        .report_file_error(&file.path, self.read_file(&file, &prefetched, &mut |_| Ok(())))?
+                        .tolerate_file_error(&file.path, self.read_file(&file, &prefetched, &mut |_| Ok(())))?
                         .map(|()| file),
                 );
             }
@@ -142,8 +142,8 @@ impl<'b> Archive<'b> {
         Ok(totals)
     }
 
-    /// Reports a problem for each selected path that `create` could not read, and warns of files that changed while
-    /// they were archived.
+    /// Reports a problem for each selected path that `bulkhead archive create` could not read, and warns of files that
+    /// changed while they were archived.
     pub(crate) fn report_archiving_problems(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
         let ArchiveSummary { problem_count, unreadable_paths, .. } = &self.summary;
         let monitor = &self.bucket.monitor;
@@ -167,8 +167,8 @@ impl<'b> Archive<'b> {
             );
         }
 
-        // The summary lists only some of the unreadable paths. Report the rest regardless of the selection, because any
-        // of them could be selected.
+        // The archive's summary lists only some of the unreadable paths. Report the number of the others regardless of
+        // `is_selected`, because any of them could be selected.
         let unlisted_count = problem_count.saturating_sub(changed_count + unreadable_paths.len() as u64);
         if unlisted_count > 0 {
             let message = format!(
@@ -253,7 +253,7 @@ pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, Manifest
             inspection => archives.extend(
                 bucket
                     .monitor
-                    .report_file_error(&url, inspection)?
+                    .tolerate_file_error(&url, inspection)?
                     .flatten()
                     .map(|(header, is_damaged)| (url, header, is_damaged)),
             ),
@@ -266,8 +266,8 @@ pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, Manifest
     Ok(archives)
 }
 
-/// Whether objects with these ETags can have the same contents. A multipart ETag (one with a `-`) proves no difference,
-/// because copying a multipart object onto itself changes its ETag.
+/// Whether objects with these ETags can have the same contents. Different ETags do not imply different contents if one
+/// is a multipart ETag (one with a `-`), because copying a multipart object onto itself changes its ETag.
 fn may_have_same_contents(etag: &str, other: &str) -> bool {
     etag == other || etag.contains('-') || other.contains('-')
 }
@@ -287,7 +287,8 @@ fn find_archive_names(bucket: &BucketClient, prefix: &str, names: &mut BTreeSet<
             )));
         }
 
-        // An archive manifest sorts before its archive's files.
+        // An archive's manifest sorts before the archive's files, so `names` already has the archive when its prefix is
+        // reached, and that prefix is skipped.
         for subprefix in page.prefixes {
             if subprefix.len() > prefix.len() && ArchiveName::new(&subprefix).is_ok_and(|name| !names.contains(&name.0))
             {

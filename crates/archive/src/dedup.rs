@@ -7,7 +7,7 @@ use crate::{
     pipeline::{batches, process_in_order},
 };
 use bulkhead_pieces::{FingerprintKey, is_all_zeros, split_into_pieces};
-use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
+use bulkhead_s3_client::responses::ListingEntry;
 use http::Method;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,8 @@ const ROOT_ELEMENT: &str = "DeduplicationConfiguration";
 pub fn set_enabled(bucket: &BucketClient, enabled: bool) -> Result<()> {
     let body =
         format!("<{ROOT_ELEMENT}><Status>{}</Status></{ROOT_ELEMENT}>", if enabled { "Enabled" } else { "Disabled" });
-    // Read the setting first to check that the server supports it. A server that ignores the parameter would treat the
-    // PUT as CreateBucket.
+    // Read the setting first to check that the server supports it. A server that ignores the `deduplication` query
+    // parameter would treat the PUT as CreateBucket.
     is_enabled(bucket)
         .map(drop)
         .or_else(|error| if error.has_code(&["AccessDenied"]) { Ok(()) } else { Err(error) })?;
@@ -76,10 +76,10 @@ pub struct Estimate {
 pub fn estimate(bucket: &BucketClient, prefix: &str) -> Result<Estimate> {
     let sample = Mutex::default();
     let mut total = Estimate::default();
-    let sample_batch = |objects: Vec<ResponseEntry>| {
-        let total_and_unscanned_bytes = |object: &ResponseEntry| {
+    let sample_batch = |objects: Vec<ListingEntry>| {
+        let total_and_unscanned_bytes = |object: &ListingEntry| {
             let mut scanned_bytes = 0;
-            bucket.monitor.report_file_error(
+            bucket.monitor.tolerate_file_error(
                 &object.key.escape_debug(),
                 sample_object_pieces(bucket, object, &sample, &mut scanned_bytes),
             )?;
@@ -108,7 +108,7 @@ pub fn estimate(bucket: &BucketClient, prefix: &str) -> Result<Estimate> {
 
 fn sample_object_pieces(
     bucket: &BucketClient,
-    object: &ResponseEntry,
+    object: &ListingEntry,
     sample: &Mutex<PieceSample>,
     scanned_bytes: &mut u64,
 ) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version, so objects with other
-//! contents and locked versions remain.
+//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version. It therefore removes neither
+//! objects whose contents have been replaced nor versions that Object Lock protects.
 //!
 //! The archive manifest is deleted last, so that an interrupted deletion can be run again.
 
@@ -12,7 +12,7 @@ use crate::{
     names::ArchiveName,
     pipeline::{batches, process_in_order},
 };
-use bulkhead_s3_client::responses::{ListingEntry as Listed, S3Error};
+use bulkhead_s3_client::responses::{ListingEntry, S3Error};
 use http::Method;
 use quick_xml::escape::escape;
 use serde::{Deserialize, Serialize};
@@ -118,7 +118,7 @@ fn delete_all_under_prefix(
     let reservation = reservation::write_reservation(bucket, name, directory, Some(etag))?;
     reservation::abort_leftover_uploads(bucket, &reservation)?;
 
-    let delete_batch = |objects: Vec<Listed>| {
+    let delete_batch = |objects: Vec<ListingEntry>| {
         bucket.monitor.processed_bytes.add(objects.iter().map(|object| object.size).sum());
         delete_if_etags_match(bucket, objects.into_iter().map(|object| (object.key, object.e_tag))).map(drop)
     };

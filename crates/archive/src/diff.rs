@@ -35,7 +35,7 @@ pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<
             } else {
                 tree.hash_file(&new.path)
             };
-            let Some(hash) = monitor.report_file_error(&new.path, hash)? else { continue };
+            let Some(hash) = monitor.tolerate_file_error(&new.path, hash)? else { continue };
             new.blake3 = hash;
         }
 

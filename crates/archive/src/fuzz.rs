@@ -14,7 +14,8 @@ use std::{
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", fuzz_archive_manifest)];
 
-/// Checks that every accepted entry is inside a directory of the archive, has a unique key, and survives a round trip.
+/// Parses the input as an archive manifest. Checks that every accepted entry is inside a directory of the archive, has
+/// a unique key, and survives a round trip.
 fn fuzz_archive_manifest(input: &[u8]) {
     let Ok((_, header_len)) = ManifestHeader::parse(input) else { return };
     let mut directories = BTreeSet::new();
@@ -41,7 +42,7 @@ fn fuzz_corpus_does_not_crash_parsers() {
 }
 
 #[test]
-fn format_1_round_trips_unchanged() {
+fn manifest_format_1_round_trips_unchanged() {
     let golden = include_bytes!("../../../tests/fuzz/seeds/archive_manifests/format-1");
     let (header, header_len) = ManifestHeader::parse(golden).expect("a header");
     let entries = manifest::parse_entries(&golden[header_len as usize..])

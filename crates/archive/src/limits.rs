@@ -13,8 +13,8 @@ pub const PART_BYTES: u64 = 8 << 20;
 /// of 10,000, because parts end early at a piece boundary.
 pub const PARTS_MAX: u64 = 9_000;
 pub const RESPONSE_BYTES_MAX: usize = 2 * PART_BYTES as usize;
-/// To find duplicates, the client keeps the pieces of a file's previous object that lie within this distance of the
-/// current position.
+/// To find duplicates, the client keeps the pieces of a file's object in the previous archive that lie within this
+/// distance of the offset that is being uploaded.
 pub const PIECE_WINDOW_BYTES: u64 = 2 << 30;
 
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -28,13 +28,13 @@ pub const ATTEMPTS_MAX: u32 = 6;
 pub const ATTEMPTS_WHILE_UNAVAILABLE_MAX: u32 = 24;
 pub const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How many times a rejected batch of copies is reduced and retried before its files are uploaded instead.
-pub const COPY_ROUNDS_MAX: u32 = 12;
+/// How many times a rejected batch of server-side copies is reduced and retried before its files are uploaded instead.
+pub const COPY_RETRIES_MAX: u32 = 12;
 
 pub const KEY_BYTES_MAX: usize = 1_024;
 pub const ARCHIVE_NAME_BYTES_MAX: usize = 512;
 pub const PATH_BYTES_MAX: usize = 32 << 10;
-/// The maximum size of an ACL. It holds about 500 users and groups, which is the limit of ext4.
+/// The maximum size of a file's POSIX ACL. It holds about 500 users and groups, which is the limit of ext4.
 pub const ACL_BYTES_MAX: usize = 4 << 10;
 /// The maximum length of a line in an archive manifest. Escaping can triple the size of a path.
 pub const LINE_BYTES_MAX: u64 = 4 * PATH_BYTES_MAX as u64;
@@ -55,7 +55,8 @@ pub const SPARSE_BLOCK_BYTES: usize = 64 << 10;
 pub const ARCHIVES_LISTED_MAX: usize = 100_000;
 /// The number of recent archives that are searched for a previous archive of the same directory.
 pub const PREVIOUS_CANDIDATES_MAX: usize = 100;
-/// The number of problems that a result includes. All problems are printed when they occur.
+/// The maximum number of problems, such as unreadable files, that a command's result lists. All problems are printed
+/// when they occur.
 pub const PROBLEMS_KEPT_MAX: usize = 100;
 /// The deduplication estimate keeps at most this many distinct pieces in memory, and samples them if there are more.
 pub const SAMPLE_PIECES_MAX: usize = if cfg!(test) { 1_000 } else { 800_000 };

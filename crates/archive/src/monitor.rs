@@ -89,7 +89,7 @@ impl ProgressMonitor {
 
     /// If `result` is an error that affects only this path, reports it as a problem and returns `None`, so that the
     /// command can continue.
-    pub(crate) fn report_file_error<T>(&self, path: &dyn Display, result: Result<T>) -> Result<Option<T>> {
+    pub(crate) fn tolerate_file_error<T>(&self, path: &dyn Display, result: Result<T>) -> Result<Option<T>> {
         match result {
             Err(error) if error.affects_only_one_file() => {
                 self.report_problem(path, &error);

@@ -6,7 +6,7 @@ use crate::{
     limits::PART_BYTES,
     pipeline::process_in_order,
 };
-use bulkhead_s3_client::responses::{Listing, ListingEntry as ResponseEntry};
+use bulkhead_s3_client::responses::{Listing, ListingEntry};
 use bytes::Bytes;
 use http::{Method, Response};
 use std::ops::Range;
@@ -82,7 +82,7 @@ impl RequestBuilder<'_> {
         std::iter::from_fn(move || {
             let request = next.take()?;
             Some(request.fetch_page().and_then(|page| {
-                next = match (&page.next_token, page.entries.last()) {
+                next = match (&page.next_continuation_token, page.entries.last()) {
                     _ if !page.is_truncated => None,
                     (Some(token), _) => Some(request.query("continuation-token", token)),
                     (None, Some(last)) if last.part_number > 0 => {
@@ -99,7 +99,7 @@ impl RequestBuilder<'_> {
         })
     }
 
-    pub fn all_entries(self) -> impl Iterator<Item = Result<ResponseEntry>> {
+    pub fn all_entries(self) -> impl Iterator<Item = Result<ListingEntry>> {
         self.pages().flat_map(|page| {
             page.map_or_else(|error| vec![Err(error)], |page| page.entries.into_iter().map(Ok).collect())
         })

@@ -61,8 +61,9 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
 
     let is_target_new = prepare_target(target, overwrite)?;
     let tree = DirectoryTree::open(target)?;
-    let link_groups_dir = tempfile::tempdir().map_err(Error::TempFile)?;
-    let restorer = Restorer { archive, link_groups_dir, overwrite, metadata_restorer: MetadataRestorer::new(archive) };
+    let hard_link_groups_dir = tempfile::tempdir().map_err(Error::TempFile)?;
+    let restorer =
+        Restorer { archive, hard_link_groups_dir, overwrite, metadata_restorer: MetadataRestorer::new(archive) };
     let mut preparing_tree = tree.clone();
     let mut finishing_tree = tree.clone();
     let mut totals = FileTotals::default();
@@ -74,14 +75,14 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         entries.map(|entry| restorer.prepare_entry(&mut preparing_tree, entry?)).filter_map(Result::transpose);
     process_in_order(
         batches(prepared_entries, |(entry, _)| entry.size),
-        |batch| restorer.write_all(tree.clone(), batch),
+        |batch| restorer.write_batch(tree.clone(), batch),
         |batch| {
             for (entry, remaining_work) in batch {
                 restorer.finish_directories(&mut finishing_tree, &mut unfinished_directories, Some(&entry.path))?;
                 if entry.kind == EntryKind::Directory {
                     unfinished_directories.push(entry);
                 } else if monitor
-                    .report_file_error(
+                    .tolerate_file_error(
                         &entry.path,
                         restorer.restore_hard_link(&mut finishing_tree, &entry, remaining_work),
                     )?
@@ -134,7 +135,7 @@ struct Restorer<'a> {
     archive: &'a Archive<'a>,
     /// A temporary directory with one file for each group of hard links. Once a member of the group has been restored,
     /// the file contains its path.
-    link_groups_dir: TempDir,
+    hard_link_groups_dir: TempDir,
     overwrite: bool,
     metadata_restorer: MetadataRestorer<'a>,
 }
@@ -146,24 +147,24 @@ impl Restorer<'_> {
         entry: ManifestEntry,
     ) -> Result<Option<(ManifestEntry, RemainingWork)>> {
         if entry.kind == EntryKind::Directory {
-            let result = self.archive.bucket.monitor.report_file_error(&entry.path, make_directory(tree, &entry))?;
+            let result = self.archive.bucket.monitor.tolerate_file_error(&entry.path, make_directory(tree, &entry))?;
             return Ok(result.map(|()| (entry, RemainingWork::Done)));
         }
 
-        match self.link_group_file(&entry).map(File::create_new) {
+        match self.hard_link_group_file(&entry).map(File::create_new) {
             None | Some(Ok(_)) => Ok(Some((entry, RemainingWork::Write))),
             Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => Ok(Some((entry, RemainingWork::Link))),
             Some(Err(error)) => Err(Error::TempFile(error)),
         }
     }
 
-    fn link_group_file(&self, entry: &ManifestEntry) -> Option<PathBuf> {
+    fn hard_link_group_file(&self, entry: &ManifestEntry) -> Option<PathBuf> {
         let identity = format!("{:?}", (entry.hard_link_id?, &entry.blake3, entry.mode, entry.uid, entry.gid));
-        Some(self.link_groups_dir.path().join(blake3::hash(identity.as_bytes()).to_string()))
+        Some(self.hard_link_groups_dir.path().join(blake3::hash(identity.as_bytes()).to_string()))
     }
 
     /// Writes the files of a batch, and returns the entries that did not fail.
-    fn write_all(
+    fn write_batch(
         &self,
         mut tree: DirectoryTree,
         mut batch: Vec<(ManifestEntry, RemainingWork)>,
@@ -182,7 +183,7 @@ impl Restorer<'_> {
         )?;
         for (entry, remaining_work) in batch {
             if remaining_work != RemainingWork::Write
-                || monitor.report_file_error(&entry.path, self.write(&mut tree, &entry, &prefetched))?.is_some()
+                || monitor.tolerate_file_error(&entry.path, self.write(&mut tree, &entry, &prefetched))?.is_some()
             {
                 written.push((entry, remaining_work));
             }
@@ -268,15 +269,15 @@ impl Restorer<'_> {
         result
     }
 
-    /// Creates a hard link to an earlier member of the file's link group, or records the file as the group's first
-    /// member.
+    /// If the file has several hard links, links it to the first of them that was restored, or records that it is the
+    /// first.
     fn restore_hard_link(
         &self,
         tree: &mut DirectoryTree,
         entry: &ManifestEntry,
         remaining_work: RemainingWork,
     ) -> Result<()> {
-        let Some(group_file) = self.link_group_file(entry) else { return Ok(()) };
+        let Some(group_file) = self.hard_link_group_file(entry) else { return Ok(()) };
         let first_member = RawPath(std::fs::read(&group_file).map_err(Error::TempFile)?);
         if first_member.0.is_empty() {
             if remaining_work == RemainingWork::Link {
@@ -306,7 +307,7 @@ impl Restorer<'_> {
         {
             let result =
                 tree.directory(&entry.path.0).and_then(|directory| self.metadata_restorer.restore(&directory, &entry));
-            self.archive.bucket.monitor.report_file_error(&entry.path, result)?;
+            self.archive.bucket.monitor.tolerate_file_error(&entry.path, result)?;
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ impl DirectoryTree {
     /// names of directories end with a slash.
     fn next_names(&mut self, path: &RawPath, after: &[u8]) -> Result<Vec<Vec<u8>>> {
         let directory = self.directory(&path.0)?;
-        let mut first_names = BinaryHeap::new();
+        let mut smallest_names = BinaryHeap::new();
         for child in fs::Dir::read_from(&directory)? {
             let child = child?;
             let name = child.file_name().to_bytes();
@@ -94,14 +94,14 @@ impl DirectoryTree {
                 (if kind == FileType::Unknown { file_type_from_stat() } else { kind }) == FileType::Directory;
             let sort_key = [name, if is_directory { &b"/"[..] } else { b"" }].concat();
             if !matches!(name, b"." | b"..") && sort_key[..] > *after {
-                first_names.push(sort_key);
+                smallest_names.push(sort_key);
             }
-            if first_names.len() > SORTED_NAMES_MAX {
-                first_names.pop();
+            if smallest_names.len() > SORTED_NAMES_MAX {
+                smallest_names.pop();
             }
         }
 
-        Ok(first_names.into_sorted_vec().into_iter().rev().collect())
+        Ok(smallest_names.into_sorted_vec().into_iter().rev().collect())
     }
 }
 
@@ -153,7 +153,7 @@ pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Opt
 }
 
 /// Whether the metadata proves that a file is unchanged since the archive that started at `archived_at`. A ctime too
-/// close to that time proves nothing, because a second change could have kept the same ctime.
+/// close to that time proves nothing, because the file could have changed again within the resolution of its ctime.
 pub fn is_unchanged(old: &ManifestEntry, new: &ManifestEntry, archived_at: Timestamp) -> bool {
     let is_older_than_archive = |(_, seconds, nanos): (u64, i64, u32)| {
         let resolution_ms = if nanos == 0 { COARSE_CTIME_RESOLUTION_MS } else { FINE_CTIME_RESOLUTION_MS };
@@ -181,7 +181,7 @@ impl Walk<'_> {
         while let Some(cursor) = self.cursors.last_mut() {
             if let Some(name) = cursor.remaining_names.pop() {
                 let path = RawPath([&cursor.path.0[..], &name].concat());
-                match self.monitor.report_file_error(&path, self.tree.entry(&path))? {
+                match self.monitor.tolerate_file_error(&path, self.tree.entry(&path))? {
                     Some(Some(entry)) => {
                         if entry.kind == EntryKind::Directory {
                             self.cursors.push(DirectoryCursor {
@@ -200,7 +200,7 @@ impl Walk<'_> {
             } else if let Some(after) = cursor.resume_after.take() {
                 cursor.remaining_names = self
                     .monitor
-                    .report_file_error(&cursor.path, self.tree.next_names(&cursor.path, &after))?
+                    .tolerate_file_error(&cursor.path, self.tree.next_names(&cursor.path, &after))?
                     .unwrap_or_default();
                 cursor.resume_after = cursor
                     .remaining_names

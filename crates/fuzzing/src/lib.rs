@@ -64,12 +64,12 @@ impl Drop for PrintInputOnPanic<'_> {
     }
 }
 
-/// Parses a request from a target's input: `METHOD TARGET`, a line for each header, an empty line, and the body.
+/// Parses a fuzz input as an HTTP request: a line `METHOD URI`, a line for each header, an empty line, and the body.
 /// Returns `None` if the HTTP server would reject the request before passing it to Bulkhead's code.
 pub fn parse_request(input: &[u8]) -> Option<(Parts, &[u8])> {
     let mut rest = input;
-    let (method, target) = std::str::from_utf8(take_line(&mut rest)).ok()?.split_once(' ')?;
-    let (mut head, ()) = Request::builder().method(method).uri(target).body(()).ok()?.into_parts();
+    let (method, uri) = std::str::from_utf8(take_line(&mut rest)).ok()?.split_once(' ')?;
+    let (mut head, ()) = Request::builder().method(method).uri(uri).body(()).ok()?.into_parts();
     loop {
         let header = take_line(&mut rest);
         if header.is_empty() {

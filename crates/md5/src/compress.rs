@@ -68,14 +68,14 @@ impl<S: Simd> Word for u32x8<S> {
     }
 }
 
-/// Returns the constants through `black_box`, so that the compiler cannot fold them. It would otherwise add them last,
-/// which lengthens the dependency chain between steps.
+/// Returns [`SINES`] through `black_box`, so that the compiler cannot treat the values as constants. It would otherwise
+/// add them last in each step, which lengthens the dependency chain between steps.
 #[inline(always)]
 fn opaque_sines() -> &'static [u32; 64] {
     std::hint::black_box(&SINES)
 }
 
-/// Adds blocks to one stream.
+/// Updates the state of one stream with these blocks.
 pub fn compress_one_stream(state: &mut State, blocks: &[Block]) {
     let sines = opaque_sines();
     let mut working_state = *state;
@@ -86,7 +86,7 @@ pub fn compress_one_stream(state: &mut State, blocks: &[Block]) {
     *state = working_state;
 }
 
-/// Adds blocks to each stream. All streams must have the same number of blocks.
+/// Updates the state of each stream with its blocks. All streams must have the same number of blocks.
 pub fn compress_streams(level: Level, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
     dispatch!(level, simd => compress_in_lanes(simd, states, blocks));
 }

@@ -29,7 +29,7 @@ impl Default for Md5 {
 impl Md5 {
     /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
-        let blocks = self.split_blocks(bytes);
+        let blocks = self.buffer_partial_blocks(bytes);
         compress::compress_one_stream(&mut self.state, blocks);
     }
 
@@ -49,7 +49,7 @@ impl Md5 {
 
     /// Completes and compresses the partial block, and buffers the trailing bytes. Returns the complete blocks in
     /// between, which the caller must compress.
-    fn split_blocks<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [Block] {
+    fn buffer_partial_blocks<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [Block] {
         let buffered_len = self.partial_block_len();
         self.len += bytes.len() as u64;
         if buffered_len > 0 {
@@ -74,7 +74,7 @@ pub fn update_all<'a>(streams: impl IntoIterator<Item = (&'a mut Md5, &'a [u8])>
 
 fn update_all_with<'a>(level: Level, streams: impl IntoIterator<Item = (&'a mut Md5, &'a [u8])>) {
     let mut remaining: Vec<_> =
-        streams.into_iter().map(|(md5, bytes)| (md5.split_blocks(bytes), &mut md5.state)).collect();
+        streams.into_iter().map(|(md5, bytes)| (md5.buffer_partial_blocks(bytes), &mut md5.state)).collect();
     loop {
         remaining.retain(|(blocks, _)| !blocks.is_empty());
         let used_lanes = remaining.len().min(LANES);

@@ -4,7 +4,7 @@
 //! that a typing error cannot lock an account out or make it effectively unlimited. This module does not enforce the
 //! limits.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

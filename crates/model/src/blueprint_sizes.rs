@@ -12,12 +12,13 @@ const RATE_KEYS: [&str; 5] =
 /// Keys whose value is stored in 32 bits.
 const U32_KEYS: [&str; 2] = ["chunk_bytes", "inline_bytes_max"];
 
-/// Converts the string value of every key with `bytes` in its name. Returns whether any value was converted.
-pub(crate) fn convert_to_numbers(table: &mut Table, path: &str) -> Result<bool, BlueprintError> {
+/// Converts the string value of every key with `bytes` in its name to a number. Returns whether any value was
+/// converted.
+pub(crate) fn convert_sizes_to_numbers(table: &mut Table, path: &str) -> Result<bool, BlueprintError> {
     let mut converted = false;
     for (key, value) in table.iter_mut() {
         match value {
-            Value::Table(inner) => converted |= convert_to_numbers(inner, &format!("{path}{key}."))?,
+            Value::Table(inner) => converted |= convert_sizes_to_numbers(inner, &format!("{path}{key}."))?,
             Value::String(text) if key.contains("bytes") => {
                 let original_text = text.clone();
                 let bytes = parse_size(key, &original_text);

@@ -31,7 +31,8 @@ impl Slo {
     }
 }
 
-/// How thorough a certification run is. Each profile covers everything that the previous profiles test.
+/// How thorough a certification run is. The profiles are ordered, and each tests everything that the ones before it
+/// test.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificationProfile {
@@ -240,7 +241,8 @@ pub struct Certification {
     pub neighbour_latency_percent: u64,
     /// The longest allowed time without an acknowledged write after a leader was killed, in milliseconds.
     pub failover_gap_ms: u64,
-    /// Allowed difference from the results of the reference certificate, in percent either way.
+    /// The allowed difference from the results of an earlier certificate that serves as the reference, in percent
+    /// either way.
     #[serde(rename = "band_percent")]
     pub tolerance_percent: u64,
     /// Durations of the quick profile.

@@ -5,7 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The prefix of every error from decoding a transfer message. Older builds treat any such error as an unknown call.
+/// The prefix of every error from decoding a message of the transfer protocol, with which cells copy accounts. Older
+/// builds take any such error to mean that the other node does not support the call.
 pub const UNDECODABLE_MESSAGE_PREFIX: &str = "a message of the move cannot be read";
 /// A node's response to a transfer call that it does not know.
 ///
@@ -25,7 +26,8 @@ pub enum TransferErrorCode {
     Other = 0,
     /// The node's build does not have this call.
     UnknownCall = 1,
-    /// Another transfer has changed the account's copy since the page that is being imported was exported.
+    /// Another transfer has changed the account's copy since this transfer read the page of data that it is now
+    /// importing.
     CopyChanged = 2,
     TicketRevoked = 3,
     /// No transfer worker runs in the account's allowed regions.
@@ -68,12 +70,12 @@ pub const DECISION_NEEDED_PREFIX: &str = "a decision is needed";
 /// copy every unsent write, and only permanent failures remain.
 pub const UNCOPYABLE_WRITES_TEXT: &str = "cannot be copied";
 
-/// Whether the reason in a copy's record asks for an operator's decision.
+/// Whether the recorded reason for keeping an account's copy asks for an operator's decision.
 pub fn needs_decision(reason: &str) -> bool {
     reason.starts_with(DECISION_NEEDED_PREFIX)
 }
 
-/// Whether the reason in a copy's record reports that the remaining unsent writes cannot be copied.
+/// Whether the recorded reason for keeping an account's copy reports that the remaining unsent writes cannot be copied.
 pub fn has_uncopyable_writes(reason: &str) -> bool {
     reason.split_once("; the first is ").is_some_and(|(summary, _)| summary.ends_with(UNCOPYABLE_WRITES_TEXT))
 }
@@ -83,7 +85,7 @@ pub const BLOCKED_STEP_PREFIX: &str = "cannot go on";
 /// The prefix of the text of a [`OperationStepKind::Verifying`] step.
 pub const VERIFYING_STEP_PREFIX: &str = "waits for the other nodes to verify their shards";
 
-/// The kind of a step in an operation's record.
+/// The kind of a step in the recorded history of a control-plane operation, such as a node replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperationStepKind {
     /// The step reports why the operation cannot continue.

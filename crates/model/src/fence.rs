@@ -1,5 +1,5 @@
-//! Pure rules for a bucket name's fence in a cell. A claim is a numbered reservation of the name, and the fence is the
-//! highest abandoned claim. Claims up to the fence can no longer create the bucket.
+//! The rules for the fence that a cell keeps for each bucket name. A claim is a numbered reservation of the name, and
+//! the fence is the highest abandoned claim. Claims up to the fence can no longer create the bucket.
 //!
 //! Invariant: a fence never decreases, so a rejected claim stays rejected.
 

@@ -14,17 +14,18 @@ pub const CLIENT_IP: &str = "x-bulkhead-client";
 pub const TLS_VERSION: &str = "x-bulkhead-tls";
 /// Marks a request that the client sent directly to a cell endpoint, using the account's DNS name
 /// (`BUCKET.ACCOUNT.zone`).
-pub const ACCOUNT_HOST: &str = "x-bulkhead-account-host";
-/// Precedes the path of a request with [`ACCOUNT_HOST`]. A node that does not support that header rejects this prefix,
-/// which is not valid UTF-8. Without the prefix, such a node would mistake the first part of the key for the bucket.
-pub const ACCOUNT_HOST_PATH_PREFIX: &str = "/%FF";
+pub const VIA_ACCOUNT_DNS_NAME: &str = "x-bulkhead-account-host";
+/// Precedes the path of a request with [`VIA_ACCOUNT_DNS_NAME`]. A node that does not support that header rejects this
+/// prefix, which is not valid UTF-8. Without the prefix, such a node would mistake the first part of the key for the
+/// bucket.
+pub const ACCOUNT_DNS_NAME_PATH_PREFIX: &str = "/%FF";
 /// Present on a streamed upload that a client sent directly to a cell's endpoint. An account move waits longer for such
 /// uploads to finish.
-pub const VIA_ENDPOINT: &str = "x-bulkhead-via-endpoint";
+pub const VIA_CELL_ENDPOINT: &str = "x-bulkhead-via-endpoint";
 /// The bucket whose website the request is for. Absent for calls of the S3 API.
 pub const WEBSITE_BUCKET: &str = "x-bulkhead-website";
-/// Set by the router to request a [`KEY_VOUCHER`] from the signer's cell. The value is the SigV4 credential scope of
-/// the request, which is routed to another cell.
+/// Set by the router to request a [`KEY_VOUCHER`] from the cell of the account that signed a request, when that request
+/// is routed to another cell. The value is the request's SigV4 credential scope.
 pub const KEY_VOUCHER_REQUEST: &str = "x-bulkhead-vouch";
 /// A *voucher*: proof that the request's access key is valid. The cell of the signer's account issues it when the
 /// request is routed to another cell, which does not know the key. Only cells can read it.

@@ -1,6 +1,6 @@
 //! Identifiers: newtypes that accept only valid text.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
@@ -52,14 +52,14 @@ impl AccountId {
 
     /// The first id that is never assigned to tenants. Certification uses these ids in a cell before it accepts
     /// tenants. They are not recorded in the control plane.
-    pub const FIRST_RESERVED: u64 = Self::END - 1_000_000;
+    pub const FIRST_RESERVED_FOR_TESTING: u64 = Self::END - 1_000_000;
 
     /// The account that sends [probes](crate::probe). It has the last reserved id.
     pub const PROBE: Self = Self(Self::END - 1);
 
     /// Whether the id is reserved for certifications or probes.
     pub fn is_reserved_for_testing(self) -> bool {
-        self.0 >= Self::FIRST_RESERVED
+        self.0 >= Self::FIRST_RESERVED_FOR_TESTING
     }
 
     /// The id with this numeric value.
@@ -190,7 +190,7 @@ impl AccessKeyId {
     }
 
     /// The account encoded in the id, if this is a user's key.
-    pub fn account(&self) -> Option<AccountId> {
+    pub fn embedded_account_id(&self) -> Option<AccountId> {
         let digits = self.0.strip_prefix(USER_KEY_PREFIX)?.get(..ACCOUNT_DIGITS)?;
         let number = digits.bytes().try_fold(0, |number, digit| {
             BASE32.iter().position(|symbol| *symbol == digit).map(|value| number << 5 | value as u64)
@@ -225,7 +225,8 @@ macro_rules! number_id {
 number_id! {
     /// A node of a cell or of the control plane. Never reused: a wiped node rejoins with a new id.
     NodeId, "a node id";
-    /// Counts an account's moves between cells. A request carries the epoch under which it was routed.
+    /// An account's epoch, which increases whenever the account changes cells. A request carries the epoch under which
+    /// it was routed.
     Epoch, "an epoch";
     /// Identifies a claim, which is an account's reservation of a bucket name. A later claim of the same name has a
     /// larger id.
@@ -324,10 +325,10 @@ mod tests {
         for account in [AccountId::FIRST, 123_456_789_012, AccountId::END - 1] {
             let account = AccountId::new(account).expect("in range");
             let key = AccessKeyId::for_user(account, u64::MAX);
-            assert_eq!((key.as_str().parse(), key.account()), (Ok(key.clone()), Some(account)), "{key}");
+            assert_eq!((key.as_str().parse(), key.embedded_account_id()), (Ok(key.clone()), Some(account)), "{key}");
         }
         for other in ["AKIAIOSFODNN7EXAMPLE", "BKABCDEFGHIJKLMNOPQR", "BK1AAAAAAAAAAAAAAAAA"] {
-            assert_eq!(other.parse::<AccessKeyId>().expect("a key id").account(), None, "{other}");
+            assert_eq!(other.parse::<AccessKeyId>().expect("a key id").embedded_account_id(), None, "{other}");
         }
     }
 

@@ -2,7 +2,7 @@
 //! plane each compute it from their own records. If the digests are equal, the records need not be compared
 //! individually.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccessKeyId, AccountId, ClaimId, Epoch};
 use schemars::JsonSchema;

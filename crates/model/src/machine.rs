@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn unsupported_machine_parameters_are_rejected() {
-        for (from, to, reason) in [
+        for (from, to, expected_message) in [
             ("iops = 12000", "iops = 16001", "machine.volume.iops is 16001, but must be 3000 to 16000"),
             ("iops = 12000", "iops = 2999", "machine.volume.iops is 2999"),
             (
@@ -172,7 +172,7 @@ mod tests {
             ("\"m6in.2xlarge\"", "\"large\"", "FAMILY.SIZE"),
         ] {
             let error = error_after_replacing(from, to);
-            assert!(error.contains(reason), "{error}");
+            assert!(error.contains(expected_message), "{error}");
         }
     }
 

@@ -28,8 +28,8 @@ pub enum BucketNameError {
 /// # Errors
 /// The first rule that the name breaks.
 pub fn check_bucket_name(name: &str) -> Result<(), BucketNameError> {
-    const PREFIXES: [&str; 3] = ["xn--", "sthree-", "amzn-s3-demo-"];
-    const SUFFIXES: [&str; 6] = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3", "-an"];
+    const RESERVED_PREFIXES: [&str; 3] = ["xn--", "sthree-", "amzn-s3-demo-"];
+    const RESERVED_SUFFIXES: [&str; 6] = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3", "-an"];
     let bytes = name.as_bytes();
     if !(3..=63).contains(&bytes.len()) {
         return Err(BucketNameError::Length);
@@ -48,7 +48,7 @@ pub fn check_bucket_name(name: &str) -> Result<(), BucketNameError> {
     if name.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err(BucketNameError::IpAddress);
     }
-    if PREFIXES.iter().any(|p| name.starts_with(p)) || SUFFIXES.iter().any(|s| name.ends_with(s)) {
+    if RESERVED_PREFIXES.iter().any(|p| name.starts_with(p)) || RESERVED_SUFFIXES.iter().any(|s| name.ends_with(s)) {
         return Err(BucketNameError::Reserved);
     }
     Ok(())

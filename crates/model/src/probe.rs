@@ -1,8 +1,8 @@
 //! The account that the control plane uses to send probes (synthetic requests) to a cell. Every cell has a probe
 //! account with the same account id and key id, but a different secret.
 //!
-//! The account is not in the routing table, because its bucket name identifies the cell. It does not count against the
-//! cell's capacity.
+//! The account is not in the routing table, because a router finds the cell from the name of the probe's bucket. It
+//! does not count against the cell's capacity.
 
 use crate::{AccessKeyId, CellId, Epoch};
 

@@ -10,7 +10,7 @@
 
 use crate::erasure::ErasureScheme;
 
-const COPIES: u64 = 3;
+const COPIES_PER_CHUNK: u64 = 3;
 /// The largest PUT or part.
 const BLOB_BYTES_MAX: u64 = 5 << 30;
 
@@ -42,22 +42,22 @@ impl RawSpaceUsage {
 pub enum WriteKind {
     /// Data from a move, a standby, a restore or bucket replication.
     Transfer,
-    New,
-    InProgress,
+    NewTenantWrite,
+    TenantWriteInProgress,
 }
 
 /// The limits on the raw bytes of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RawSpaceBudget {
     scheme: ErasureScheme,
-    capacity: u64,
+    capacity_bytes: u64,
     blob_bytes_max: u64,
 }
 
 impl RawSpaceBudget {
-    /// Creates the budget for a cell. `capacity` is the blueprint's `capacity.bytes`.
-    pub fn new(scheme: ErasureScheme, capacity: u64) -> Self {
-        Self { scheme, capacity, blob_bytes_max: capacity.min(BLOB_BYTES_MAX) }
+    /// Creates the budget for a cell. `capacity_bytes` is the blueprint's `capacity.bytes`.
+    pub fn new(scheme: ErasureScheme, capacity_bytes: u64) -> Self {
+        Self { scheme, capacity_bytes, blob_bytes_max: capacity_bytes.min(BLOB_BYTES_MAX) }
     }
 
     /// Lowers the assumed maximum blob size, so that a test can reach the limits with little data.
@@ -71,19 +71,19 @@ impl RawSpaceBudget {
 
     /// The raw bytes that the disks must be able to hold.
     pub fn total_bytes(&self) -> u64 {
-        self.limit(WriteKind::InProgress) + self.erasure_coding_reserve()
+        self.limit(WriteKind::TenantWriteInProgress) + self.erasure_coding_reserve()
     }
 
     /// The raw bytes of all copies and shards.
     pub fn used_raw_bytes(&self, usage: RawSpaceUsage) -> u64 {
-        COPIES * (usage.too_small_to_code + usage.awaiting_coding + usage.copies_and_shards)
+        COPIES_PER_CHUNK * (usage.too_small_to_code + usage.awaiting_coding + usage.copies_and_shards)
             + self.scheme.raw_bytes(usage.copies_and_shards + usage.shards_only)
             + usage.garbage_raw_bytes
     }
 
     /// Whether three copies of `len` more bytes fit now.
     pub fn has_room_for(&self, usage: RawSpaceUsage, kind: WriteKind, len: u64) -> bool {
-        self.used_outside_coding_reserve(usage).saturating_add(len.saturating_mul(COPIES)) <= self.limit(kind)
+        self.used_outside_coding_reserve(usage).saturating_add(len.saturating_mul(COPIES_PER_CHUNK)) <= self.limit(kind)
     }
 
     /// Whether the coder may add the shards of `len` bytes. If not, it must wait until copies have been freed.
@@ -97,30 +97,33 @@ impl RawSpaceBudget {
     /// Whether blobs should be coded regardless of their age, because there would soon be no space for their shards in
     /// addition to their copies.
     pub fn is_low_on_space(&self, usage: RawSpaceUsage) -> bool {
-        self.used_raw_bytes(usage) + self.scheme.raw_bytes(usage.awaiting_coding) > self.scheme.raw_bytes(self.capacity)
+        self.used_raw_bytes(usage) + self.scheme.raw_bytes(usage.awaiting_coding)
+            > self.scheme.raw_bytes(self.capacity_bytes)
     }
 
-    /// Returns how much of `capacity.bytes` small blobs use in addition to their length, because they keep three copies
-    /// instead of being coded.
+    /// Returns the part of `capacity.bytes` that small blobs take up beyond their own length, because they keep three
+    /// copies instead of being coded.
     pub fn replication_overhead(&self, usage: RawSpaceUsage) -> u64 {
-        usage.too_small_to_code * COPIES * self.scheme.data_shards() as u64 / self.scheme.total_shards() as u64
+        usage.too_small_to_code * COPIES_PER_CHUNK * self.scheme.data_shards() as u64
+            / self.scheme.total_shards() as u64
             - usage.too_small_to_code
     }
 
     fn limit(&self, kind: WriteKind) -> u64 {
-        let one_percent = self.capacity / 100;
-        let transfer_limit =
-            self.scheme.raw_bytes(self.capacity) + one_percent + one_percent.max(COPIES * self.blob_bytes_max);
+        let one_percent = self.capacity_bytes / 100;
+        let transfer_limit = self.scheme.raw_bytes(self.capacity_bytes)
+            + one_percent
+            + one_percent.max(COPIES_PER_CHUNK * self.blob_bytes_max);
         match kind {
             WriteKind::Transfer => transfer_limit,
-            WriteKind::New => transfer_limit + one_percent,
-            WriteKind::InProgress => transfer_limit + one_percent * 3 / 2,
+            WriteKind::NewTenantWrite => transfer_limit + one_percent,
+            WriteKind::TenantWriteInProgress => transfer_limit + one_percent * 3 / 2,
         }
     }
 
     /// Space for the shards of blobs whose copies have not been freed yet.
     pub fn erasure_coding_reserve(&self) -> u64 {
-        (self.capacity / 100 * 3 / 2).max(self.scheme.raw_bytes(self.blob_bytes_max))
+        (self.capacity_bytes / 100 * 3 / 2).max(self.scheme.raw_bytes(self.blob_bytes_max))
     }
 
     fn used_outside_coding_reserve(&self, usage: RawSpaceUsage) -> u64 {
@@ -139,10 +142,13 @@ mod tests {
             let budget = RawSpaceBudget::new(scheme, blobs * BLOB_BYTES);
             let mut usage = RawSpaceUsage::default();
             // Each iteration simulates one grace period, after which the copies of coded blobs are freed.
-            while usage.shards_only < budget.capacity {
-                while usage.shards_only + usage.awaiting_coding < budget.capacity {
+            while usage.shards_only < budget.capacity_bytes {
+                while usage.shards_only + usage.awaiting_coding < budget.capacity_bytes {
                     if !budget.has_room_for(usage, WriteKind::Transfer, BLOB_BYTES) {
-                        assert!(budget.is_low_on_space(usage), "the transfer would wait for blobs to age: {usage:?}");
+                        assert!(
+                            budget.is_low_on_space(usage),
+                            "the transfer would have to wait until blobs are old enough to be coded: {usage:?}"
+                        );
                         break;
                     }
                     usage.awaiting_coding += BLOB_BYTES;
@@ -155,7 +161,10 @@ mod tests {
 
                 assert!(usage.copies_and_shards > 0, "{scheme} makes no progress: {usage:?}");
                 assert!(budget.used_raw_bytes(usage) <= budget.total_bytes(), "{scheme} overfills: {usage:?}");
-                assert!(budget.has_room_for(usage, WriteKind::New, 1 << 20), "{scheme} blocks tenants: {usage:?}");
+                assert!(
+                    budget.has_room_for(usage, WriteKind::NewTenantWrite, 1 << 20),
+                    "{scheme} blocks tenants: {usage:?}"
+                );
                 usage.shards_only += usage.copies_and_shards;
                 usage.copies_and_shards = 0;
             }

@@ -60,7 +60,7 @@ impl RequestStats {
         self.latencies(kind).iter().sum()
     }
 
-    pub fn requests(&self) -> u64 {
+    pub fn request_count(&self) -> u64 {
         self.counters().sum()
     }
 
@@ -105,7 +105,7 @@ mod tests {
         let restarted = RequestStats { errors: 1, ..RequestStats::default() };
         let mut later = first.clone();
         later.add(&restarted);
-        assert_eq!((later.requests(), later.since(&first)), (3, restarted.clone()));
+        assert_eq!((later.request_count(), later.since(&first)), (3, restarted.clone()));
         assert_eq!(restarted.since(&later), restarted);
     }
 }

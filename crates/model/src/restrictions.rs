@@ -14,9 +14,10 @@ use std::{collections::BTreeMap, time::Duration};
 const EVICTABLE_BYTES_MAX: usize = 256 << 10;
 /// The nominal size of an entry, excluding the text of a grant or denial.
 const ENTRY_BYTES: usize = 128;
-const INDIRECT_DENIALS_MAX: usize = 200;
-/// How long session entries are kept. It exceeds the lifetime of any session or share link.
-const SESSION_RETENTION: Duration = Duration::from_hours(8 * 24);
+const INDIRECT_DENIALS_PER_KIND_MAX: usize = 200;
+/// How long the entries for revoked sessions and share links are kept. It exceeds the lifetime of any session or share
+/// link.
+const SESSION_REVOCATION_RETENTION: Duration = Duration::from_hours(8 * 24);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -30,15 +31,15 @@ pub enum Restriction {
     /// The session or share link with this access key id was revoked.
     #[serde(rename = "session")]
     RevokedSession(AccessKeyId),
-    /// All sessions and links that the role with this id issued before the restriction. The form `ISSUER since TIME`
-    /// covers only the sessions and links that were issued between that time and the restriction.
+    /// All sessions and share links that the role with this id issued before the restriction were revoked. If the text
+    /// has the form `ISSUER since TIME`, only those issued between that time and the restriction were revoked.
     #[serde(rename = "role_sessions")]
     RevokedRoleSessions(String),
     /// The operator token with this digest was revoked.
     #[serde(rename = "token")]
     RevokedOperatorToken(String),
-    /// A permission was withdrawn, or a delivery (replication rule or webhook) was removed. The scope identifies a
-    /// bucket, an identity or another resource.
+    /// A permission was withdrawn, or a replication rule or webhook was removed. The scope identifies a bucket, an
+    /// identity or another resource.
     #[serde(rename = "grant")]
     RevokedGrant {
         scope: String,
@@ -51,8 +52,8 @@ pub enum Restriction {
         #[serde(rename = "what")]
         description: String,
     },
-    /// The part of a revoked grant that the scope still allowed afterwards. `revoked_grant` is the description of that
-    /// grant.
+    /// The part of a revoked grant that the bucket, identity or other resource in `scope` still allowed afterwards.
+    /// `revoked_grant` is the description of that grant.
     #[serde(rename = "remainder")]
     StillAllowedPart {
         scope: String,
@@ -88,10 +89,10 @@ pub enum Restriction {
         bucket: String,
         epoch: Epoch,
     },
-    /// The account may have lost the replicas that it had received from this time on.
+    /// The account may have lost the object versions that bucket replication had delivered to it from this time on.
     LostReplicas(Timestamp),
     /// The account is missing the changes from this position onwards in the change feed of `cell`, or of an unknown
-    /// cell. A copy that has read past this position must not be deleted.
+    /// cell. A copy of the account that has changes beyond this position must not be deleted.
     LostChanges {
         cell: Option<CellId>,
         position: u64,
@@ -135,7 +136,7 @@ impl Restriction {
         Self::Denial { scope: format!("bucket {source} copies"), description: format!("{destination} {}", epoch.0) }
     }
 
-    /// The scope of a grant or a denial.
+    /// Returns the scope of a revoked grant or a denial: the bucket, identity or other resource to which it applies.
     pub fn scope(&self) -> Option<&str> {
         if let Self::RevokedGrant { scope, .. } | Self::Denial { scope, .. } = self { Some(scope) } else { None }
     }
@@ -150,7 +151,7 @@ impl Restriction {
         matches!(self, Self::Suspension | Self::AccountDeletion)
     }
 
-    fn is_session(&self) -> bool {
+    fn is_session_revocation(&self) -> bool {
         matches!(self, Self::RevokedSession(_) | Self::RevokedOperatorSession(_) | Self::AllOperatorSessions(_))
     }
 
@@ -171,7 +172,7 @@ impl Restriction {
             Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),
             Self::RevokedObjectAclGrant { .. } | Self::ChangedObjectTags { .. } => Some(ENTRY_BYTES),
             // Only operators can disable root keys, so a tenant cannot create many of these entries.
-            Self::DisabledKey(key) if key.account().is_none() => None,
+            Self::DisabledKey(key) if key.embedded_account_id().is_none() => None,
             Self::DisabledKey(_)
             | Self::DeletedKey(_)
             | Self::RevokedRoleSessions(_)
@@ -264,7 +265,7 @@ impl Restrictions {
         if is_imposed { self.impose(restriction, now) } else { self.lift(restriction) }
     }
 
-    /// Combines two copies, and bounds the size of the result.
+    /// Combines two copies of the restrictions, and limits the size of the result.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
@@ -276,7 +277,7 @@ impl Restrictions {
         merged
     }
 
-    /// The entries that merging would add to `base`.
+    /// Returns the entries that a merge would add to `base` or change in it.
     #[must_use]
     pub fn newer_than(&self, base: &Self) -> Self {
         base.merge(self).filter(|restriction, entry| base.get(restriction) != Some(entry))
@@ -293,14 +294,14 @@ impl Restrictions {
             })
         };
 
-        let dropped = self.clone().filter(|restriction, entry| {
-            let is_dropped =
+        let evicted = self.clone().filter(|restriction, entry| {
+            let is_evicted =
                 restriction.evictable_bytes().is_some() && base.get(restriction).or(merged.get(restriction)).is_none();
-            is_dropped && !entry.is_lifted && is_in_lost_period(entry.imposed_at)
+            is_evicted && !entry.is_lifted && is_in_lost_period(entry.imposed_at)
         });
 
         let mut missing = self.newer_than(base);
-        missing.0.extend(dropped.0);
+        missing.0.extend(evicted.0);
         missing
     }
 
@@ -340,8 +341,8 @@ impl Restrictions {
         result
     }
 
-    /// Keeps only the newest `INDIRECT_DENIALS_MAX` indirect denials of each kind. The kind is the text after the last
-    /// colon in the scope.
+    /// Keeps only the newest `INDIRECT_DENIALS_PER_KIND_MAX` indirect denials of each kind. The kind is the text after
+    /// the last colon in the scope.
     fn trim_indirect_denials(&mut self) {
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
         for (restriction, entry) in self.entries() {
@@ -353,7 +354,7 @@ impl Restrictions {
 
         for mut denials in by_kind.into_values() {
             denials.sort_unstable();
-            for (_, restriction) in denials.iter().rev().skip(INDIRECT_DENIALS_MAX) {
+            for (_, restriction) in denials.iter().rev().skip(INDIRECT_DENIALS_PER_KIND_MAX) {
                 self.0.remove(restriction);
             }
         }
@@ -381,16 +382,17 @@ impl Restrictions {
         let last_revocation_at = self.last_revocation_at();
         self.0.retain(|restriction, entry| {
             let is_evicted = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= evicted_until;
-            let can_expire = restriction.is_session() || matches!(restriction, Restriction::RevokedShareLinks(_));
-            let has_expired = can_expire && entry.imposed_at.plus(SESSION_RETENTION) < last_revocation_at;
+            let can_expire =
+                restriction.is_session_revocation() || matches!(restriction, Restriction::RevokedShareLinks(_));
+            let has_expired = can_expire && entry.imposed_at.plus(SESSION_REVOCATION_RETENTION) < last_revocation_at;
             !is_evicted && !has_expired
         });
     }
 
     /// The number of revoked sessions that may still be unexpired.
     pub fn revoked_session_count(&self, now: Timestamp) -> usize {
-        let sessions = self.entries().filter(|(restriction, _)| restriction.is_session());
-        sessions.filter(|(_, entry)| now <= entry.imposed_at.plus(SESSION_RETENTION)).count()
+        let sessions = self.entries().filter(|(restriction, _)| restriction.is_session_revocation());
+        sessions.filter(|(_, entry)| now <= entry.imposed_at.plus(SESSION_REVOCATION_RETENTION)).count()
     }
 }
 
@@ -431,7 +433,7 @@ mod tests {
 
         let bounded = Restrictions::default().merge(&unbounded);
 
-        assert_eq!(bounded.entries().count(), INDIRECT_DENIALS_MAX);
+        assert_eq!(bounded.entries().count(), INDIRECT_DENIALS_PER_KIND_MAX);
         assert!(bounded.get(&indirect_denial(5_000)).is_some() && bounded.get(&Restriction::EvictionMarker).is_none());
         assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }

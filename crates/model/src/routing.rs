@@ -4,10 +4,10 @@
 //! every change up to version *v* has exactly the table that the control plane had at *v*. The table contains no
 //! secrets.
 //!
-//! The table is copied for each publication, even with a million accounts, so copies share unchanged data ([`packed`]).
-//! JSON is used for display and for small tables. Routers fetch and save the [`binary`] form.
+//! The table can have a million accounts and is cloned whenever a new version is published, so clones share unchanged
+//! data ([`packed`]). JSON is used for display and for small tables. Routers fetch and save the [`binary`] form.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 pub mod binary;
 mod entry;

@@ -6,7 +6,7 @@
 //! covered on every router, and stays covered when the override grows to 20%. Storage, rollout and distribution of
 //! settings are handled elsewhere.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod definitions;
 mod hosts;
@@ -14,9 +14,9 @@ mod value;
 
 pub use definitions::{
     ACCESS_LOG_INTERVAL_SECONDS, ACCOUNT_THROTTLING, ALL_SETTINGS, AUDIT_JOURNAL_BYTES_MAX, AUDIT_SHOWS_OBJECT_KEYS,
-    COMPACTION_PACE, COMPARE_NODE_PERFORMANCE, ENCRYPT_OLD_OBJECTS, ERASURE_CODING_PACE, HEDGED_REQUESTS,
-    IDENTITY_PROVIDER_HOSTS, LIFECYCLE_DAY_SECONDS, NEW_BUCKETS_ALLOW_ACLS, REPAIR_BYTES_PER_SECOND_MAX, RETRY_PERCENT,
-    Setting, SettingKind, SettingReader, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
+    COMPACTION_PACE, COMPARE_NODE_PERFORMANCE, ENCRYPT_EXISTING_OBJECTS, ERASURE_CODING_PACE, HEDGED_REQUESTS,
+    IDENTITY_PROVIDER_HOSTS, LIFECYCLE_DAY_SECONDS, NEW_BUCKETS_ALLOW_ACLS, REPAIR_BYTES_PER_SECOND_MAX,
+    ROUTER_RETRY_PERCENT, Setting, SettingKind, SettingReader, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
 };
 pub use hosts::{Host, HostAllowlist};
 pub use value::Value;
@@ -142,8 +142,8 @@ impl SettingValue {
     }
 }
 
-/// The account's position from 0 to 99. It differs by setting, so that changes do not always reach the same accounts
-/// first.
+/// Assigns the account a pseudo-random number from 0 to 99. The number differs by setting, so that changes do not
+/// always reach the same accounts first.
 fn account_percentile(setting: &str, account: AccountId) -> u64 {
     let hasher = Sha256::new().chain_update(b"bulkhead setting v1\0").chain_update(account.value().to_be_bytes());
     let digest = hasher.chain_update(setting).finalize();
@@ -186,7 +186,7 @@ impl Settings {
     }
 
     /// Whether a setting has a fleet-wide configured value, as opposed to its default.
-    pub fn is_set(&self, setting: &Setting) -> bool {
+    pub fn is_set_for_fleet(&self, setting: &Setting) -> bool {
         self.configured_value(setting, None).is_some()
     }
 }

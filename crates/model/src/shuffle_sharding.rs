@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     fn cell_nodes(per_az: u64) -> Vec<(Az, NodeId)> {
-        let az = |node: u64| ["az-a", "az-b", "az-c"][(node % 3) as usize].parse().expect("a label");
+        let az = |node: u64| ["az-a", "az-b", "az-c"][(node % 3) as usize].parse().expect("a valid name");
         (1..=per_az * 3).map(|node| (az(node), NodeId(node))).collect()
     }
 
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_match_golden_vectors() {
+    fn shuffle_shards_match_golden_vectors() {
         let nodes = cell_nodes(3);
         assert_eq!([0, 1, 2].map(|n| shuffle_shard_for(n, &nodes)), GOLDEN_SHUFFLE_SHARDS);
     }
@@ -51,15 +51,15 @@ mod tests {
     const GOLDEN_SHUFFLE_SHARDS: [[u64; 3]; 3] = [[9, 1, 5], [3, 4, 5], [9, 7, 8]];
 
     #[test]
-    fn shard_has_all_nodes_with_one_node_per_az() {
+    fn shuffle_shard_has_all_nodes_with_one_node_per_az() {
         assert_eq!(shuffle_shard_for(7, &cell_nodes(1)), [3, 1, 2]);
         assert!(shuffle_shard_for(7, &[]).is_empty());
     }
 
     #[test]
-    fn accounts_are_spread_evenly_over_all_shards() {
+    fn accounts_are_spread_evenly_over_all_shuffle_shards() {
         let nodes = cell_nodes(3);
-        let mut accounts_per_shard: BTreeMap<Vec<u64>, u32> = BTreeMap::new();
+        let mut accounts_per_shuffle_shard: BTreeMap<Vec<u64>, u32> = BTreeMap::new();
         for n in 0..2_700 {
             let mut rotated_nodes = nodes.clone();
             rotated_nodes.rotate_left((n % 9) as usize);
@@ -68,15 +68,18 @@ mod tests {
                 shuffle_shard_for(n, &nodes),
                 "the order of the nodes does not matter"
             );
-            *accounts_per_shard.entry(shuffle_shard_for(n, &nodes)).or_default() += 1;
+            *accounts_per_shuffle_shard.entry(shuffle_shard_for(n, &nodes)).or_default() += 1;
         }
 
-        assert_eq!(accounts_per_shard.len(), 27);
-        assert!(accounts_per_shard.values().all(|count| (60..=145).contains(count)), "{accounts_per_shard:?}");
+        assert_eq!(accounts_per_shuffle_shard.len(), 27);
+        assert!(
+            accounts_per_shuffle_shard.values().all(|count| (60..=145).contains(count)),
+            "{accounts_per_shuffle_shard:?}"
+        );
     }
 
     #[test]
-    fn removing_a_node_changes_only_shards_that_contained_it() {
+    fn removing_node_changes_only_shuffle_shards_that_contained_it() {
         let nodes = cell_nodes(3);
         let removed_node = nodes[4].1;
         let remaining_nodes: Vec<_> = nodes.iter().filter(|(_, node)| *node != removed_node).cloned().collect();

@@ -2,7 +2,7 @@
 //!
 //! A [`Timestamp`] is data. Only `Clock` in `bulkhead-service` reads a clock.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

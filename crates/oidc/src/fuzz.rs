@@ -31,7 +31,8 @@ pub fn fuzz_identity_token(input: &[u8]) {
     assert!(!IssuerKeys::default().is_signature_valid(&token), "an empty key set verified a token");
 }
 
-/// The input is an issuer's key set. The seed corpus contains the key that signed the test token.
+/// Parses the input as an issuer's key set, and uses it to verify the token in `token.txt`. The seed corpus contains
+/// the key that signed that token.
 pub fn fuzz_issuer_keys(input: &[u8]) {
     let Ok(keys) = IssuerKeys::parse(input) else { return };
     let token = IdentityToken::parse(include_str!("token.txt").trim_end()).expect("a token");

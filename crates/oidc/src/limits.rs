@@ -1,11 +1,11 @@
-//! The bounds on ID tokens and on fetching keys.
+//! The limits on OpenID Connect ID tokens, and on fetching the public keys of their issuers (identity providers).
 
 use std::time::Duration;
 
 /// The maximum size of an identity provider's token, as in STS.
 pub const IDENTITY_TOKEN_BYTES_MAX: usize = 20_000;
 /// How far in the future a token's start time may be, to allow for issuers whose clock is fast.
-pub const TOKEN_SKEW_SECONDS_MAX: u64 = 5 * 60;
+pub const TOKEN_CLOCK_SKEW_SECONDS_MAX: u64 = 5 * 60;
 /// The timeout for fetching an identity provider's discovery document and keys together.
 pub const ISSUER_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum interval between two fetches from one identity provider, whether or not the first succeeds.

@@ -3,7 +3,7 @@
 
 use crate::{
     TokenError,
-    limits::{IDENTITY_TOKEN_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX},
+    limits::{IDENTITY_TOKEN_BYTES_MAX, TOKEN_CLOCK_SKEW_SECONDS_MAX},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
@@ -125,7 +125,7 @@ impl Claims {
         }
 
         let valid_from = self.issued_at.max(self.not_before.unwrap_or_default());
-        if valid_from > now + TOKEN_SKEW_SECONDS_MAX {
+        if valid_from > now + TOKEN_CLOCK_SKEW_SECONDS_MAX {
             let message = format!(
                 "The ID token provided is not valid until {}. The current time is {}.",
                 format_time(valid_from),

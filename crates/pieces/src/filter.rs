@@ -1,4 +1,5 @@
-//! A Bloom filter of the fingerprints in an account's deduplication index. The false positive rate is about 1 in 1,700.
+//! A Bloom filter of the fingerprints (hashes of pieces) in an account's deduplication index. The false positive rate
+//! is about 1 in 1,700.
 
 use crate::Fingerprint;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ const HASH_COUNT: u64 = 8;
 pub struct BloomFilter(Bytes);
 
 impl BloomFilter {
-    /// Builds a filter from these [prefixes](Fingerprint::prefix).
+    /// Builds a filter from these [fingerprint prefixes](Fingerprint::prefix).
     pub fn from_prefixes(prefixes: &[u64]) -> Self {
         let len = (prefixes.len() * BYTES_PER_FINGERPRINT).max(BYTES_MIN);
         let mut bits = vec![0; len];

@@ -1,4 +1,5 @@
-//! The fuzz target for the frames of the archive protocol.
+//! The fuzz target for the frames of the archive protocol, Bulkhead's S3 extensions for deduplicated and batched
+//! transfers.
 
 use crate::{
     Fingerprint,

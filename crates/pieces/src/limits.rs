@@ -13,7 +13,7 @@ pub const PIECES_PER_PAGE_MAX: usize = 16_384;
 /// The maximum number of literal bytes in one step of a delta.
 pub const LITERAL_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a step without its literal bytes.
-pub const STEP_OVERHEAD_BYTES_MAX: usize = 32 << 10;
+pub const DELTA_STEP_OVERHEAD_BYTES_MAX: usize = 32 << 10;
 /// A delta upload may have this many steps (instructions), and one more for each [`BYTES_PER_DELTA_STEP`] of its
 /// decoded length.
 pub const BASE_DELTA_STEPS_MAX: u64 = 16;

@@ -12,8 +12,9 @@ pub const PIECE_BYTES_MAX: usize = 256 << 10;
 /// Returns the pieces of `data`, in order. Unless `data` is the end of its stream, the last piece is omitted, and the
 /// caller must prepend those bytes to the next data.
 pub fn split_into_pieces(data: &[u8], is_end_of_stream: bool) -> impl Iterator<Item = &[u8]> {
-    // Use normalization level 2. Level 1 finds too few boundaries in repetitive data such as database dumps, and level
-    // 3 takes too long to resynchronize after the start of a multipart upload's part.
+    // Use FastCDC's normalization level 2. Level 1 finds too few boundaries in repetitive data such as database dumps.
+    // With level 3, it takes too long after the start of a multipart upload's part until the boundaries match those of
+    // the whole file again.
     FastCDC::with_level(data, PIECE_BYTES_MIN, PIECE_BYTES_TARGET, PIECE_BYTES_MAX, Normalization::Level2)
         .map(|piece| piece.offset..piece.offset + piece.length)
         .filter(move |piece| is_end_of_stream || piece.end < data.len())

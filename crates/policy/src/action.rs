@@ -61,7 +61,8 @@ static ACTIONS: LazyLock<Vec<(&'static str, ActionTarget)>> = LazyLock::new(|| {
         let target = match call.resource_kind() {
             // The resource is a bucket, although its ARN appears in the request path where an object key would.
             _ if call.permission().ends_with("Resource") => ActionTarget::Bucket,
-            // The deduplication filter covers all buckets of the account, although the request refers to one bucket.
+            // GetPieceFilter returns a Bloom filter of the deduplicated data in all buckets of the account, although
+            // the request refers to one bucket.
             _ if *call == Call::GetPieceFilter => ActionTarget::Account,
             ResourceKind::Account => ActionTarget::Account,
             ResourceKind::Bucket => ActionTarget::Bucket,
@@ -105,16 +106,16 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 /// A set of actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionSet {
-    is_member_by_index: Vec<bool>,
+    contains_action_at_index: Vec<bool>,
     /// Whether one of the parsed patterns matches only KMS actions. This and the following flags detect policies that
     /// older builds would reject.
     pub uses_kms: bool,
     /// Whether one of the parsed patterns matches only [`REPLICATION_ACTIONS`].
     pub uses_replication: bool,
-    /// Whether one of the parsed patterns matches only actions that require index format 14: those of queues and
-    /// topics, and Bulkhead's extensions to S3 and STS.
+    /// Whether one of the parsed patterns matches only actions that require format 14 of a cell's index: those of
+    /// queues and topics, and Bulkhead's extensions to S3 and STS.
     pub needs_index_format_14: bool,
-    /// Whether one of the parsed patterns matches only `sts:RevokeSession`, which was added in index format 15.
+    /// Whether one of the parsed patterns matches only `sts:RevokeSession`, which requires format 15 of a cell's index.
     pub needs_index_format_15: bool,
 }
 
@@ -162,21 +163,33 @@ impl ActionSet {
             needs_index_format_15 |= is_only_format_15;
         }
 
-        Ok(Self { is_member_by_index, uses_kms, uses_replication, needs_index_format_14, needs_index_format_15 })
+        Ok(Self {
+            contains_action_at_index: is_member_by_index,
+            uses_kms,
+            uses_replication,
+            needs_index_format_14,
+            needs_index_format_15,
+        })
     }
 
     /// Returns the set of all actions that are not in this set.
     pub fn inverted(self) -> Self {
-        Self { is_member_by_index: self.is_member_by_index.into_iter().map(|is_member| !is_member).collect(), ..self }
+        Self {
+            contains_action_at_index: self.contains_action_at_index.into_iter().map(|is_member| !is_member).collect(),
+            ..self
+        }
     }
 
     pub fn contains(&self, action: &str) -> bool {
-        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.is_member_by_index[index])
+        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.contains_action_at_index[index])
     }
 
     /// The actions with their targets.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, ActionTarget)> {
-        ACTIONS.iter().zip(&self.is_member_by_index).filter_map(|(action, is_member)| is_member.then_some(*action))
+        ACTIONS
+            .iter()
+            .zip(&self.contains_action_at_index)
+            .filter_map(|(action, is_member)| is_member.then_some(*action))
     }
 }
 
@@ -207,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn sts_extension_actions_need_format_14() {
+    fn sts_extension_actions_need_index_format_14() {
         let needs_index_format_14 = |name| parse_actions(&[name]).expect("known").needs_index_format_14;
         assert!(STS_EXTENSIONS.into_iter().all(needs_index_format_14));
         assert!(!needs_index_format_14("sts:Get*"));

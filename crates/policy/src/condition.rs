@@ -136,14 +136,15 @@ impl Condition {
 
         match quantifier {
             Some(Quantifier::Any) => actual.iter().any(passes),
-            // When evaluating a `Deny`, any value of a tag is enough. Otherwise, adding a second tag whose key differs
-            // only in case would bypass the denial.
+            // When evaluating a `Deny`, it is enough that any one of a tag's values passes the test. Otherwise, adding
+            // a second tag whose key differs only in case would bypass the denial.
             None if is_deny && matches!(self.key, Key::Tag(..)) => actual.iter().any(passes),
             Some(Quantifier::All) | None => actual.iter().all(passes),
         }
     }
 
-    /// Whether one of the policy's values matches. `None` if none does and a variable has no value.
+    /// Whether `value` matches one of the policy's values. Returns `None` if it matches none, and a policy variable in
+    /// one of them has no value in this request.
     fn matches_any_operand(&self, value: &str, request_values: &dyn ConditionValueSource) -> Option<bool> {
         let mut result = Some(false);
         for operand in &self.operands {

@@ -25,19 +25,19 @@ pub enum TagOwner {
     /// Any resource.
     Resource,
     /// A user or a role as the resource.
-    Identity,
+    UserOrRole,
     Bucket,
 }
 
 impl TagOwner {
-    const ALL: [Self; 5] = [Self::Principal, Self::Request, Self::Resource, Self::Identity, Self::Bucket];
+    const ALL: [Self; 5] = [Self::Principal, Self::Request, Self::Resource, Self::UserOrRole, Self::Bucket];
 
     fn prefix(self) -> &'static str {
         match self {
             Self::Principal => "aws:PrincipalTag/",
             Self::Request => "aws:RequestTag/",
             Self::Resource => "aws:ResourceTag/",
-            Self::Identity => "iam:ResourceTag/",
+            Self::UserOrRole => "iam:ResourceTag/",
             Self::Bucket => "s3:BucketTag/",
         }
     }
@@ -66,8 +66,8 @@ macro_rules! keys {
         static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+ $(($later_name, Key::$later, ValueType::$later_kind)),+];
 
         impl Key {
-            /// Whether the key was added in index format 14: the [`Key::Tag`] keys, and those listed after `@extended`.
-            /// Older builds cannot read a policy that uses it.
+            /// Whether the key requires format 14 of a cell's index, which added the [`Key::Tag`] keys and those listed
+            /// after `@extended`. Older builds cannot read a policy that uses such a key.
             pub fn is_extended(&self) -> bool {
                 matches!(self, Self::Tag(..) $(| Self::$later)+)
             }
@@ -296,7 +296,7 @@ impl ConditionValueList {
         self.0.extend(tags.iter().map(|(key, value)| (Key::Tag(owner, key.to_lowercase()), value.clone())));
         match owner {
             TagOwner::Request => self.with(&Key::TagKeys, tags.iter().map(|(key, _)| key)),
-            TagOwner::Identity | TagOwner::Bucket => self.with_tags(TagOwner::Resource, tags),
+            TagOwner::UserOrRole | TagOwner::Bucket => self.with_tags(TagOwner::Resource, tags),
             TagOwner::Principal | TagOwner::Resource => self,
         }
     }

@@ -74,8 +74,8 @@ impl Decision {
     }
 }
 
-/// Decides whether a request is allowed. If the account was restored to an earlier time and the tags had other values
-/// then, the request must be allowed with those values too.
+/// Decides whether a request is allowed. If the account was restored to an earlier time, and tags that the policies
+/// refer to had other values then, the request must be allowed with both the current and the earlier values.
 pub fn decide(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     restore_point_tags::decide_for_all_tag_sets(
         request,
@@ -144,7 +144,7 @@ fn decide_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -
 /// user, unless its key policy allows the request. A key policy that specifies the account as principal delegates the
 /// decision to the account's identity policies.
 pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
-    let decide = |request: &AccessRequest<'_>| {
+    let decide_with_key_policy = |request: &AccessRequest<'_>| {
         let decision = decide_for_one_tag_set(request, policies);
         let key_policy_allows =
             || policies.resource.is_some_and(|policy| find_statement(request, None, policy, Effect::Allow).is_some());
@@ -155,7 +155,7 @@ pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -
             make_decision(None, DecisionReason::NotAllowedByResource)
         }
     };
-    restore_point_tags::decide_for_all_tag_sets(request, decide, stricter_decision)
+    restore_point_tags::decide_for_all_tag_sets(request, decide_with_key_policy, stricter_decision)
 }
 
 /// Decides whether the caller may assume a role. `policies.resource` is the role's trust policy. If it specifies only

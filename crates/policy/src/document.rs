@@ -37,9 +37,9 @@ pub struct OneOrMany<T>(pub Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct PrincipalsVisitor<T>(PhantomData<T>);
+        struct UniqueFieldsVisitor<T>(PhantomData<T>);
 
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for PrincipalsVisitor<T> {
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for UniqueFieldsVisitor<T> {
             type Value = OneOrMany<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,7 +60,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
             }
         }
 
-        deserializer.deserialize_any(PrincipalsVisitor(PhantomData))
+        deserializer.deserialize_any(UniqueFieldsVisitor(PhantomData))
     }
 }
 
@@ -70,9 +70,9 @@ pub struct StringList(pub Vec<String>);
 
 impl<'de> Deserialize<'de> for StringList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct PrincipalsVisitor;
+        struct UniqueFieldsVisitor;
 
-        impl<'de> Visitor<'de> for PrincipalsVisitor {
+        impl<'de> Visitor<'de> for UniqueFieldsVisitor {
             type Value = StringList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -108,7 +108,7 @@ impl<'de> Deserialize<'de> for StringList {
             }
         }
 
-        deserializer.deserialize_any(PrincipalsVisitor)
+        deserializer.deserialize_any(UniqueFieldsVisitor)
     }
 }
 
@@ -121,9 +121,9 @@ pub enum Principals {
 
 impl<'de> Deserialize<'de> for Principals {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct PrincipalsVisitor;
+        struct UniqueFieldsVisitor;
 
-        impl<'de> Visitor<'de> for PrincipalsVisitor {
+        impl<'de> Visitor<'de> for UniqueFieldsVisitor {
             type Value = Principals;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -143,7 +143,7 @@ impl<'de> Deserialize<'de> for Principals {
             }
         }
 
-        deserializer.deserialize_any(PrincipalsVisitor)
+        deserializer.deserialize_any(UniqueFieldsVisitor)
     }
 }
 
@@ -169,9 +169,9 @@ impl<T> UniqueFields<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueFields<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct PrincipalsVisitor<T>(PhantomData<T>);
+        struct UniqueFieldsVisitor<T>(PhantomData<T>);
 
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for PrincipalsVisitor<T> {
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for UniqueFieldsVisitor<T> {
             type Value = UniqueFields<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -183,6 +183,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueFields<T> {
             }
         }
 
-        deserializer.deserialize_map(PrincipalsVisitor(PhantomData))
+        deserializer.deserialize_map(UniqueFieldsVisitor(PhantomData))
     }
 }

@@ -124,12 +124,12 @@ fn fuzz_pattern(input: &[u8]) {
     let mut matched = vec![false; characters.len() + 1];
     matched[0] = true;
     for token in tokens {
-        let before = std::mem::replace(&mut matched, vec![false; characters.len() + 1]);
+        let matched_by_previous_tokens = std::mem::replace(&mut matched, vec![false; characters.len() + 1]);
         for end in 0..matched.len() {
             matched[end] = match token {
-                '*' => before[end] || (end > 0 && matched[end - 1]),
-                '?' => end > 0 && before[end - 1],
-                other => end > 0 && before[end - 1] && characters[end - 1] == other,
+                '*' => matched_by_previous_tokens[end] || (end > 0 && matched[end - 1]),
+                '?' => end > 0 && matched_by_previous_tokens[end - 1],
+                other => end > 0 && matched_by_previous_tokens[end - 1] && characters[end - 1] == other,
             };
         }
     }

@@ -49,7 +49,7 @@ enum PolicyKind<'a> {
 /// A list of principals or resources. If `inverted` is set, as in `NotResource`, it matches everything except the
 /// listed items.
 #[derive(Debug, Clone, PartialEq)]
-struct MatchList<T> {
+struct InvertibleList<T> {
     items: Vec<T>,
     inverted: bool,
 }
@@ -59,10 +59,10 @@ pub(crate) struct Statement {
     pub sid: Option<String>,
     pub effect: Effect,
     /// `None` in identity policies, which apply to the identity that they are attached to.
-    principals: Option<MatchList<Principal>>,
+    principals: Option<InvertibleList<Principal>>,
     actions: ActionSet,
     /// `None` in trust policies, which apply to the role itself.
-    resources: Option<MatchList<Resource>>,
+    resources: Option<InvertibleList<Resource>>,
     conditions: Vec<Condition>,
 }
 
@@ -197,8 +197,8 @@ impl Policy {
         })
     }
 
-    /// Whether the policy refers to an action or a resource that requires index format 14: those of queues and topics,
-    /// and Bulkhead's extensions to S3 and STS.
+    /// Whether the policy refers to an action or a resource that requires format 14 of a cell's index: those of queues
+    /// and topics, and Bulkhead's extensions to S3 and STS.
     pub fn needs_index_format_14(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.actions.needs_index_format_14
@@ -206,7 +206,7 @@ impl Policy {
         })
     }
 
-    /// Whether the policy refers to `sts:RevokeSession`, which requires index format 15.
+    /// Whether the policy refers to `sts:RevokeSession`, which requires format 15 of a cell's index.
     pub fn needs_index_format_15(&self) -> bool {
         self.statements.iter().any(|statement| statement.actions.needs_index_format_15)
     }
@@ -246,7 +246,7 @@ impl Statement {
             (None, _) => return Err("Principal is required".into()),
             (Some((principals, inverted)), _) => {
                 let items = parse_principals(principals, policy_kind)?;
-                Some(MatchList { items, inverted })
+                Some(InvertibleList { items, inverted })
             }
         };
 
@@ -260,14 +260,14 @@ impl Statement {
                 if items.is_empty() {
                     return Err("Resource is empty".into());
                 }
-                Some(MatchList { items, inverted })
+                Some(InvertibleList { items, inverted })
             }
         };
 
         let action_names = if inverted { &[][..] } else { &names };
         match (policy_kind, &resources) {
             (PolicyKind::Bucket(bucket), Some(resources)) => check_bucket_statement(bucket, action_names, resources)?,
-            (PolicyKind::KmsKey, Some(resources)) => check_statement_target(
+            (PolicyKind::KmsKey, Some(resources)) => check_statement_resource_kind(
                 ActionTarget::KmsKey,
                 action_names,
                 resources,
@@ -278,7 +278,7 @@ impl Statement {
                     MessagingService::Sqs => ["queue", "an SQS action, such as sqs:SendMessage"],
                     MessagingService::Sns => ["topic", "an SNS action, such as sns:Publish"],
                 };
-                check_statement_target(ActionTarget::Messaging(service), action_names, resources, error_terms)?;
+                check_statement_resource_kind(ActionTarget::Messaging(service), action_names, resources, error_terms)?;
             }
             (PolicyKind::Identity | PolicyKind::Trust, _) | (_, None) => {}
         }
@@ -315,27 +315,27 @@ impl Statement {
 
         let principal_match = match &self.principals {
             None => PrincipalMatch::Direct,
-            Some(MatchList { items, inverted }) if items.iter().any(is_calling_service) => {
+            Some(InvertibleList { items, inverted }) if items.iter().any(is_calling_service) => {
                 if *inverted {
                     PrincipalMatch::NoMatch
                 } else {
                     PrincipalMatch::Direct
                 }
             }
-            Some(MatchList { items, inverted: false }) => {
+            Some(InvertibleList { items, inverted: false }) => {
                 items.iter().map(|principal| principal.match_caller(caller)).max().unwrap_or(PrincipalMatch::NoMatch)
             }
-            Some(MatchList { items, inverted: true }) if not_principal_exempts(items, caller) => {
+            Some(InvertibleList { items, inverted: true }) if not_principal_exempts(items, caller) => {
                 PrincipalMatch::NoMatch
             }
             // In a trust policy, `NotPrincipal` matches only the caller's account, so the caller's identity policies
             // must also allow the action. Older builds have stored such policies.
-            Some(MatchList { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
+            Some(InvertibleList { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
                 caller
                     .account()
                     .map_or(PrincipalMatch::NoMatch, |account| Principal::Account(account).match_caller(caller))
             }
-            Some(MatchList { inverted: true, .. }) => PrincipalMatch::Direct,
+            Some(InvertibleList { inverted: true, .. }) => PrincipalMatch::Direct,
         };
 
         // If a policy variable has no value, an `Allow` statement must not apply, and a `Deny` must not be bypassed.
@@ -370,7 +370,7 @@ impl Statement {
     }
 }
 
-impl MatchList<Resource> {
+impl InvertibleList<Resource> {
     /// Whether the list matches the ARN. If the result depends on a variable without a value, only an inverted list in
     /// a `Deny` statement (`is_deny`) matches.
     fn matches_arn(&self, arn: &str, values: &dyn ConditionValueSource, is_deny: bool) -> bool {
@@ -478,7 +478,11 @@ fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Resu
 }
 
 /// Checks that a bucket policy refers only to its own bucket, and that each action applies to one of the resources.
-fn check_bucket_statement(bucket: &str, actions: &[String], resources: &MatchList<Resource>) -> Result<(), String> {
+fn check_bucket_statement(
+    bucket: &str,
+    actions: &[String],
+    resources: &InvertibleList<Resource>,
+) -> Result<(), String> {
     if let Some(other) = resources.items.iter().find(|resource| !resource.is_in_bucket(bucket)) {
         let bucket_arn = format!("arn:aws:s3:::{bucket}");
         return Err(format!("Resource must be {bucket_arn} or begin with {bucket_arn}/, but is {}", other.text));
@@ -499,10 +503,10 @@ fn check_bucket_statement(bucket: &str, actions: &[String], resources: &MatchLis
 }
 
 /// Checks that the policy of a key, queue or topic refers only to that kind of resource.
-fn check_statement_target(
+fn check_statement_resource_kind(
     expected_target: ActionTarget,
     actions: &[String],
-    resources: &MatchList<Resource>,
+    resources: &InvertibleList<Resource>,
     [resource_noun, action_description]: [&str; 2],
 ) -> Result<(), String> {
     if let Some(other) = resources.items.iter().find(|resource| !resource.supports_target(expected_target)) {

@@ -107,13 +107,15 @@ fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) ->
 fn documented_examples_produce_documented_decisions() {
     let mut decision_count = 0;
     for example in examples() {
-        let identity: Vec<_> =
+        let identity_policies: Vec<_> =
             example.identity_policies.iter().map(|policy| Policy::for_identity(&policy.to_string())).collect();
-        let identity: Vec<Policy> = identity.into_iter().collect::<Result<_, _>>().expect(&example.description);
+        let identity_policies: Vec<Policy> =
+            identity_policies.into_iter().collect::<Result<_, _>>().expect(&example.description);
         for line in &example.cases {
             let case = parse_case(line);
-            let bucket = bucket_policy(&example, &case);
-            let (is_allowed, reason) = evaluate(&case, &identity.iter().collect::<Vec<_>>(), bucket.as_ref());
+            let bucket_policy_for_case = bucket_policy(&example, &case);
+            let (is_allowed, reason) =
+                evaluate(&case, &identity_policies.iter().collect::<Vec<_>>(), bucket_policy_for_case.as_ref());
             assert_eq!(is_allowed, case.allowed, "{}: {line}: {reason:?}", example.description);
             decision_count += 1;
         }
@@ -171,7 +173,7 @@ fn session_is_limited_by_its_session_policy() {
     let make_policy = |statements: &[(bool, usize, usize)]| build_identity_policy(statements).expect("statements");
     let allow_read = make_policy(&[(false, 0, 1)]);
     let allow_all = make_policy(&[(false, 3, 0)]);
-    let deny_one_key = make_policy(&[(false, 3, 0), (true, 3, 2)]);
+    let deny_one_object = make_policy(&[(false, 3, 0), (true, 3, 2)]);
     let bucket_document =
         r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}"#;
     let bucket_policy = Policy::for_bucket(bucket_document, "b").expect("valid");
@@ -180,8 +182,8 @@ fn session_is_limited_by_its_session_policy() {
         (&allow_all, &allow_read, "s3:GetObject b/a", true),
         (&allow_all, &allow_read, "s3:PutObject b/a", false),
         (&allow_read, &allow_all, "s3:PutObject c/a", false),
-        (&allow_all, &deny_one_key, "s3:GetObject b/a", false),
-        (&allow_all, &deny_one_key, "s3:GetObject b/x", true),
+        (&allow_all, &deny_one_object, "s3:GetObject b/a", false),
+        (&allow_all, &deny_one_object, "s3:GetObject b/x", true),
     ] {
         let case = parse_case(&format!("{OWNER_ACCOUNT}:role/r/s1 {line}: no"));
         let TestCase { caller, action, resource, .. } = &case;
@@ -192,10 +194,10 @@ fn session_is_limited_by_its_session_policy() {
             resource_owner: OWNER_ACCOUNT.parse().expect("an account"),
             condition_values: &case,
         };
-        for bucket in [None, Some(&bucket_policy)] {
+        for optional_bucket_policy in [None, Some(&bucket_policy)] {
             let decision = decide(
                 &request,
-                Policies { identity: &[role_policy], session: Some(session_policy), resource: bucket },
+                Policies { identity: &[role_policy], session: Some(session_policy), resource: optional_bucket_policy },
             );
             assert_eq!(decision.allowed, expected, "{line}: {:?}", decision.reason);
         }

@@ -5,14 +5,14 @@
 //! must treat commands as opaque.
 
 use crate::{
-    digests,
+    format_version::{self, RaiseFormatVersion},
     limits::{APPLY_BATCH_BYTES_MAX, APPLY_BATCH_ENTRIES_MAX, APPLY_INLINE_BYTES_MAX, APPLY_INLINE_ENTRIES_MAX},
     log::payload_bytes,
     machine::{StateMachine, StoreError},
+    mutation_digests,
     snapshot::{Checkpoints, StoredCheckpoint},
     store::{Overlay, Store, WriteStallPolicy},
     types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
-    version::{self, RaiseFormatVersion},
 };
 use bulkhead_service::{env::Tasks, fail_point::FailPoint};
 use futures::{Stream, StreamExt};
@@ -111,7 +111,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let last_log_id = meta.last_log_id;
         let newest_format = self.machine.newest_format();
         run_blocking(&self.tasks, move || {
-            version::check_readable(checkpoint.applied_state().format_version, newest_format)?;
+            format_version::check_readable(checkpoint.applied_state().format_version, newest_format)?;
             let database = store.install_checkpoint(&checkpoint.database_dir(), last_log_id.as_ref())?;
             checkpoints.create(&database, store.families()).map(drop)
         })
@@ -133,8 +133,8 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let checkpoints = Arc::clone(&self.checkpoints);
         let take_checkpoint = move || {
             let checkpoint = checkpoints.create(&store.database(), store.families())?;
-            // Once this function returns, the log may be purged up to this entry. Syncing the state now means that log
-            // writes do not have to wait for that sync during the purge.
+            // Once this function returns, the log may be purged up to the checkpoint's last entry. A purge first
+            // requires a sync of the state. Syncing now means that log writes do not have to wait for it later.
             checkpoint.applied_state().last_log_id.as_ref().map_or(Ok(()), |last| store.make_durable(last))?;
             Ok(checkpoint)
         };
@@ -202,7 +202,7 @@ pub(crate) fn apply_batch(
                     store.format_version(),
                     current_membership.membership().nodes().map(|(id, _)| *id),
                 );
-                version::check_readable(new_format_version, machine.newest_format())?;
+                format_version::check_readable(new_format_version, machine.newest_format())?;
                 raised_format_version = Some(new_format_version.max(raised_format_version.unwrap_or_default()));
                 Outcome::default()
             }
@@ -212,7 +212,7 @@ pub(crate) fn apply_batch(
                     &overlay,
                     &command.0,
                 )?;
-                *digest = digests::entry_digest(&apply_output.mutations);
+                *digest = mutation_digests::entry_digest(&apply_output.mutations);
                 overlay.add(apply_output.mutations);
                 Outcome(apply_output.outcome)
             }
@@ -250,7 +250,7 @@ pub(crate) fn apply_batch(
         }
     }
 
-    let mut digests = store.digests.lock();
+    let mut digests = store.mutation_digests.lock();
     entries.iter().zip(entry_digests).for_each(|(entry, digest)| digests.add(entry.log_id.index, digest));
     Ok(Some(outcomes))
 }

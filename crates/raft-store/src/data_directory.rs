@@ -70,8 +70,15 @@ impl DataDirectory {
         let mut rebuild_failed = false;
         if incarnation.is_some() && Store::is_damaged(&state_dir).map_err(open_error("the state"))? {
             let dir = state_dir.clone();
-            let rebuild =
-                Rebuild { node: node.0, dir, newest_format, log: log.clone(), checkpoints: &checkpoints, peers, env };
+            let rebuild = Rebuild {
+                node: node.0,
+                dir,
+                newest_format,
+                log: log.clone(),
+                checkpoints: &checkpoints,
+                peer_rpc: peers,
+                env,
+            };
             rebuild_failed = rebuild.run().await.map_err(open_error("the damaged state"))?;
         }
 
@@ -137,7 +144,8 @@ fn reject_newer_format(version: u8, newest_format: u8, dir: &Path) -> Result<(),
     Err(OpenError(format!("{} {reason} {version}, and this build reads up to {newest_format}", dir.display())))
 }
 
-/// Handles a state that is ahead of the log, after a crash or a rebuild. Returns the end of the log.
+/// Handles a state that is ahead of the log, after a crash or a rebuild. Returns the number of entries up to the end of
+/// the log, including purged ones.
 ///
 /// Takes a checkpoint if necessary, because peers that need purged entries must find a checkpoint that extends to the
 /// start of the log.
@@ -147,10 +155,10 @@ async fn reconcile_log_and_state(log: &mut Log, store: &Store, checkpoints: &Che
         drop_superseded_entries(log, applied).await.map_err(open_error("the log"))?;
     }
 
-    let state = log.get_log_state().await.map_err(open_error("the log"))?;
-    let log_end_position = position_after(state.last_log_id.as_ref());
+    let log_state = log.get_log_state().await.map_err(open_error("the log"))?;
+    let log_end_position = position_after(log_state.last_log_id.as_ref());
     let checkpoint_position = checkpoints.current().map_or(0, |checkpoint| checkpoint.position());
-    if checkpoint_position < position_after(state.last_purged_log_id.as_ref())
+    if checkpoint_position < position_after(log_state.last_purged_log_id.as_ref())
         || log_end_position < position_after(applied.as_ref())
     {
         checkpoints.create(&store.database(), store.families()).map_err(open_error("a checkpoint"))?;

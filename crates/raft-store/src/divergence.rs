@@ -1,11 +1,11 @@
-//! Compares this node's [digests](crate::digests) with those of the other nodes, to find wrong rows that have valid
-//! checksums.
+//! Compares this node's [digests](crate::mutation_digests) of the changes made by each block of Raft log entries with
+//! those of the other nodes, to find wrong rows that have valid checksums.
 //!
 //! A node whose digest differs from the majority's is marked as damaged. A build that is on trial (can still be rolled
 //! back) does not take part, because its rollout compares the digests and must decide which build is wrong.
 
 use crate::{
-    limits::{DIGEST_COMPARISON_INTERVAL, STATE_HEALTH_TIMEOUT},
+    limits::{DIGEST_COMPARISON_INTERVAL, PEER_STATE_QUERY_TIMEOUT},
     network::{PeerRpc, PeerServer, path},
 };
 use futures::future::join_all;
@@ -19,7 +19,7 @@ pub(crate) fn digests_unless_build_on_trial(server: &PeerServer) -> BlockDigests
     if format_gate.machine.is_on_trial() {
         BlockDigests::new()
     } else {
-        format_gate.store.digests.lock().complete_blocks()
+        format_gate.store.mutation_digests.lock().complete_blocks()
     }
 }
 
@@ -38,7 +38,13 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
         let mut calls = Vec::new();
         for (&id, peer) in membership.membership().nodes() {
             if id != server.node_id {
-                calls.push(peers.send_message::<(), BlockDigests>(id, peer, path::DIGESTS, &(), STATE_HEALTH_TIMEOUT));
+                calls.push(peers.send_message::<(), BlockDigests>(
+                    id,
+                    peer,
+                    path::MUTATION_DIGESTS,
+                    &(),
+                    PEER_STATE_QUERY_TIMEOUT,
+                ));
             }
         }
 
@@ -46,7 +52,7 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
         let peer_digests: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap_or_default).collect();
 
         if let Some((block, damage_marker)) =
-            first_outvoted_block(&own_digests, &peer_digests).zip(database.damage_marker())
+            first_block_differing_from_majority(&own_digests, &peer_digests).zip(database.damage_marker())
         {
             damage_marker
                 .mark_damaged(&format!("the entries up to {block} had a different result on most other nodes"));
@@ -58,15 +64,15 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
 }
 
 /// Returns the first block for which a majority of all nodes agree on a digest that differs from this node's.
-fn first_outvoted_block(own_digests: &BlockDigests, peer_digests: &[BlockDigests]) -> Option<u64> {
-    let is_outvoted = |block: &u64| {
+fn first_block_differing_from_majority(own_digests: &BlockDigests, peer_digests: &[BlockDigests]) -> Option<u64> {
+    let differs_from_majority = |block: &u64| {
         let differing =
             peer_digests.iter().filter_map(|other| other.get(block)).filter(|digest| **digest != own_digests[block]);
         differing
             .clone()
             .any(|digest| 2 * differing.clone().filter(|other| *other == digest).count() > peer_digests.len() + 1)
     };
-    own_digests.keys().copied().find(is_outvoted)
+    own_digests.keys().copied().find(differs_from_majority)
 }
 
 #[cfg(test)]
@@ -74,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_agreeing_majority_outvotes_a_node() {
+    fn node_has_diverged_only_if_a_majority_agrees_on_another_digest() {
         let blocks = |digest: Option<u64>| BlockDigests::from_iter(digest.map(|digest| (31, digest)));
         for (peer_digests, expected) in [
             ([Some(2), Some(2)], Some(31)),
@@ -82,7 +88,11 @@ mod tests {
             ([Some(2), Some(3)], None),
             ([Some(2), None], None),
         ] {
-            assert_eq!(first_outvoted_block(&blocks(Some(1)), &peer_digests.map(blocks)), expected, "{peer_digests:?}");
+            assert_eq!(
+                first_block_differing_from_majority(&blocks(Some(1)), &peer_digests.map(blocks)),
+                expected,
+                "{peer_digests:?}"
+            );
         }
     }
 }

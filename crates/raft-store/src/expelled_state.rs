@@ -5,11 +5,11 @@
 //! the node may later rejoin its old group, whose leader may replace those entries.
 
 use crate::{
+    format_version::{self, RaiseFormatVersion},
     handle::{ReadError, Replica},
     machine::{StateMachine, StoreError},
     store::{AppliedState, Overlay, OwnedOverlay, SharedState},
     types::{Entry, position_after},
-    version::{self, RaiseFormatVersion},
 };
 use futures::future::BoxFuture;
 use openraft::{
@@ -21,7 +21,7 @@ use std::sync::Arc;
 impl Replica {
     /// Whether this node knows that a recovery has expelled it.
     pub fn is_expelled(&self) -> bool {
-        self.inner.peers.expelled_nodes.contains_self()
+        self.inner.peer_rpc.expelled_nodes.contains_self()
     }
 
     /// Returns the state that results from applying this node's whole log, including entries that may not have been
@@ -93,7 +93,7 @@ fn apply_to_overlay(
             EntryPayload::Normal(command) if let Some(raise_command) = RaiseFormatVersion::decode(&command.0)? => {
                 format_version = format_version
                     .max(raise_command.resulting_version(format_version, membership.nodes().map(|(id, _)| *id)));
-                version::check_readable(format_version, machine.newest_format())?;
+                format_version::check_readable(format_version, machine.newest_format())?;
             }
             EntryPayload::Normal(command) => {
                 let mutations = machine.apply_at_version(format_version, &*overlay, &command.0)?.mutations;

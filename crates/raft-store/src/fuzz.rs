@@ -1,16 +1,16 @@
 //! Fuzz targets: log records, checkpoint headers, and messages between nodes.
 
 use crate::{
+    format_version::RaiseFormatVersion,
     log::record::{LogPayload, StoredLogId, StoredVote},
     network::{
         ProposeResponse,
         messages::{AppendResponse, WireVoteRequest},
         wire,
     },
-    reports,
     snapshot::frames::{CheckpointHeader, PREFIX_BYTES},
+    status_reports,
     types::TypeConfig,
-    version::RaiseFormatVersion,
 };
 use bulkhead_fuzzing::Target;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest};
@@ -65,8 +65,8 @@ fn fuzz_node_messages(input: &[u8]) {
     check_message::<TransferLeaderRequest<TypeConfig>>(input);
     check_message::<SnapshotResponse<TypeConfig>>(input);
     check_message::<ProposeResponse>(input);
-    check_message::<reports::ExchangePayloads>(input);
-    check_message::<reports::ReportResponse>(input);
+    check_message::<status_reports::ExchangePayloads>(input);
+    check_message::<status_reports::ReportResponse>(input);
 }
 
 fn check_message<T: Serialize + DeserializeOwned>(input: &[u8]) {

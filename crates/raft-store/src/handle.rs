@@ -16,9 +16,9 @@ use crate::{
     open::{self, ReplicaInner, SharedInner},
     propose::{Leader, current_leader},
     quorum::NO_QUORUM_MESSAGE,
-    reports::{PeerStatusExchange, StatusReporter},
     resources::ResourceLimits,
     slots::Slot,
+    status_reports::{PeerStatusExchange, StatusReporter},
     store::View,
 };
 use bulkhead_model::{Az, NodeId, Timestamp, api::cell::Member};
@@ -98,7 +98,7 @@ pub struct RaftStatus {
     pub voters: Vec<NodeId>,
     /// The slot of each member. While a voter is replaced, the old and the new node have the same one.
     pub slots: BTreeMap<NodeId, Slot>,
-    /// This node has caught up with what was committed before it started, and knows a leader.
+    /// Whether this node has caught up with what was committed before it started, and knows a leader.
     pub is_ready: bool,
     /// This node has lost its data or was expelled by a recovery. It does not participate in the group and must be
     /// replaced.
@@ -109,7 +109,7 @@ pub struct RaftStatus {
 
 /// The error message of a node that must be replaced. It is returned immediately, because waiting for a leader would
 /// not help.
-const DATA_LOST_MESSAGE: &str = "this node has lost its data";
+const MUST_BE_REPLACED_MESSAGE: &str = "this node has lost its data";
 
 /// One member of a group.
 #[derive(Clone)]
@@ -159,7 +159,7 @@ impl Replica {
 
     /// The API for peers, to be served on `config.peer_address`. All routes are below `/raft/`.
     pub fn peer_api(&self) -> axum::Router {
-        network::router(Arc::clone(&self.inner.server), self.inner.token.clone())
+        network::router(Arc::clone(&self.inner.server), self.inner.peer_token.clone())
     }
 
     /// Forms the group with these voters, after each has reported its identity. Idempotent for the same members.
@@ -181,7 +181,7 @@ impl Replica {
         members: &'a [Member],
         voter_count: usize,
     ) -> BoxFuture<'a, Result<(), FormGroupError>> {
-        Box::pin(async move { self.membership_change().form_group(members, voter_count).await })
+        Box::pin(async move { self.membership_manager().form_group(members, voter_count).await })
     }
 
     /// Returns whether this node has ever been a member of a group.
@@ -189,7 +189,7 @@ impl Replica {
     /// # Errors
     /// Fails if consensus has stopped.
     pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormGroupError>> {
-        Box::pin(async move { Ok(!self.membership_change().current_nodes().await?.members.is_empty()) })
+        Box::pin(async move { Ok(!self.membership_manager().current_nodes().await?.members.is_empty()) })
     }
 
     /// Proposes `command`, through the leader if this node is not the leader, and returns the state machine's outcome.
@@ -204,7 +204,7 @@ impl Replica {
         Box::pin(async move {
             metrics::counter!("bulkhead_replica_proposals_total").increment(1);
             if self.inner.server.must_be_replaced() {
-                return Err(ProposeError::NotExecuted(DATA_LOST_MESSAGE.into()));
+                return Err(ProposeError::NotExecuted(MUST_BE_REPLACED_MESSAGE.into()));
             }
 
             let format_gate = &self.inner.format_gate;
@@ -220,11 +220,11 @@ impl Replica {
         })
     }
 
-    /// Returns a linearizable view: it includes every command acknowledged on any node before this call (`ReadIndex`,
-    /// batched).
+    /// Returns a linearizable view: it includes every command acknowledged on any node before this call. Uses Raft's
+    /// ReadIndex protocol, with one round for many concurrent reads.
     ///
     /// # Errors
-    /// Fails if no leader confirms the index before `deadline`. Fails within two seconds if the quorum is lost.
+    /// Fails if no leader confirms the read index before `deadline`. Fails within two seconds if the quorum is lost.
     #[tracing::instrument(name = "raft.view", level = "debug", skip_all)]
     pub fn linearizable_view(&self, deadline: Instant) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move {
@@ -239,7 +239,7 @@ impl Replica {
     async fn wait_for_linearizable_view(&self, deadline: Instant) -> Result<View, ReadError> {
         let required_entry_count = loop {
             if self.inner.server.must_be_replaced() {
-                return Err(ReadError(DATA_LOST_MESSAGE.into()));
+                return Err(ReadError(MUST_BE_REPLACED_MESSAGE.into()));
             }
 
             match self.inner.read_queue.read_index(deadline).await {
@@ -281,7 +281,7 @@ impl Replica {
         self.inner.store.view()
     }
 
-    /// Returns the size of the state store's write-ahead log, which the next start has to flush. Blocks.
+    /// Returns the size of the state store's write-ahead log, which the next start has to flush. Blocks on disk I/O.
     ///
     /// # Errors
     /// Fails if the store's directory cannot be listed.
@@ -364,7 +364,7 @@ impl Replica {
         let has_recent_quorum =
             metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < ELECTION_TIMEOUT_MAX);
         let is_leader = metrics.current_leader == Some(self.inner.node_id.0)
-            && self.inner.peers.may_act_as_leader(metrics.current_term);
+            && self.inner.peer_rpc.may_act_as_leader(metrics.current_term);
         is_leader && (is_only_voter || has_recent_quorum)
     }
 
@@ -380,7 +380,7 @@ impl Replica {
     /// Fails if this node is not the leader, another change is in progress, or the new node does not respond or cannot
     /// read the group's format.
     pub fn add_learner<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership_change().add_learner(member).await })
+        Box::pin(async move { self.membership_manager().add_learner(member).await })
     }
 
     /// Makes exactly these nodes the members; each must be in the group already, and all others leave it. In a group
@@ -391,7 +391,7 @@ impl Replica {
     /// Fails if this node is not the leader, a node is not in the group, a slot would be empty, or another change is in
     /// progress.
     pub fn set_members<'a>(&'a self, members: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership_change().set_members(members).await })
+        Box::pin(async move { self.membership_manager().set_members(members).await })
     }
 
     /// Transfers leadership to `to`, if this node is the leader. Returns at once; watch the status for the result.
@@ -399,7 +399,7 @@ impl Replica {
     /// # Errors
     /// Fails if consensus has stopped.
     pub fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership_change().transfer_leader(to).await })
+        Box::pin(async move { self.membership_manager().transfer_leader(to).await })
     }
 
     /// If this node is the leader, transfers leadership to a voter that has all committed entries, so that stopping
@@ -434,40 +434,41 @@ impl Replica {
 
     /// Returns digests of the mutations of the latest blocks of entries, keyed by the last index of each block.
     /// Replicas that have different digests for a block have diverged.
-    pub fn digests(&self) -> BTreeMap<u64, u64> {
-        self.inner.store.digests.lock().complete_blocks()
+    pub fn mutation_digests(&self) -> BTreeMap<u64, u64> {
+        self.inner.store.mutation_digests.lock().complete_blocks()
     }
 
     /// Registers a source of data for the status reports that the nodes exchange once a second. Must be called before
     /// [`Replica::peer_api`].
     pub fn add_peer_status_exchange(&self, exchange: Arc<dyn PeerStatusExchange>) {
-        self.inner.server.reports.add_exchange(exchange);
+        self.inner.server.status_reports.add_exchange(exchange);
     }
 
     /// Sends a status report to the other members now, and returns when they have responded or timed out.
     pub fn exchange_status_now(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let ReplicaInner { raft, node_id: node, server: peer_server, peers, env, .. } = &*self.inner;
+            let ReplicaInner { raft, node_id: node, server: peer_server, peer_rpc: peers, env, .. } = &*self.inner;
             let raft = raft.clone();
             let peers = peers.clone();
             let clock = env.clock.clone();
-            let reports = Arc::clone(&peer_server.reports);
-            StatusReporter { raft, node_id: node.0, peers, reports, clock }.run_round().await;
+            let reports = Arc::clone(&peer_server.status_reports);
+            StatusReporter { raft, node_id: node.0, peer_rpc: peers, status_reports: reports, clock }.run_round().await;
         })
     }
 
     /// Subscribes to the wall-clock times that the other members returned in the last round of status reports. The
     /// value changes with each round.
     pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
-        self.inner.server.reports.peer_clock_times.subscribe()
+        self.inner.server.status_reports.peer_clock_times.subscribe()
     }
 
-    fn membership_change(&self) -> MembershipManager<'_> {
-        let ReplicaInner { raft, node_id: node, server: peer_server, format_gate, peers, env, .. } = &*self.inner;
+    fn membership_manager(&self) -> MembershipManager<'_> {
+        let ReplicaInner { raft, node_id: node, server: peer_server, format_gate, peer_rpc: peers, env, .. } =
+            &*self.inner;
         MembershipManager {
             raft,
             identity: format_gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
-            peers,
+            peer_rpc: peers,
             format_version: format_gate.store.format_version(),
             machine: &*format_gate.machine,
             env,

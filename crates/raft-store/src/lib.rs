@@ -16,35 +16,35 @@ pub const LIBRARY_LOG_FILTER: &str = "openraft=warn,openraft::core::heartbeat=er
 
 mod apply;
 mod data_directory;
-mod digests;
 mod divergence;
 mod expelled_state;
 mod expulsion;
+mod format_version;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod identity;
 mod log;
 mod log_pins;
+mod log_retention;
 mod medium;
 mod monitor;
+mod mutation_digests;
 mod network;
 mod open;
 mod propose;
 mod quorum;
+mod read_batching;
 mod read_index;
-mod reads;
 mod rebuild;
 mod recovery;
-mod reports;
 mod resources;
-mod retain;
 mod scrub;
 mod slots;
 mod slow_leader;
 mod snapshot;
+mod status_reports;
 mod store;
 mod types;
-mod version;
 mod voters;
 
 pub use handle::{FormGroupError, OpenError, ProposeError, RaftStatus, ReadError, Replica, ReplicaConfig};
@@ -53,8 +53,8 @@ pub use machine::{
 };
 pub use membership::MembershipError;
 pub use memory::{MemoryDisk, MemoryStore};
-pub use reports::PeerStatusExchange;
 pub use resources::ResourceLimits;
 pub use slots::Slot;
+pub use status_reports::PeerStatusExchange;
 pub use store::SharedState;
 pub use store::View;

@@ -1,4 +1,5 @@
-//! Every limit and timeout of this crate.
+//! Every limit and timeout of the replicated store. The *state store* is the RocksDB database to which Raft log entries
+//! are applied.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ pub const RAFT_ENTRY_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 pub const LEGACY_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// The maximum number of entries in one append to a follower.
 pub const APPEND_ENTRIES_MAX: u64 = 1024;
-/// The byte limit of one append. The entry that reaches the limit is the last one included.
+/// The maximum size of one append to a follower, in bytes. The entry that reaches the limit is the last one included.
 pub const APPEND_BYTES_MAX: usize = 4 << 20;
 /// The largest request body from a peer. Checkpoints are exempt, because they are streamed to disk.
 pub const PEER_BODY_BYTES_MAX: usize = APPEND_BYTES_MAX + RAFT_ENTRY_BYTES_MAX + (APPEND_ENTRIES_MAX as usize) * 128;
@@ -25,18 +26,18 @@ pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
 pub const APPLY_INLINE_ENTRIES_MAX: usize = 16;
 pub const APPLY_INLINE_BYTES_MAX: usize = 128 << 10;
 /// Default number of threads for the state store's flushes and compactions.
-pub const BACKGROUND_THREADS: u32 = 2;
+pub const BACKGROUND_THREADS_DEFAULT: u32 = 2;
 /// Default rate limit of the state store's flushes and compactions, which leaves disk bandwidth for requests. It is ten
 /// times the rate at which a cell commits data, because compaction rewrites data about ten times.
-pub const BACKGROUND_BYTES_PER_SECOND: u64 = 128 << 20;
+pub const BACKGROUND_BYTES_PER_SECOND_DEFAULT: u64 = 128 << 20;
 /// Refill period of that rate limit. Each refill reaches the device as one burst, and requests wait behind it.
 pub const BACKGROUND_RATE_LIMIT_REFILL_PERIOD: Duration = Duration::from_millis(10);
 /// The maximum bytes of commands applied in one write to the state store.
 pub const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of proposals in flight on one node. Further proposals are rejected as not executed.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4096;
-/// The maximum number of readers queued for the next read-index round. Further readers wait for space in the queue,
-/// until their deadline.
+/// The maximum number of readers queued for the next read-index round, in which the leader confirms a batch of
+/// linearizable reads. Further readers wait for space in the queue, until their deadline.
 pub const READ_WAITERS_MAX: usize = 8192;
 /// How many times a read-index round yields to other tasks before it starts, as long as more readers keep joining.
 pub const READ_BATCH_YIELDS_MAX: usize = 4;
@@ -48,8 +49,8 @@ pub const FOLLOWER_CONFIRM_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a starting node waits for another process to release its data directory, and how often it checks.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The minimum time between two reads of openraft's metrics. Each confirmed read changes the metrics, and each read of
-/// them wakes a thread.
+/// The minimum time between two polls of openraft's metrics. Without it, every linearizable read would wake the polling
+/// thread, because it changes the metrics.
 pub const METRICS_POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// Time between two updates of the gauges.
 pub const GAUGE_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
@@ -108,9 +109,9 @@ pub const SLOW_LEADER_COOLDOWN: Duration = Duration::from_secs(10);
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two status reports to the other members.
 pub const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two reports while the node has no peers.
+/// The time between two status reports while the node has no peers.
 pub const STATUS_REPORT_INTERVAL_WITHOUT_PEERS: Duration = Duration::from_millis(100);
-/// The timeout for the response to a report.
+/// The timeout for the response to a status report.
 pub const STATUS_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Entries younger than this stay in the log even if a checkpoint covers them. A follower that was down for a shorter
 /// time can catch up without a checkpoint.
@@ -153,7 +154,7 @@ pub const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
 
 /// Default size of all memtables of the state store.
-pub const MEMTABLE_BYTES: u64 = 64 << 20;
+pub const MEMTABLE_BYTES_DEFAULT: u64 = 64 << 20;
 /// The size of the partitions into which the state store splits the index and the filter of an SST file.
 pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
 /// The state store may use the process's file descriptor limit divided by this number, but at least [`OPEN_FILES_MIN`]
@@ -174,8 +175,9 @@ pub const STATE_WAL_TO_MEMTABLE_RATIO: u64 = 2;
 /// In column families with large values, values of at least this size are stored in RocksDB blob files. These are
 /// unrelated to the blobs that hold object data.
 pub const BLOB_FILE_VALUE_BYTES_MIN: u64 = 1 << 10;
-/// The number of flushed (level 0) files at which the state store compacts them into the sorted levels. Every
-/// compaction rewrites the sorted data, so a higher number costs less, but a lookup may have to search each file.
+/// The number of flushed (level 0) SST files at which the state store compacts them into the next level. Every
+/// compaction rewrites data of that level, so a higher number costs less, but a lookup may have to search each level 0
+/// file.
 pub const LEVEL0_COMPACTION_TRIGGER_FILES: i32 = 8;
 /// The percentages of garbage in blob files at which the state store starts and stops garbage collection.
 pub const BLOB_GC_START_PERCENT: u64 = 30;
@@ -191,8 +193,9 @@ pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub const SCRUB_PAUSE_FACTOR: u32 = 4;
 /// How often a node checks whether its state is damaged, and whether it can restart to rebuild it.
 pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a damaged node waits for the other nodes to report the health of their states.
-pub const STATE_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node waits for the other nodes to report the health of their states, or the digests of their latest
+/// entries.
+pub const PEER_STATE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that could not rebuild its state runs for this long before it restarts again.
 pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 /// How often a node compares the digests of its latest entries with those of the other nodes.
@@ -207,15 +210,15 @@ pub const CHECKPOINT_BLOCK_BYTES: usize = 256 << 10;
 /// The maximum bytes in one call of a resumable checkpoint transfer. A checkpoint that is no larger is sent in one
 /// request.
 pub const CHECKPOINT_CALL_BYTES_MAX: u64 = 1 << 20;
-/// Files that a resumable transfer sends concurrently.
+/// The number of files that a resumable checkpoint transfer sends concurrently.
 pub const CHECKPOINT_CONCURRENT_FILES: usize = 4;
 /// The maximum number of passes over the files of one checkpoint. Each restart of the receiver requires another pass.
 pub const CHECKPOINT_SEND_ATTEMPTS_MAX: usize = 16;
 /// The maximum number of attempts to send and verify one file within a pass.
 pub const CHECKPOINT_FILE_ATTEMPTS_MAX: usize = 4;
-/// The pause before a failed call of a transfer is retried.
+/// The pause before a failed call of a checkpoint transfer is retried.
 pub const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The space that a resumable transfer leaves free on the receiver's disk.
+/// The space that a resumable checkpoint transfer leaves free on the receiver's disk.
 pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
 /// The largest header of a checkpoint on the wire. It lists the files.
 pub const CHECKPOINT_HEADER_BYTES_MAX: usize = 16 << 20;

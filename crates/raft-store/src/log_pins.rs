@@ -36,7 +36,7 @@ pub(crate) struct LogPins {
 #[derive(Debug, Clone, Copy)]
 struct LogPin {
     follower: u64,
-    /// The first entry that the follower needs.
+    /// The log position of the first entry that the follower needs.
     position: u64,
     last_progress_at: Instant,
     is_checkpoint_installed: bool,
@@ -48,7 +48,7 @@ pub(crate) struct LogPurgeInputs {
     /// `log_start` is the first entry that is not purged, and `log_end` is the position after the last entry.
     pub log_start: u64,
     pub log_end: u64,
-    /// Entries before this position are kept only for followers that are catching up.
+    /// Entries before this position are past their retention. They are kept only for followers that are catching up.
     pub purgeable_before: u64,
     /// The position of the newest checkpoint.
     pub checkpoint_position: u64,
@@ -89,7 +89,8 @@ impl LogPins {
         self.pins.lock().is_empty()
     }
 
-    /// Advances and releases pins, and returns the position up to which the log is to be purged.
+    /// Advances each pin to the position that its follower has acknowledged, and releases pins that are no longer
+    /// needed or cannot be kept. Returns the position up to which the log is to be purged.
     pub fn compute_purge_position(&self, inputs: &LogPurgeInputs) -> u64 {
         let now = self.clock.now();
         let mut pins = self.pins.lock();
@@ -135,8 +136,9 @@ impl LogPins {
         }
     }
 
-    /// Whether an append from `position` on must fail. openraft postpones a purge while it sends the entries, so a
-    /// follower that is slower than the writes would otherwise make the log grow without limit.
+    /// Returns whether a follower that needs the entries from `position` on must no longer be sent them. openraft
+    /// postpones a purge while it sends the entries, so a follower that is slower than the writes would otherwise make
+    /// the log grow without limit.
     pub fn is_too_far_behind(&self, position: u64) -> bool {
         position < self.first_sendable_position.load(Ordering::Relaxed)
     }
@@ -209,10 +211,10 @@ mod tests {
             LogPurgeInputs { is_disk_low: true, ..purge_inputs(0) },
             LogPurgeInputs { log_end: 10_101, ..purge_inputs(0) },
         ] {
-            let old = log_pins.pin_for_transfer(2, 100);
-            let newest = log_pins.pin_for_transfer(3, 9_000);
+            let old_checkpoint_pin = log_pins.pin_for_transfer(2, 100);
+            let newest_checkpoint_pin = log_pins.pin_for_transfer(3, 9_000);
             assert_eq!(log_pins.compute_purge_position(&inputs), 8_000);
-            assert!(!old.is_pinned() && newest.is_pinned());
+            assert!(!old_checkpoint_pin.is_pinned() && newest_checkpoint_pin.is_pinned());
         }
 
         let _guard = log_pins.pin_for_transfer(3, 100);

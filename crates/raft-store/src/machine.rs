@@ -12,7 +12,7 @@ pub struct StateColumnFamily {
     /// The family's position in [`StateMachine::families`].
     pub index: u8,
     pub name: &'static str,
-    /// Whether large values are kept outside the sorted files (RocksDB blob files).
+    /// Whether large values are kept in RocksDB blob files instead of SST files.
     pub has_large_values: bool,
 }
 
@@ -62,7 +62,7 @@ pub trait StateReader {
     }
 }
 
-/// Steps through one family in byte order of its keys, forwards.
+/// Iterates over the entries of one column family in ascending byte order of their keys.
 pub trait Cursor {
     /// Moves to the first entry whose key is at or after `key`.
     ///

@@ -1,4 +1,5 @@
-//! Changes of the Raft group's membership: forming it, adding learners, replacing voters and transferring leadership.
+//! Changes of the Raft group's membership: forming the group, adding learners, replacing voters and transferring
+//! leadership.
 //!
 //! Every node reports its identity and the formats that it can read before it becomes a member ([`crate::identity`],
 //! [`crate::format_version`]). A slot is a member's permanent position in the group, which its replacement inherits.
@@ -67,8 +68,8 @@ pub(crate) struct MembershipManager<'a> {
     pub raft: &'a Raft,
     /// This node's identity.
     pub identity: NodeIdentity,
-    pub peers: &'a PeerRpc,
-    /// The group's format version.
+    pub peer_rpc: &'a PeerRpc,
+    /// The newest data format that all members of the group can read.
     pub format_version: u8,
     pub machine: &'a dyn StateMachine,
     pub env: &'a Env,
@@ -91,9 +92,9 @@ impl MembershipManager<'_> {
         let has_non_voting_members =
             voters.len() < members.len() && slots::has_duplicate_az(members.iter().map(|member| &member.az));
         let existing_slots = self.current_nodes().await?.slots;
-        let only_learners_missing = has_non_voting_members
+        let is_formed_except_for_learners = has_non_voting_members
             && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::EvenSpread(*id))).collect();
-        if !existing_slots.is_empty() && !only_learners_missing {
+        if !existing_slots.is_empty() && !is_formed_except_for_learners {
             return self.check_same_members(&desired_members).await;
         }
 
@@ -114,7 +115,7 @@ impl MembershipManager<'_> {
         });
 
         let (voters, learners): (BTreeMap<_, _>, _) = peers.partition(|(id, _)| !uses_slots || voters.contains(id));
-        if !(only_learners_missing && uses_slots) {
+        if !(is_formed_except_for_learners && uses_slots) {
             match self.raft.initialize(voters).await {
                 Ok(()) => {}
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
@@ -173,7 +174,7 @@ impl MembershipManager<'_> {
         let deadline = self.env.clock.now() + NODE_IDENTITY_TIMEOUT;
         let identity = loop {
             let now = self.env.clock.now();
-            match self.peers.fetch_identity(member.peer_address, deadline.saturating_duration_since(now)).await {
+            match self.peer_rpc.fetch_identity(member.peer_address, deadline.saturating_duration_since(now)).await {
                 Ok(identity) => break identity,
                 Err(error) if now + LEADER_RETRY_DELAY >= deadline => {
                     return Err(format!("node {} did not report its identity: {error}", member.node));
@@ -216,9 +217,9 @@ impl MembershipManager<'_> {
         self.raft.add_learner(member.node.0, peer, false).await.map(drop).map_err(membership_error)
     }
 
-    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is not among them, it
-    /// only transfers leadership and returns an error, because removing it would stop writes for the duration of an
-    /// election.
+    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is not among them, this
+    /// call only transfers leadership and returns an error, because removing the leader would stop writes for the
+    /// duration of an election.
     pub async fn set_members(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
         let ids: BTreeSet<u64> = nodes.iter().map(|id| id.0).collect();
         if ids.is_empty() || ids.len() != nodes.len() {
@@ -289,8 +290,8 @@ impl MembershipManager<'_> {
         }
 
         let replacement_plan = slots::plan_replacements(membership, next_members);
-        // A group that was formed without slots may change its size, so it is not an error if its slots cannot be
-        // matched to the new members.
+        // A group that was formed without slots may change its size, so it is not an error if the new members cannot
+        // replace the leaving ones one for one.
         if requires_slots { replacement_plan.map(Some).map_err(MembershipError) } else { Ok(replacement_plan.ok()) }
     }
 

@@ -1,6 +1,8 @@
-//! Monitors the Raft instance: publishes status and gauges, takes checkpoints when they are due, and purges the log.
+//! Monitors the Raft instance: publishes its status and gauges, takes checkpoints when they are due, and purges the
+//! log.
 //!
-//! Decisions are pure functions; one task acts on them when openraft's metrics change.
+//! The decisions are made by pure functions. One task calls them, and acts on the results, whenever openraft's metrics
+//! change.
 
 use crate::{
     handle::RaftStatus,
@@ -9,10 +11,10 @@ use crate::{
         METRICS_POLL_INTERVAL_MIN,
     },
     log_pins::{LogPins, LogPurgeInputs},
+    log_retention::LogRetention,
     medium::Log,
     membership::GroupNodes,
     network::PeerServer,
-    retain::LogRetention,
     snapshot::run_blocking,
     types::{Raft, TypeConfig, position_after},
 };
@@ -60,7 +62,7 @@ impl RaftMonitor {
     pub async fn run(self) {
         let mut metrics_receiver = self.raft.metrics();
         let mut appended_at_last_checkpoint = 0;
-        let mut checkpoint_request = None;
+        let mut last_checkpoint_request = None;
         let mut gauges_updated_at = None;
         let mut has_caught_up = false;
         let mut retention =
@@ -84,9 +86,9 @@ impl RaftMonitor {
             }
 
             let appended_bytes = self.log.appended_bytes();
-            // openraft ignores a checkpoint request while it is taking a checkpoint. So the request is retried, because
-            // otherwise the log that grew meanwhile would not be purged.
-            let is_checkpoint_overdue = checkpoint_request.is_some_and(|(requested_at, requested_position)| {
+            // openraft ignores a checkpoint request while it is taking a checkpoint. The request is therefore repeated,
+            // because otherwise the entries that were appended meanwhile would not be purged.
+            let is_checkpoint_overdue = last_checkpoint_request.is_some_and(|(requested_at, requested_position)| {
                 now >= requested_at + LOG_SAMPLE_INTERVAL
                     && position_after(raft_metrics.snapshot.as_ref()) < requested_position
             });
@@ -95,14 +97,14 @@ impl RaftMonitor {
                 || is_checkpoint_due(appended_bytes, appended_at_last_checkpoint, self.checkpoint_log_bytes)
             {
                 appended_at_last_checkpoint = appended_bytes;
-                checkpoint_request = Some((now, position_after(raft_metrics.last_applied.as_ref())));
+                last_checkpoint_request = Some((now, position_after(raft_metrics.last_applied.as_ref())));
                 if let Err(error) = self.raft.trigger().snapshot().await {
                     tracing::warn!(%error, "no checkpoint is taken: consensus has stopped");
                 }
             }
 
-            let end = raft_metrics.last_log_index.map_or(0, |index| index + 1);
-            if retention.record_sample(now, end, appended_bytes) {
+            let log_end = raft_metrics.last_log_index.map_or(0, |index| index + 1);
+            if retention.record_sample(now, log_end, appended_bytes) {
                 let applied = position_after(raft_metrics.last_applied.as_ref());
                 self.server.checkpoints.discard_obsolete_transfer(applied, &self.server.leader_ops.env.tasks);
                 let purge_to = self.log_pins.compute_purge_position(
@@ -144,10 +146,10 @@ impl RaftMonitor {
         purgeable_before: u64,
         purged_to: u64,
     ) -> LogPurgeInputs {
-        let start = position_after(raft_metrics.purged.as_ref());
-        let has_pinned_entries = !self.log_pins.is_empty() || start < purged_to;
+        let log_start = position_after(raft_metrics.purged.as_ref());
+        let has_pinned_entries = !self.log_pins.is_empty() || log_start < purged_to;
         LogPurgeInputs {
-            log_start: start,
+            log_start,
             log_end: raft_metrics.last_log_index.map_or(0, |index| index + 1),
             purgeable_before,
             checkpoint_position: position_after(raft_metrics.snapshot.as_ref()),

@@ -1,10 +1,11 @@
-//! Opens a replica: its data directory, consensus and background tasks.
+//! Opens a replica: opens its data directory, and starts Raft and the background tasks.
 
 use crate::{
     apply::StateMachineAdapter,
     data_directory::DataDirectory,
     divergence,
     expulsion::ExpelledNodes,
+    format_version::{FormatGate, FormatVersionRaiser},
     handle::{OpenError, RaftStatus, ReplicaConfig},
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_TIMEOUT_MAX,
@@ -17,15 +18,13 @@ use crate::{
     network::{NetworkFactory, PeerRpc, PeerServer, path},
     propose::{Leader, LeaderOps, Proposer, current_leader},
     quorum::QuorumTracker,
+    read_batching::{self, ReadIndexResult, ReadQueue},
     read_index::FollowerVote,
-    reads::{self, ReadIndexResult, ReadQueue},
-    rebuild,
-    reports::StatusReporter,
-    scrub,
+    rebuild, scrub,
     slow_leader::LatencyProber,
+    status_reports::StatusReporter,
     store::Store,
     types::Raft,
-    version::{FormatGate, FormatVersionRaiser},
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{Env, auth::Token};
@@ -41,8 +40,8 @@ use std::{
 use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
 
-/// Hides [`ReplicaInner`] behind a trait object to shorten builds. Otherwise the compiler visits all of openraft's
-/// types each time it proves that a future with a replica is `Send`.
+/// Hides [`ReplicaInner`] behind a trait object to shorten compile times. Otherwise the compiler visits all of
+/// openraft's types each time it proves that a future that holds a replica is `Send`.
 #[derive(Clone)]
 pub(crate) struct SharedInner(Arc<dyn Borrow<ReplicaInner> + Send + Sync>);
 
@@ -70,13 +69,13 @@ pub(crate) struct ReplicaInner {
     pub read_queue: ReadQueue,
     pub server: Arc<PeerServer>,
     pub status: watch::Receiver<RaftStatus>,
-    pub token: Option<Token>,
+    pub peer_token: Option<Token>,
     pub env: Env,
     pub stop_token: CancellationToken,
     /// Cancelled when the node should restart to rebuild its state.
     pub restart_token: CancellationToken,
     pub format_gate: FormatGate,
-    pub peers: PeerRpc,
+    pub peer_rpc: PeerRpc,
     /// Locks the data directory against other processes.
     _lock: File,
 }
@@ -89,15 +88,15 @@ pub(crate) async fn open(
     backend: Backend,
 ) -> Result<ReplicaInner, OpenError> {
     let expelled_nodes = ExpelledNodes::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
-    let peers = PeerRpc::new(backend.client, expelled_nodes);
+    let peer_rpc = PeerRpc::new(backend.client, expelled_nodes);
     let DataDirectory { store, checkpoints, log, log_end_position: log_end, incarnation, rebuild_failed, lock } =
-        DataDirectory::open(&config, &*machine, &peers, &env, backend.medium).await?;
+        DataDirectory::open(&config, &*machine, &peer_rpc, &env, backend.medium).await?;
 
     let node = config.node_id.0;
     let log_pins = Arc::new(LogPins::new(env.clock.clone(), config.resources.pinned_log_entries_max));
     let factory = NetworkFactory {
         node_id: node,
-        peers: peers.clone(),
+        peer_rpc: peer_rpc.clone(),
         tasks: env.tasks.clone(),
         log_pins: Arc::clone(&log_pins),
     };
@@ -110,10 +109,10 @@ pub(crate) async fn open(
     let raft =
         Raft::new(node, raft_settings, factory, log.clone(), state_machine).await.map_err(open_error("consensus"))?;
 
-    let stop = env.tasks.stop_token().child_token();
+    let stop_token = env.tasks.stop_token().child_token();
     let leader_ops = LeaderOps { raft: raft.clone(), env: env.clone(), format_gate: format_gate.clone() };
     let quorum_tracker = Arc::<QuorumTracker>::default();
-    let proposer = Arc::new(Proposer::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum_tracker)));
+    let proposer = Arc::new(Proposer::new(node, leader_ops.clone(), peer_rpc.clone(), Arc::clone(&quorum_tracker)));
     let server = PeerServer {
         node_id: node,
         incarnation,
@@ -122,14 +121,14 @@ pub(crate) async fn open(
         checkpoints,
         log_pins: Arc::clone(&log_pins),
         latency_tracker: Arc::default(),
-        reports: Arc::default(),
-        expelled_nodes: Arc::clone(&peers.expelled_nodes),
+        status_reports: Arc::default(),
+        expelled_nodes: Arc::clone(&peer_rpc.expelled_nodes),
         is_restarting: AtomicBool::new(false),
         has_lost_data: AtomicBool::new(false),
     };
 
     let server = Arc::new(server);
-    let restart_token = start_damage_checks(&server, peers.clone(), rebuild_failed, &stop);
+    let restart_token = start_damage_checks(&server, peer_rpc.clone(), rebuild_failed, &stop_token);
     let (status_sender, status) = watch::channel(RaftStatus::default());
     let monitor = RaftMonitor {
         raft: raft.clone(),
@@ -139,13 +138,13 @@ pub(crate) async fn open(
         status: status_sender,
         server: Arc::clone(&server),
         log_pins,
-        stop: stop.clone(),
+        stop: stop_token.clone(),
         clock: env.clock.clone(),
     };
 
     env.tasks.spawn("replica.watch", monitor.run());
-    start_peer_tasks(&server, &peers, log.clone(), quorum_tracker, &stop);
-    let read_queue = start_read_index_task(&env, Arc::clone(&proposer), stop.clone());
+    start_peer_tasks(&server, &peer_rpc, log.clone(), quorum_tracker, &stop_token);
+    let read_queue = start_read_index_task(&env, Arc::clone(&proposer), stop_token.clone());
     Ok(ReplicaInner {
         node_id: config.node_id,
         raft,
@@ -155,40 +154,41 @@ pub(crate) async fn open(
         read_queue,
         server,
         status,
-        token: config.peer_token,
+        peer_token: config.peer_token,
         env,
-        stop_token: stop,
+        stop_token,
         restart_token,
         format_gate,
-        peers,
+        peer_rpc,
         _lock: lock,
     })
 }
 
-/// Starts the background tasks that detect damage. Returns a token that is cancelled when the node should restart to
-/// rebuild its state.
+/// Starts the background tasks that detect damage to the stored state. Returns a token that is cancelled when the node
+/// should restart to rebuild its state.
 fn start_damage_checks(
     server: &Arc<PeerServer>,
-    peers: PeerRpc,
+    peer_rpc: PeerRpc,
     rebuild_failed: bool,
-    stop: &CancellationToken,
+    stop_token: &CancellationToken,
 ) -> CancellationToken {
     let restart_token = CancellationToken::new();
     if server.leader_ops.format_gate.store.database().damage_marker().is_none() {
         return restart_token;
     }
     let tasks = &server.leader_ops.env.tasks;
-    tasks.spawn("replica.scrub", stop.clone().run_until_cancelled_owned(scrub::run(Arc::clone(server))).map(drop));
-    let compare_digests = divergence::run(Arc::clone(server), peers.clone());
-    tasks.spawn("replica.digests", stop.clone().run_until_cancelled_owned(compare_digests).map(drop));
+    tasks
+        .spawn("replica.scrub", stop_token.clone().run_until_cancelled_owned(scrub::run(Arc::clone(server))).map(drop));
+    let compare_digests = divergence::run(Arc::clone(server), peer_rpc.clone());
+    tasks.spawn("replica.digests", stop_token.clone().run_until_cancelled_owned(compare_digests).map(drop));
 
     let task_server = Arc::clone(server);
     let task_restart_token = restart_token.clone();
     let watch_for_damage = async move {
-        rebuild::wait_until_restart_needed(&task_server, &peers, rebuild_failed).await;
+        rebuild::wait_until_restart_needed(&task_server, &peer_rpc, rebuild_failed).await;
         task_restart_token.cancel();
     };
-    tasks.spawn("replica.rebuild", stop.clone().run_until_cancelled_owned(watch_for_damage).map(drop));
+    tasks.spawn("replica.rebuild", stop_token.clone().run_until_cancelled_owned(watch_for_damage).map(drop));
     restart_token
 }
 
@@ -204,7 +204,7 @@ fn raft_config() -> openraft::Config {
         max_payload_entries: APPEND_ENTRIES_MAX,
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         snapshot_policy: SnapshotPolicy::Never,
-        // The `retain` module decides which entries are kept, by age and bytes.
+        // The `log_retention` module decides which entries are kept, by age and bytes.
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: PURGE_ENTRIES_MIN,
         api_channel_size: Some(CONSENSUS_QUEUE_MAX),
@@ -222,26 +222,31 @@ fn raft_config() -> openraft::Config {
 /// latencies.
 fn start_peer_tasks(
     server: &PeerServer,
-    peers: &PeerRpc,
+    peer_rpc: &PeerRpc,
     log: Log,
     quorum_tracker: Arc<QuorumTracker>,
-    stop: &CancellationToken,
+    stop_token: &CancellationToken,
 ) {
     let LeaderOps { raft, env, format_gate } = &server.leader_ops;
     let node = server.node_id;
-    let reports = Arc::clone(&server.reports);
-    let peer_formats = reports.peer_newest_formats.subscribe();
+    let status_reports = Arc::clone(&server.status_reports);
+    let peer_newest_formats = status_reports.peer_newest_formats.subscribe();
 
-    let reporter =
-        StatusReporter { raft: raft.clone(), node_id: node, peers: peers.clone(), reports, clock: env.clock.clone() };
-    env.tasks.spawn("replica.reports", reporter.run(stop.clone()));
+    let reporter = StatusReporter {
+        raft: raft.clone(),
+        node_id: node,
+        peer_rpc: peer_rpc.clone(),
+        status_reports,
+        clock: env.clock.clone(),
+    };
+    env.tasks.spawn("replica.reports", reporter.run(stop_token.clone()));
 
     let version_raiser = FormatVersionRaiser {
         raft: raft.clone(),
         node,
         format_gate: format_gate.clone(),
-        peer_newest_formats: peer_formats,
-        stop: stop.clone(),
+        peer_newest_formats,
+        stop: stop_token.clone(),
     };
     env.tasks.spawn("replica.version", version_raiser.run());
 
@@ -249,21 +254,22 @@ fn start_peer_tasks(
         raft: raft.clone(),
         node,
         log,
-        peers: peers.clone(),
+        peer_rpc: peer_rpc.clone(),
         latency_tracker: Arc::clone(&server.latency_tracker),
         quorum_tracker,
         clock: env.clock.clone(),
-        stop: stop.clone(),
+        stop: stop_token.clone(),
     };
 
     env.tasks.spawn("replica.latency", prober.run());
 }
 
-/// Starts the one task that runs read-index rounds.
-fn start_read_index_task(env: &Env, proposer: Arc<Proposer>, stop: CancellationToken) -> ReadQueue {
-    let (read_queue, batcher) = reads::queue();
+/// Starts the task that confirms the read index for batches of waiting readers. Returns the queue in which the readers
+/// wait.
+fn start_read_index_task(env: &Env, proposer: Arc<Proposer>, stop_token: CancellationToken) -> ReadQueue {
+    let (read_queue, batcher) = read_batching::queue();
     env.tasks.spawn("replica.reads", async move {
-        stop.run_until_cancelled(batcher.run(|| confirm_read_index(&proposer))).await;
+        stop_token.run_until_cancelled(batcher.run(|| confirm_read_index(&proposer))).await;
     });
     read_queue
 }
@@ -279,7 +285,7 @@ async fn confirm_read_index(proposer: &Proposer) -> ReadIndexResult {
                     FollowerVote { node: proposer.node_id, vote: vote.map_err(|stopped| stopped.to_string())? };
                 tokio::select! {
                     biased;
-                    response = proposer.peers.send_message(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
+                    response = proposer.peer_rpc.send_message(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
                         response.map_err(|error| format!("node {id}: {error}"))
                     }
                     () = proposer.wait_until_leader_replaced(id) => Err(format!("node {id} did not answer and is no \

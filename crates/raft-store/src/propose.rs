@@ -4,12 +4,12 @@
 //! node that received it did not append it. Every other failure is [`ProposeError::OutcomeUnknown`].
 
 use crate::{
+    format_version::FormatGate,
     handle::ProposeError,
     limits::{LEADER_RETRY_DELAY, OLD_LEADER_IN_FLIGHT_WAIT, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_IN_FLIGHT_MAX},
     network::{CallError, PeerRpc, ProposeResponse, path},
     quorum::{NO_QUORUM_MESSAGE, QuorumTracker},
     types::{Command, Peer, Raft},
-    version::FormatGate,
 };
 use bulkhead_service::{Env, client};
 use bytes::Bytes;
@@ -55,8 +55,8 @@ pub(crate) struct LeaderOps {
 }
 
 impl LeaderOps {
-    /// Appends, commits and applies a command, if this node is the leader. Rejects formats that some member cannot
-    /// read, in forwarded commands too.
+    /// Appends, commits and applies a command, if this node is the leader. Rejects a command in a format that some
+    /// member cannot read, even if a peer forwarded it.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
         if let Some(reason) = self.format_gate.rejection_reason(&command) {
             return Err(ProposeError::NotExecuted(reason));
@@ -88,7 +88,7 @@ impl LeaderOps {
 pub(crate) struct Proposer {
     pub node_id: u64,
     pub leader_ops: LeaderOps,
-    pub peers: PeerRpc,
+    pub peer_rpc: PeerRpc,
     pub quorum_tracker: Arc<QuorumTracker>,
     /// A rotating index that selects which follower this leader asks to confirm its leadership for a read.
     pub next_follower_index: AtomicUsize,
@@ -96,12 +96,12 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(node: u64, leader_ops: LeaderOps, peers: PeerRpc, quorum_tracker: Arc<QuorumTracker>) -> Self {
+    pub fn new(node: u64, leader_ops: LeaderOps, peer_rpc: PeerRpc, quorum_tracker: Arc<QuorumTracker>) -> Self {
         let in_flight_permits = Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX));
         Self {
             node_id: node,
             leader_ops,
-            peers,
+            peer_rpc,
             quorum_tracker,
             next_follower_index: AtomicUsize::new(0),
             in_flight_permits,
@@ -109,7 +109,7 @@ impl Proposer {
     }
 
     /// Proposes a command and returns its outcome. Retries until the deadline while no leader is known, or if the
-    /// leader certainly did not append the command. Such a retry is safe, and elections are usually shorter than the
+    /// leader certainly did not append the command. Such a retry is safe, and an election usually ends before the
     /// deadline. Fails at once if the quorum is lost, because no leader can be elected.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
         let Ok(_permit) = self.in_flight_permits.try_acquire() else {
@@ -191,9 +191,9 @@ impl Proposer {
         }
 
         let request =
-            self.peers.send_body::<ProposeResponse>(id, peer, path::PROPOSE, client::full_body(command), remaining);
-        // Keep waiting for the former leader while it responds to probes. If it only transferred leadership because it
-        // is slow, it will still report the outcome.
+            self.peer_rpc.send_body::<ProposeResponse>(id, peer, path::PROPOSE, client::full_body(command), remaining);
+        // Keep waiting for the former leader while it responds to latency probes. If it only transferred leadership
+        // because it is slow, it will still report the outcome.
         let leader_unresponsive = async {
             self.wait_until_leader_replaced(id).await;
             time::timeout(OLD_LEADER_RESPONSE_TIMEOUT, self.quorum_tracker.wait_until_unresponsive(id)).await

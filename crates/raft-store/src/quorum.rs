@@ -19,7 +19,8 @@ pub(crate) struct QuorumTracker {
     /// The number of consecutive probe rounds in which no majority responded.
     rounds_without_majority: Mutex<u32>,
     lost: watch::Sender<bool>,
-    /// For each node that has responded recently, the number of rounds that it has missed since.
+    /// For each node that has responded recently, the number of probe rounds that it has missed since its last
+    /// response.
     missed_rounds_by_node: watch::Sender<BTreeMap<u64, u32>>,
 }
 
@@ -41,8 +42,8 @@ impl QuorumTracker {
             self.missed_rounds_by_node.subscribe().wait_for(|missed_by_node| !missed_by_node.contains_key(&node)).await;
     }
 
-    /// Returns whether any request is waiting to be notified of a lost quorum. The prober then probes more often, so
-    /// that such requests fail promptly.
+    /// Returns whether any request is waiting in [`Self::wait_until_lost`]. Probes are then sent more often, so that
+    /// such requests fail promptly.
     pub fn has_waiters(&self) -> bool {
         self.lost.receiver_count() > 0
     }
@@ -83,22 +84,22 @@ pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], responding: &BTreeSet<u6
 mod tests {
     use super::*;
 
-    fn set(ids: &[u64]) -> BTreeSet<u64> {
+    fn node_set(ids: &[u64]) -> BTreeSet<u64> {
         ids.iter().copied().collect()
     }
 
     #[test]
     fn majority_counts_only_voters_and_requires_every_configuration() {
         for (voter_sets, responding, expected) in [
-            (vec![], set(&[1]), true),
-            (vec![set(&[])], set(&[1]), true),
-            (vec![set(&[1])], set(&[1]), true),
-            (vec![set(&[1, 2, 3])], set(&[1, 2]), true),
-            (vec![set(&[1, 2, 3])], set(&[1]), false),
-            (vec![set(&[1, 2, 3])], set(&[1, 7, 8, 9]), false),
-            (vec![set(&[1, 2, 3, 4])], set(&[1, 2]), false),
-            (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3]), false),
-            (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3, 4]), true),
+            (vec![], node_set(&[1]), true),
+            (vec![node_set(&[])], node_set(&[1]), true),
+            (vec![node_set(&[1])], node_set(&[1]), true),
+            (vec![node_set(&[1, 2, 3])], node_set(&[1, 2]), true),
+            (vec![node_set(&[1, 2, 3])], node_set(&[1]), false),
+            (vec![node_set(&[1, 2, 3])], node_set(&[1, 7, 8, 9]), false),
+            (vec![node_set(&[1, 2, 3, 4])], node_set(&[1, 2]), false),
+            (vec![node_set(&[1, 2, 3]), node_set(&[1, 2, 4])], node_set(&[1, 3]), false),
+            (vec![node_set(&[1, 2, 3]), node_set(&[1, 2, 4])], node_set(&[1, 3, 4]), true),
         ] {
             assert_eq!(is_majority(&voter_sets, &responding), expected, "{responding:?} of {voter_sets:?}");
         }
@@ -116,9 +117,9 @@ mod tests {
     #[test]
     fn single_round_without_majority_does_not_lose_quorum() {
         let tracker = QuorumTracker::default();
-        let voters = [set(&[1, 2, 3])];
+        let voters = [node_set(&[1, 2, 3])];
         let is_lost_after = |responding: &[u64]| {
-            tracker.record_round(&voters, &set(responding));
+            tracker.record_round(&voters, &node_set(responding));
             tracker.is_lost()
         };
 

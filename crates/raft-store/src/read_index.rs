@@ -1,4 +1,4 @@
-//! Confirms the read index: a position that includes every command acknowledged before the read began.
+//! Confirms the read index: a log position that includes every command acknowledged before the read began.
 //!
 //! The leader must know that no newer leader had acknowledged anything when the read began. The current vote of one
 //! follower can prove this: a newer leader needs a majority of the voters, and in a group of three each majority
@@ -11,14 +11,14 @@ use crate::{
     network::path,
     propose::{LeaderOps, Proposer},
     quorum::is_majority,
-    reads::ReadIndexResult,
+    read_batching::ReadIndexResult,
     types::{LogId, Vote, position_after},
 };
 use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
-/// A follower's id and its current vote, which it read after the pending reads started.
+/// A follower's id and its current vote. The follower obtained the vote after the reads that it confirms had started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FollowerVote {
     pub node: u64,
@@ -26,11 +26,11 @@ pub(crate) struct FollowerVote {
 }
 
 impl LeaderOps {
-    /// Returns the read index, if this node is the leader. If `follower` is absent or its vote does not suffice, a
-    /// majority confirms the index first.
-    pub async fn read_index(&self, follower: Option<FollowerVote>) -> ReadIndexResult {
+    /// Returns the read index, if this node is the leader. If `follower_vote` is absent or does not prove the
+    /// leadership, a majority confirms the index first.
+    pub async fn read_index(&self, follower_vote: Option<FollowerVote>) -> ReadIndexResult {
         let leader = *self.raft.node_id();
-        if let Some(follower) = follower {
+        if let Some(follower) = follower_vote {
             let confirmed_index = self.raft.with_raft_state(move |state| {
                 let voter_sets = state.membership_state.effective().membership().get_joint_config();
                 let committed = state.local_committed();
@@ -52,8 +52,8 @@ impl LeaderOps {
 impl Proposer {
     /// Returns the read index, if this node is the leader.
     pub async fn local_read_index(&self) -> ReadIndexResult {
-        let follower = self.fetch_follower_vote().await;
-        self.leader_ops.read_index(follower).await
+        let follower_vote = self.fetch_follower_vote().await;
+        self.leader_ops.read_index(follower_vote).await
     }
 
     /// Fetches the vote of one follower. Returns `None` if one follower is not enough for a majority, or if the
@@ -72,7 +72,7 @@ impl Proposer {
             (node, membership.get_node(&node)?.clone())
         };
 
-        let vote = self.peers.send_message(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
+        let vote = self.peer_rpc.send_message(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
         if vote.is_err() {
             self.next_follower_index.store(follower_index.wrapping_add(1), Ordering::Relaxed);
         }
@@ -80,9 +80,9 @@ impl Proposer {
     }
 }
 
-/// Returns whether the follower and `leader` together prove that no newer leader existed when the follower read its
-/// vote. `committed` is the leader's last committed entry. The leader must have committed an entry in its own term,
-/// because only then does it know which entries earlier leaders committed.
+/// Returns whether the votes of the follower and of `leader` together prove that no newer leader existed when the
+/// follower obtained its vote. `committed` is the leader's last committed entry. The leader must have committed an
+/// entry in its own term, because only then does it know which entries earlier leaders committed.
 fn is_leadership_confirmed(
     follower: &FollowerVote,
     leader: u64,

@@ -1,12 +1,13 @@
-//! Replaces a damaged state with a verified copy from another node.
+//! Replaces this node's damaged copy of the replicated state with a verified copy from another node.
 //!
-//! The copy is made at startup, because damage can also stop consensus or prevent the database from opening. A running
-//! node restarts for this purpose once its group has a majority without it. The node keeps its stored vote and its log,
-//! so Raft's safety guarantees still hold. If no node has an intact state, the damaged one is kept and serves all rows
-//! that it can still read.
+//! The copy is made at startup, because damage can also stop Raft or prevent the database from opening. A running node
+//! restarts for this purpose once its group has a majority without it. The node keeps its stored vote and its log, so
+//! Raft's safety guarantees still hold. If no node has an intact state, the node keeps the damaged one and serves all
+//! rows that are still readable.
 
 use crate::{
-    limits::{DAMAGE_CHECK_INTERVAL, REBUILD_RETRY_DELAY, STATE_HEALTH_TIMEOUT},
+    format_version,
+    limits::{DAMAGE_CHECK_INTERVAL, PEER_STATE_QUERY_TIMEOUT, REBUILD_RETRY_DELAY},
     medium::Log,
     membership::leader_candidates,
     network::{PeerRpc, PeerServer, path, wire},
@@ -17,7 +18,6 @@ use crate::{
         verify::{VerifyPurpose, verify},
     },
     types::{Membership, Peer, position_after},
-    version,
 };
 use bulkhead_service::Env;
 use futures::{TryStreamExt as _, future::join_all};
@@ -57,13 +57,16 @@ impl StateHealth {
     }
 }
 
-/// Returns the health of the states of the other nodes that respond.
-async fn fetch_peer_health(node: u64, membership: &Membership, peers: &PeerRpc) -> BTreeMap<u64, StateHealth> {
+/// Returns the [`StateHealth`] of each other node that responds.
+async fn fetch_peer_health(node: u64, membership: &Membership, peer_rpc: &PeerRpc) -> BTreeMap<u64, StateHealth> {
     let mut calls = Vec::new();
     for (&id, peer) in membership.nodes() {
         if id != node {
             calls.push(async move {
-                Some((id, peers.send_message(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
+                Some((
+                    id,
+                    peer_rpc.send_message(id, peer, path::STATE_HEALTH, &(), PEER_STATE_QUERY_TIMEOUT).await.ok()?,
+                ))
             });
         }
     }
@@ -84,8 +87,9 @@ fn may_restart(
     is_majority(voter_sets, &available_nodes) && peer_health.values().any(|health| health.can_be_source(log_start))
 }
 
-/// Returns when the state is damaged and the node should restart. Until then, a damaged leader tries to step down.
-pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerRpc, last_rebuild_failed: bool) {
+/// Waits until the state is damaged and the node should restart. A leader with a damaged state that may not restart yet
+/// tries to transfer leadership.
+pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &PeerRpc, last_rebuild_failed: bool) {
     let clock = &server.leader_ops.env.clock;
     let mut retry_at = last_rebuild_failed.then(|| clock.now() + REBUILD_RETRY_DELAY);
     loop {
@@ -98,7 +102,7 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerR
 
         let metrics = server.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
-        let peer_health = fetch_peer_health(server.node_id, membership, peers).await;
+        let peer_health = fetch_peer_health(server.node_id, membership, peer_rpc).await;
         let is_safe_to_restart = |peer_health: &_| {
             may_restart(
                 server.node_id,
@@ -118,7 +122,7 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerR
             // Set the flag and then query the peers again. If two nodes decide to restart at the same time, at least
             // one of them sees that the other is restarting.
             server.is_restarting.store(true, Ordering::SeqCst);
-            if is_safe_to_restart(&fetch_peer_health(server.node_id, membership, peers).await) {
+            if is_safe_to_restart(&fetch_peer_health(server.node_id, membership, peer_rpc).await) {
                 return;
             }
             server.is_restarting.store(false, Ordering::SeqCst);
@@ -143,7 +147,7 @@ async fn prepare_restart(server: &PeerServer) -> io::Result<()> {
         database.damage_marker().map_or(Ok(()), DamageMarker::persist)?;
         let Some(checkpoint) = checkpoints.current() else { return Ok(()) };
         let files = files::list_dir(&checkpoint.database_dir())?;
-        checkpoints.require_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
+        checkpoints.check_free_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
     };
 
     run_blocking(&server.leader_ops.env.tasks, check).await
@@ -156,7 +160,7 @@ pub(crate) struct Rebuild<'a> {
     pub newest_format: u8,
     pub log: Log,
     pub checkpoints: &'a Arc<Checkpoints>,
-    pub peers: &'a PeerRpc,
+    pub peer_rpc: &'a PeerRpc,
     pub env: &'a Env,
 }
 
@@ -166,16 +170,16 @@ impl Rebuild<'_> {
     pub async fn run(mut self) -> io::Result<bool> {
         let membership = self.last_membership().await?;
         let log_start = position_after(self.log.get_log_state().await?.last_purged_log_id.as_ref());
-        let mut sources = Vec::from_iter(fetch_peer_health(self.node, &membership, self.peers).await);
+        let mut sources = Vec::from_iter(fetch_peer_health(self.node, &membership, self.peer_rpc).await);
         sources.retain(|(_, source)| source.can_be_source(log_start));
         sources.sort_by_key(|(_, source)| std::cmp::Reverse(source.applied_position));
 
-        for &(source, _) in &sources {
-            let Some(peer) = membership.get_node(&source) else { continue };
-            tracing::warn!(source, "the index is damaged; copying it from another node");
-            match self.download(source, peer, log_start).await {
+        for &(source_node, _) in &sources {
+            let Some(peer) = membership.get_node(&source_node) else { continue };
+            tracing::warn!(source = source_node, "the index is damaged; copying it from another node");
+            match self.download(source_node, peer, log_start).await {
                 Ok(copy) => return self.install(copy).await.map(|()| false),
-                Err(error) => tracing::error!(source, %error, "cannot copy the index"),
+                Err(error) => tracing::error!(source = source_node, %error, "cannot copy the index"),
             }
         }
 
@@ -206,15 +210,16 @@ impl Rebuild<'_> {
         }
     }
 
-    async fn download(&self, source: u64, peer: &Peer, log_start: u64) -> io::Result<Arc<StoredCheckpoint>> {
-        let body = self.peers.download_state(source, peer).await.map_err(io::Error::other)?;
+    async fn download(&self, source_node: u64, peer: &Peer, log_start: u64) -> io::Result<Arc<StoredCheckpoint>> {
+        let body = self.peer_rpc.download_state(source_node, peer).await.map_err(io::Error::other)?;
         let stream = StreamReader::new(body.map_err(io::Error::other).boxed_unsync().into_data_stream());
         let (_, copy) = snapshot::receive_checkpoint(self.checkpoints, &self.env.tasks, stream).await?;
         if copy.position() < log_start {
             return Err(io::Error::other("the copy ends before this node's log begins"));
         }
 
-        version::check_readable(copy.applied_state().format_version, self.newest_format).map_err(io::Error::other)?;
+        format_version::check_readable(copy.applied_state().format_version, self.newest_format)
+            .map_err(io::Error::other)?;
         verify(copy.database_dir(), VerifyPurpose::Installation, self.env).await.map_err(io::Error::other)?;
         Ok(copy)
     }
@@ -224,7 +229,8 @@ impl Rebuild<'_> {
         let install = move || {
             let members = wire::encode(copy.applied_state().membership.membership()).map_err(io::Error::other)?;
             files::replace_atomically(&self.dir.join(MEMBERS_FILE), &members)?;
-            // The checkpoint shares the damaged files, and openraft would install it if it were ahead of the copy.
+            // Delete this node's own checkpoint. It shares the damaged files, and openraft would install it if it were
+            // ahead of the copy.
             checkpoints.delete_current()?;
             Store::replace_closed_database(&self.dir, &copy.database_dir()).map_err(io::Error::other)
         };

@@ -62,14 +62,14 @@ pub trait Record: Serialize + DeserializeOwned {
         0
     }
 
-    /// Appends the value in `format`, which must be able to express it.
+    /// Appends the encoding of this value in `format` to `bytes`. The format must be able to express the value.
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
         let mut bytes = append_unversioned(self, bytes);
         bytes.truncate(bytes.len() - Self::omitted_bytes(format));
         bytes
     }
 
-    /// Reads a value in `format`, and returns how many bytes follow it.
+    /// Reads a value in `format`. Returns the value and the number of bytes that follow it.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid value of this type.
@@ -106,7 +106,7 @@ macro_rules! fields_added_later {
     };
 }
 
-/// Implements [`Record`] for types that have a single format. Each group of arguments is a format, followed by
+/// Implements [`Record`] for types that have a single format. Each group of arguments is a format version, followed by
 /// `Type => "name in error messages"` pairs.
 #[macro_export]
 macro_rules! records {
@@ -165,9 +165,9 @@ pub fn append_unversioned<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("serializing plain data into a Vec cannot fail")
 }
 
-/// Reads the postcard encoding of a value as if `padding_len` zero bytes followed `body`, and returns how many bytes
-/// follow the value. If `variant` is given, it is used as the enum's variant number, which `body` then does not
-/// contain.
+/// Reads the postcard encoding of a value as if `padding_len` zero bytes followed `body`. Returns the value and the
+/// number of bytes that follow it. If `variant` is given, it is used as the enum's variant number, which `body` then
+/// does not contain.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid value of this type.
@@ -221,7 +221,7 @@ impl Record for () {
     const TYPE_NAME: &'static str = "an index entry";
 }
 
-/// The outcome of a command.
+/// The outcome of a command: its response or its rejection.
 impl<D: Record, R: Record> Record for Result<D, R> {
     const TYPE_NAME: &'static str = "an outcome";
     const NEWEST_FORMAT: u8 = if D::NEWEST_FORMAT > R::NEWEST_FORMAT { D::NEWEST_FORMAT } else { R::NEWEST_FORMAT };

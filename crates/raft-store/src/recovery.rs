@@ -1,7 +1,7 @@
 //! Forms a Raft group again after most of its voters are lost. Entries that no survivor has are lost too.
 //!
 //! 1. Every survivor [expels](Replica::expel) the nodes that are down, and reports where its log ends.
-//! 2. The survivor with the newest log [appends](Replica::recover_as_sole_voter) a membership in which it is the only
+//! 2. The survivor with the newest log [appends](Replica::recover_as_sole_voter) a membership with itself as sole
 //!    voter.
 //! 3. That node elects itself, and [promotes](crate::voters) the others as they catch up.
 //!
@@ -9,12 +9,12 @@
 //! safe to retry.
 
 use crate::{
+    format_version::RaiseFormatVersion,
     handle::Replica,
     membership::{MembershipError, membership_error},
     slots,
     snapshot::run_blocking,
     types::{Command, Entry, LogId, Membership, Peer, Vote},
-    version::RaiseFormatVersion,
 };
 use bulkhead_model::{
     NodeId,
@@ -35,7 +35,7 @@ use std::{
 const RECOVERY_LEADER_ID: u64 = 0;
 
 impl Replica {
-    /// Returns the last entry of this node's log, or `None` if the node has lost its data or was expelled.
+    /// Returns the id of the last entry of this node's log, or `None` if the node has lost its data or was expelled.
     ///
     /// # Errors
     /// Fails if the log cannot be read.
@@ -69,18 +69,18 @@ impl Replica {
     /// # Errors
     /// Fails if the change cannot be saved.
     pub fn expel(&self, nodes: Vec<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let expelled_nodes = Arc::clone(&self.inner.peers.expelled_nodes);
+        let expelled_nodes = Arc::clone(&self.inner.peer_rpc.expelled_nodes);
         let save = move || expelled_nodes.add(nodes.iter().map(|node| node.0));
         Box::pin(async move { run_blocking(&self.inner.env.tasks, save).await.map_err(membership_error) })
     }
 
     /// Lets this expelled node form its old group again with other expelled nodes, so that their data can be read. The
-    /// node is expelled again as soon as it contacts a node of the recovered group.
+    /// node is expelled again as soon as it contacts a node of the group that was recovered without it.
     ///
     /// # Errors
     /// Fails if the change cannot be saved.
     pub fn clear_own_expulsion(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let expelled_nodes = Arc::clone(&self.inner.peers.expelled_nodes);
+        let expelled_nodes = Arc::clone(&self.inner.peer_rpc.expelled_nodes);
         Box::pin(async move {
             run_blocking(&self.inner.env.tasks, move || expelled_nodes.remove_self()).await.map_err(membership_error)
         })
@@ -90,7 +90,7 @@ impl Replica {
     /// must be above the terms of all survivors, and each survivor must be able to read the format of `command`.
     ///
     /// # Errors
-    /// Fails if this node has no data or knows a later term, or if `members` do not fit the group's slots.
+    /// Fails if this node has no data or knows a later term, or if `members` cannot be assigned to the group's slots.
     pub fn recover_as_sole_voter(
         &self,
         term: u64,
@@ -99,9 +99,9 @@ impl Replica {
     ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let raft = &self.inner.raft;
-            let last =
+            let last_log_id =
                 self.last_log_id_if_usable().await?.ok_or_else(|| membership_error("this node has lost its data"))?;
-            if term <= last.leader_id.term {
+            if term <= last_log_id.leader_id.term {
                 return Err(membership_error("another recovery has already used this term"));
             }
             let stored_membership = raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
@@ -120,16 +120,16 @@ impl Replica {
 
             let vote = Vote::new_committed(term, RECOVERY_LEADER_ID);
             let entry = |(index, payload)| Entry::new(LogId::new(vote.leader_id, index), payload);
-            let entries = (last.index + 1..).zip(payloads).map(entry).collect();
+            let entries = (last_log_id.index + 1..).zip(payloads).map(entry).collect();
 
-            let request = AppendEntriesRequest { vote, prev_log_id: Some(last), entries, leader_commit: None };
+            let request = AppendEntriesRequest { vote, prev_log_id: Some(last_log_id), entries, leader_commit: None };
             raft.append_entries(request).await.map_err(membership_error)?.map(drop).map_err(membership_error)
         })
     }
 }
 
-/// Builds a membership in which `voter` is the only voter. The slots are reassigned to `members`, because the survivor
-/// may have missed replacements. Nodes that are joining are kept.
+/// Builds a membership in which `voter` is the only voter. The slots are reassigned to `members`, because this node's
+/// log may lack the most recent replacements of nodes. Nodes that are joining are kept.
 fn with_only_voter(membership: &Membership, voter: u64, members: &[Member]) -> Result<Membership, MembershipError> {
     let assigned_slots = slots::assigned_slots(membership);
     let with_slot = |(id, peer): (&u64, &Peer)| (*id, Peer { slot: assigned_slots.get(id).copied(), ..peer.clone() });
@@ -141,9 +141,9 @@ fn with_only_voter(membership: &Membership, voter: u64, members: &[Member]) -> R
     }
 
     let member_ids: BTreeSet<_> = members.iter().map(|member| member.node.0).collect();
-    let with_missing_members =
+    let extended_membership =
         Membership::new(membership.get_joint_config().clone(), nodes.clone()).map_err(membership_error)?;
-    nodes.extend(slots::plan_replacements(&with_missing_members, &member_ids).map_err(membership_error)?.replacements);
+    nodes.extend(slots::plan_replacements(&extended_membership, &member_ids).map_err(membership_error)?.replacements);
     nodes.retain(|id, peer| member_ids.contains(id) || peer.slot.is_none());
     Membership::new(vec![[voter].into()], nodes).map_err(membership_error)
 }

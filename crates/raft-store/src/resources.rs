@@ -2,8 +2,8 @@
 //! replicated state.
 
 use crate::limits::{
-    BACKGROUND_BYTES_PER_SECOND, BACKGROUND_THREADS, LOG_PINNED_ENTRIES_DEFAULT, LOG_PINNED_SECONDS, MEMTABLE_BYTES,
-    OBJECTS_PER_STATE_FILE, OPEN_FILES_DEFAULT, OPEN_FILES_MAX,
+    BACKGROUND_BYTES_PER_SECOND_DEFAULT, BACKGROUND_THREADS_DEFAULT, LOG_PINNED_ENTRIES_DEFAULT, LOG_PINNED_SECONDS,
+    MEMTABLE_BYTES_DEFAULT, OBJECTS_PER_STATE_FILE, OPEN_FILES_DEFAULT, OPEN_FILES_MAX,
 };
 use bulkhead_model::Blueprint;
 
@@ -26,9 +26,9 @@ pub struct ResourceLimits {
 impl Default for ResourceLimits {
     fn default() -> Self {
         Self {
-            background_threads: BACKGROUND_THREADS,
-            memtable_bytes: MEMTABLE_BYTES,
-            background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND,
+            background_threads: BACKGROUND_THREADS_DEFAULT,
+            memtable_bytes: MEMTABLE_BYTES_DEFAULT,
+            background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND_DEFAULT,
             open_files: OPEN_FILES_DEFAULT,
             pinned_log_entries_max: LOG_PINNED_ENTRIES_DEFAULT,
         }

@@ -1,4 +1,5 @@
-//! Reads the whole state regularly, so that damage is found while other nodes still have intact copies.
+//! Regularly reads this node's whole copy of the replicated state, so that damage is found while other nodes still have
+//! intact copies.
 
 use crate::{
     limits::{FIRST_SCRUB_DELAY, SCRUB_INTERVAL},
@@ -40,9 +41,9 @@ async fn scrub(server: &PeerServer, verify_current_checkpoint: bool) -> io::Resu
     }
 
     let checkpoints = Arc::clone(&server.checkpoints);
-    let source = Arc::clone(&database);
+    let task_database = Arc::clone(&database);
     let families = store.families();
-    let take_checkpoint = move || checkpoints.create_temporary(&source, families).map_err(io::Error::other);
+    let take_checkpoint = move || checkpoints.create_temporary(&task_database, families).map_err(io::Error::other);
     let checkpoint = run_blocking(&server.leader_ops.env.tasks, take_checkpoint).await?;
     verify_checkpoint(server, checkpoint.database_dir(), &database).await?;
     metrics::counter!("bulkhead_replica_scrubs_total").increment(1);

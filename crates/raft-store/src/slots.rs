@@ -1,8 +1,9 @@
 //! Pure functions for slots, the permanent positions in a Raft group. A node that replaces another inherits its slot.
 //!
-//! A slot is stored with its node in the membership, so one log entry removes a node and passes on its slot. A member
-//! with a slot stays in the group even if it has no vote. A group with one node in each AZ does not store its slots
-//! until it has been recovered from the loss of most voters.
+//! A slot is stored with its node in the membership, so a single log entry both removes a node and gives its slot to
+//! the replacement. A member with a slot stays in the group even if it has no vote. A group with one node in each AZ
+//! stores no slots, unless it has been recovered from the loss of most voters. Without a stored slot, a voter's slot
+//! number is its id.
 
 use crate::types::{Membership, Peer};
 use bulkhead_model::{Az, api::cell::Member};
@@ -12,10 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A position in the group. Its number is the id of the first node that held it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Slot {
-    /// The group was formed without slots: all members vote, and data is placed on a hash ring.
+    /// A slot of a group that was formed without stored slots. All members vote, and a cell places its chunks on a hash
+    /// ring.
     #[serde(rename = "Ring")]
     HashRing(u64),
-    /// The group was formed with slots, and data is spread evenly over them.
+    /// A slot of a group that was formed with stored slots. A cell spreads its chunks evenly over such slots.
     #[serde(rename = "Even")]
     EvenSpread(u64),
 }
@@ -53,7 +55,7 @@ pub(crate) fn initial_voters(members: &[Member], count: usize) -> BTreeSet<u64> 
     ranked.into_iter().take(count).map(|(_, member)| member.node.0).collect()
 }
 
-/// The result of passing on the slots of the nodes that leave.
+/// The new nodes and the voters after the leaving nodes have been replaced.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ReplacementPlan {
     /// The new nodes, with the slots that they inherit.

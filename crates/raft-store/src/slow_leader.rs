@@ -1,14 +1,14 @@
 //! Slow-leader detection: a leader that is much slower than its peers transfers leadership, because every commit waits
 //! for the leader.
 //!
-//! Each node probes the other voters and measures how long they take to respond. Its own responses carry these
-//! measurements and the sync time of its log. A node's latency is the lower median of the other nodes' measurements of
-//! it, plus its sync time. A slow leader measures every peer as slow, but the measurements of the others outweigh its
-//! own. Leadership goes only to a voter that has all committed entries. A voter that has to catch up first cannot be
-//! elected, and looks fast because it does little work.
+//! Each node probes the other voters and measures how long they take to respond. When a node is probed, it responds
+//! with these measurements and the sync time of its log. A node's latency is the lower median of the other nodes'
+//! measurements of it, plus its sync time. A slow leader measures every peer as slow, but the measurements of the
+//! others outweigh its own. Leadership goes only to a voter that has all committed entries. A voter that has to catch
+//! up first cannot be elected, and looks fast because it does little work.
 //!
-//! All other periodic exchanges between nodes share one message ([`crate::reports`]). Probes are separate for two
-//! reasons. They are sent four times a second, because requests must fail within two seconds of a lost majority
+//! All other periodic exchanges between nodes share one message ([`crate::status_reports`]). Probes are separate for
+//! two reasons. They are sent four times a second, because requests must fail within two seconds of a lost majority
 //! ([`crate::quorum`]), and they are empty, because their duration is the measurement. An idle group whose voters all
 //! respond quickly probes only every two seconds.
 
@@ -36,7 +36,7 @@ use std::{
 use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// A node's measurements, in microseconds. Sent to its peers.
+/// A node's latency measurements, in microseconds, which it sends to its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LatencyReport {
     node: u64,
@@ -46,13 +46,13 @@ pub(crate) struct LatencyReport {
     peer_latencies_us: Vec<(u64, u64)>,
 }
 
-/// This node's measurements.
+/// This node's latency measurements: the sync time of its log, and the response time of each peer.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyTracker(Mutex<Measurements>);
 
 #[derive(Debug, Default)]
 struct Measurements {
-    /// `None` until the log was synced once.
+    /// The average time of a log sync, or `None` before the first sync.
     sync_us: Option<u64>,
     peer_latencies_us: BTreeMap<u64, u64>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct LatencyProber {
     pub raft: Raft,
     pub node: u64,
     pub log: Log,
-    pub peers: PeerRpc,
+    pub peer_rpc: PeerRpc,
     pub latency_tracker: Arc<LatencyTracker>,
     pub quorum_tracker: Arc<QuorumTracker>,
     pub clock: Clock,
@@ -143,17 +143,17 @@ impl LatencyProber {
         }
     }
 
-    /// The reports of the voters that respond, this node included. A voter that does not respond is recorded with a
-    /// latency of [`LATENCY_PROBE_TIMEOUT`].
+    /// Probes the other voters. Returns the latency reports of those that respond, and this node's own. A voter that
+    /// does not respond is recorded with a latency of [`LATENCY_PROBE_TIMEOUT`].
     async fn probe_voters(&self) -> Vec<LatencyReport> {
-        let config = self.raft.metrics().borrow_watched().membership_config.clone();
-        let membership = config.membership();
+        let stored_membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let membership = stored_membership.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let members = membership.nodes().filter(|(id, _)| voters.contains(id));
         let probes = members.filter(|(id, _)| **id != self.node).map(|(&id, peer)| async move {
             let started_at = self.clock.now();
             let report: Option<LatencyReport> =
-                self.peers.send_message(id, peer, path::LATENCY_PROBE, &(), LATENCY_PROBE_TIMEOUT).await.ok();
+                self.peer_rpc.send_message(id, peer, path::LATENCY_PROBE, &(), LATENCY_PROBE_TIMEOUT).await.ok();
             (id, self.clock.now().saturating_duration_since(started_at), report)
         });
 
@@ -254,8 +254,8 @@ mod tests {
     use super::*;
     use bulkhead_service::Env;
 
-    /// Returns the reports of three nodes, from the latencies that each measured for the others and its sync time, in
-    /// milliseconds.
+    /// Returns the reports of three nodes. `latencies_ms[a][b]` is the response time of node `b` as measured by node
+    /// `a`, and `sync_ms[a]` is the sync time of node `a`.
     fn three_reports(latencies_ms: [[u64; 3]; 3], sync_ms: [u64; 3]) -> Vec<LatencyReport> {
         let report = |node: usize| LatencyReport {
             node: node as u64,

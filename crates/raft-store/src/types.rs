@@ -65,8 +65,8 @@ pub(crate) struct Peer {
     /// The random id of the node's data directory. It distinguishes the node from an earlier one with the same node id:
     /// see [`crate::identity`].
     pub incarnation: u64,
-    /// The node's slot, its permanent position in the group. `None` for a node that is still joining, and for a voter
-    /// whose slot number equals its id.
+    /// The node's slot, its permanent position in the group. `None` for a node that is still joining, and for the
+    /// voters of a group that stores no slots, whose slot numbers are their ids.
     pub slot: Option<Slot>,
 }
 

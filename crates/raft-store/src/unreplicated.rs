@@ -4,13 +4,13 @@
 
 use crate::{
     apply::apply_batch,
+    format_version::RaiseFormatVersion,
     machine::{StateMachine, StoreError},
     medium::StorageMedium,
     resources::ResourceLimits,
     snapshot::Checkpoints,
     store::{OpenMode, Store, View, WriteStallPolicy},
     types::{Command, Entry, LogId},
-    version::RaiseFormatVersion,
 };
 use bytes::Bytes;
 use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
@@ -103,7 +103,7 @@ impl UnreplicatedStore {
         self.store.view()
     }
 
-    /// Writes the memtables to sorted files, and waits until no compaction is due.
+    /// Writes the memtables to SST files, and waits until no compaction is due.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -120,7 +120,7 @@ impl UnreplicatedStore {
     }
 }
 
-/// Blocks that a thread has read from the files of state stores because they were not in the cache.
+/// The RocksDB blocks that a thread has read from disk because they were not in the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlocksRead {
     pub blocks: u64,

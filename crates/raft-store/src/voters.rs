@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::timeout;
 
 impl Replica {
-    /// Maintains `voter_count` voters while this node is the leader and the group's format version is at least
-    /// `min_format_version`. Runs until the replica stops.
+    /// Promotes learners as needed to keep `voter_count` voters. Acts only while this node is the leader and the
+    /// group's format version is at least `min_format_version`. Runs until the replica stops.
     pub fn maintain_voters(self, voter_count: usize, min_format_version: u8) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut peer_newest_formats = self.inner.server.reports.peer_newest_formats.subscribe();
+            let mut peer_newest_formats = self.inner.server.status_reports.peer_newest_formats.subscribe();
             let mut missed_rounds = BTreeMap::new();
             let mut previously_committed = None;
             while let Some(Ok(())) = self.inner.stop_token.run_until_cancelled(peer_newest_formats.changed()).await {

@@ -97,10 +97,10 @@ impl Request {
         )
     }
 
-    /// The signed request for the store at `origin`, such as `https://s3.example.org`.
+    /// Returns the signed request for the S3 server at `origin`, such as `https://s3.example.org`.
     ///
     /// # Errors
-    /// If the URL or a header is invalid.
+    /// Fails if the URL or a header is invalid.
     pub fn sign(&self, signer: &Signer, origin: &str, now: Timestamp) -> Result<http::Request<Bytes>, ClientError> {
         let invalid_request = |reason: String| ClientError::InvalidRequest(reason);
         let (_, host) = origin.split_once("://").ok_or_else(|| invalid_request(format!("{origin} has no scheme")))?;
@@ -166,7 +166,8 @@ mod tests {
         assert_eq!(request.valueless_parameters().collect::<Vec<_>>(), ["versions"]);
     }
 
-    /// The examples are from "Authenticating Requests: Using the Authorization Header" in the documentation of S3.
+    /// The examples are from "Authenticating Requests: Using the Authorization Header" in the documentation of Amazon
+    /// S3.
     #[test]
     fn documented_requests_have_the_documented_signatures() {
         let signer = Signer {

@@ -1,4 +1,4 @@
-//! Parses the responses of an S3 store. Does no I/O.
+//! Parses the responses of an S3 server. Does no I/O.
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -13,7 +13,7 @@ pub struct Listing {
     pub entries: Vec<ListingEntry>,
     pub prefixes: Vec<String>,
     pub is_truncated: bool,
-    pub next_token: Option<String>,
+    pub next_continuation_token: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -63,7 +63,7 @@ impl Listing {
                 ListingElement::CommonPrefixes(entry) => listing.prefixes.push(entry.prefix),
                 ListingElement::IsTruncated(is_truncated) => listing.is_truncated = is_truncated,
                 ListingElement::NextContinuationToken(token) => {
-                    listing.next_token = Some(token).filter(|token| !token.is_empty())
+                    listing.next_continuation_token = Some(token).filter(|token| !token.is_empty())
                 }
                 ListingElement::Other => {}
             }
@@ -117,7 +117,7 @@ pub fn parse_error(document: &[u8]) -> S3Error {
     parse_xml(document).unwrap_or_default()
 }
 
-/// Returns advice on which setting to change if the store redirects a request, or expects another region in the
+/// Returns advice on which setting to change if the server redirects a request, or expects another region in the
 /// signature.
 pub fn wrong_region_hint(response: &Response<Bytes>, signing_region: &str) -> Option<String> {
     let is_redirect = response.status().is_redirection();

@@ -94,7 +94,7 @@ impl CanonicalRequest<'_> {
 pub struct SigningKey {
     /// The value of `x-amz-date`.
     pub date: String,
-    /// The access key id and the scope.
+    /// The access key id followed by the credential scope, as in the `Credential` field of a signed request.
     pub credential: String,
     scope: String,
     key: Vec<u8>,

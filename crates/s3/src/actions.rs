@@ -175,7 +175,7 @@ macro_rules! rows {
 
 crate::actions!(rows);
 
-/// The actions of STS whose requests have a token in place of a signature.
+/// The STS actions whose requests are not signed. They carry a token from an identity provider instead.
 const UNSIGNED_ACTIONS: [&str; 3] =
     ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity", "sts:ListRolesForWebIdentity"];
 

@@ -49,8 +49,8 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
 /// Returns the bucket in a host name at a cell endpoint: `bucket.domain` for one of `domains`, or else
 /// `bucket.account.zone`, where `account` is an account ID and `zone` is the fleet's DNS zone.
 ///
-/// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
-/// setting would mistake the first part of the key for the bucket.
+/// The second form is recognised by the account ID alone. If recognising it required the zone to be configured, a
+/// process without that setting would mistake the first part of the key for the bucket.
 pub fn bucket_in_cell_endpoint_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
     let is_configured_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
     bucket_in_host(host, domains).or_else(|| labels_before_account_id(host).filter(|_| !is_configured_domain()))

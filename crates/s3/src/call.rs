@@ -1,7 +1,8 @@
 //! Determines which S3 API operation ([`Call`]) a request makes, and looks up its properties in the table of calls.
 //!
 //! Calls with the same method and path are distinguished by a subresource (a query parameter such as `acl`) or by a
-//! header. The table calls both *selectors*. A selector that ends with `?` is optional.
+//! header. The table calls both *selectors*. A selector that ends with `?` is optional. One that starts with `&` is a
+//! required query parameter that is not a subresource.
 
 use crate::{BucketAndKey, Query, messaging::MessagingService};
 use http::Method;
@@ -128,9 +129,8 @@ macro_rules! rows {
 
 crate::calls!(rows);
 
-/// Parameters that select calls that are not in the table, because those calls belong to other services or newer
-/// versions of S3. A request with such a parameter must be rejected, because ignoring the parameter would execute a
-/// different call.
+/// Subresources of calls that are not in the table, because those calls belong to other services or newer versions of
+/// S3. A request with such a parameter must be rejected, because ignoring the parameter would execute a different call.
 const UNSUPPORTED_SUBRESOURCES: &[&str] = &["append"];
 
 /// The reason why a request matches no S3 call.
@@ -140,9 +140,9 @@ pub enum UnknownCall {
     UnsupportedMethod,
     /// These parameters select different calls.
     ConflictingSubresources(Vec<String>),
-    /// The call does not support this parameter, which selects a part or version in other calls.
+    /// The call does not support this parameter (`partNumber` or `versionId`), although other calls do.
     InapplicableParameter(Call, String),
-    /// The parameter selects a call that S3 does not have on this path.
+    /// No S3 call has this subresource on this path.
     UnknownSubresource(String),
 }
 
@@ -269,14 +269,14 @@ impl Call {
         }
     }
 
-    /// Returns whether the call waits for messages, in which case its duration does not indicate the node's
-    /// performance.
+    /// Returns whether the call waits for queue messages or bucket notifications, in which case its duration does not
+    /// indicate the node's performance.
     pub fn is_long_poll(self) -> bool {
         matches!(self, Self::SqsReceive | Self::ListenBucketNotification)
     }
 
-    /// Returns whether the request belongs to the protocol of `bulkhead archive`, in which a short body can cause a lot
-    /// of work.
+    /// Returns whether the request uses one of Bulkhead's extensions for the `bulkhead archive` command. In such a
+    /// request, a short body can cause a lot of work.
     pub fn is_archive_request(self, query: &Query) -> bool {
         self.distinguishing_parameters()
             .iter()

@@ -8,11 +8,11 @@ use std::str::FromStr;
 /// The prefix of the [`TARGET_HEADER`] value in the JSON protocol of SQS.
 pub const TARGET_PREFIX: &str = "AmazonSQS.";
 pub const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
-/// The response header in which an error in the JSON protocol also gives the code that it has in the query protocol, as
-/// `CODE;Sender` or `CODE;Receiver`.
+/// An error response in the JSON protocol of SQS uses this header to give the error's code in the older query protocol,
+/// as `CODE;Sender` or `CODE;Receiver`.
 pub const QUERY_ERROR_HEADER: &str = "x-amzn-query-error";
-/// The largest request body. JSON and form encoding can triple the size of a 256 KiB message, and Go's JSON encoder
-/// writes `<` in six bytes.
+/// The maximum size of a request body. It is over six times the 256 KiB of a message, because JSON and form encoding
+/// can triple the size, and Go's JSON encoder writes `<` in six bytes.
 pub const BODY_BYTES_MAX: usize = (6 * 256 + 64) << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,12 +85,12 @@ pub fn find_call(method: &Method, uri: &Uri, headers: &HeaderMap, query: &Query)
         return None;
     }
 
-    let scope = match headers.get(header::AUTHORIZATION) {
+    let credential = match headers.get(header::AUTHORIZATION) {
         Some(value) => Some(value.to_str().ok()?.split_once("Credential=")?.1),
         None => query.get("X-Amz-Credential"),
     };
 
-    match scope.map(|scope| scope.split('/').nth(3)) {
+    match credential.map(|credential| credential.split('/').nth(3)) {
         Some(Some("sqs")) => Some(Call::Sqs),
         Some(Some("sns")) => Some(Call::Sns),
         // Recognise unsigned SQS requests too, so that they are later rejected in the protocol that the client expects.

@@ -62,7 +62,7 @@ macro_rules! calls {
         PutBucketDeduplication:             PUT    Bucket,  Write,  Commit,                  Document, ["deduplication"], "s3:PutBucketDeduplication" => deduplication::put;
         ListDeletedObjects:                 GET    Bucket,  List,   ListPage("max-keys"),    Nothing,  ["undo-log"], "s3:ListBucketVersions" => list_deleted_objects::handle;
         GetAccountUsage:                    GET    Account, List,   ListPage("max-buckets"), Nothing,  ["account-usage"], "s3:GetAccountUsage" => get_account_usage::handle;
-        // Bulkhead's own calls, which the `bulkhead archive` command uses.
+        // Bulkhead's extensions for the `bulkhead archive` command.
         ListPieces:                         GET    Object,  Read,   Lookup,                  Nothing,  ["bulkhead-pieces"], "s3:GetObject" => archive::list_pieces;
         GetPieceFilter:                     GET    Bucket,  Read,   Lookup,                  Nothing,  ["bulkhead-filter"], "s3:GetPieceFilter" => archive::get_piece_filter;
         FindPieces:                         POST   Bucket,  Read,   Lookup,                  Document, ["bulkhead-find"], "s3:GetObject" => archive::find_pieces;

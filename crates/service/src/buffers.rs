@@ -1,8 +1,8 @@
 //! The buffer sizes of HTTP/1.1 connections.
 //!
 //! A large buffer transfers a large body in fewer system calls. However, a buffer never shrinks, and a client can keep
-//! it full, so only a fixed number of connections get a large one. hyper fixes the size when a connection opens, before
-//! anything is known about its requests.
+//! it full, so only a fixed number of connections get a large one. The size must be chosen when a connection opens,
+//! before anything is known about its requests, because hyper cannot change it later.
 
 use crate::limits::{CONNECTION_BUFFER_BYTES, LARGE_BUFFER_BYTES, LARGE_BUFFERS_MAX};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl BufferSizePolicy {
         Self { default_bytes: bytes, large_buffer_permits: Arc::new(Semaphore::new(0)) }
     }
 
-    /// The buffer for a new connection.
+    /// Assigns a buffer size to a new connection.
     pub(crate) fn acquire(&self) -> AssignedBufferSize {
         let large_permit = Arc::clone(&self.large_buffer_permits).try_acquire_owned().ok();
         AssignedBufferSize {

@@ -19,7 +19,7 @@ pub fn current_build() -> &'static str {
     CURRENT.get_or_init(|| build_of_program(Path::new("/proc/self/exe")).unwrap_or_else(|_| format_build(&[])))
 }
 
-/// The marker file, next to a program, which indicates that a rollout may still roll its build back.
+/// The name of a marker file. If it exists next to a program, a rollout may still roll back that program's build.
 pub const ON_TRIAL_FILE: &str = "on-trial";
 
 /// Returns whether [`ON_TRIAL_FILE`] exists next to the running program. The result is not cached. Returns true if the

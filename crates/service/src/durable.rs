@@ -51,7 +51,7 @@ pub fn create_new(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
     // Some network file systems cannot rename an open file.
     drop(file);
     let write_result = write_result.and_then(|()| match fs::hard_link(&temporary, path) {
-        Err(error) if is_unsupported(&error) => rename_without_replacing(&temporary, path),
+        Err(error) if is_unsupported_by_file_system(&error) => rename_without_replacing(&temporary, path),
         link_result => link_result,
     });
 
@@ -59,7 +59,7 @@ pub fn create_new(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
     sync_parent(path)
 }
 
-fn is_unsupported(error: &io::Error) -> bool {
+fn is_unsupported_by_file_system(error: &io::Error) -> bool {
     let codes = [Errno::PERM, Errno::ACCESS, Errno::NOTSUP, Errno::NOSYS, Errno::INVAL, Errno::MLINK, Errno::XDEV];
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
@@ -69,7 +69,7 @@ fn is_unsupported(error: &io::Error) -> bool {
 fn rename_without_replacing(temporary: &Path, path: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     match renameat_with(CWD, temporary, CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from) {
-        Err(error) if is_unsupported(&error) => {
+        Err(error) if is_unsupported_by_file_system(&error) => {
             abort_concurrent_writers(temporary, path).and_then(|()| fs::rename(temporary, path))
         }
         rename_result => rename_result,

@@ -69,7 +69,7 @@ pub struct Clock {
 impl Clock {
     /// The machine's clock.
     pub fn system() -> Self {
-        crate::simulated::current_machine().map_or_else(|| Self::new(None), |machine| machine.clock())
+        crate::simulated_machine::current_machine().map_or_else(|| Self::new(None), |machine| machine.clock())
     }
 
     fn new(manual_time: Option<Arc<Mutex<Timestamp>>>) -> Self {
@@ -106,8 +106,8 @@ impl Clock {
         sleep_until(target - Duration::from_nanos_u128(remainder_nanos))
     }
 
-    /// Returns the wall time, for timestamps. This is the agreed time, advanced by the monotonic clock, or the
-    /// machine's clock if no time was agreed. It may jump.
+    /// Returns the wall time, for timestamps. If this node has agreed on a time with its peers, this is that time plus
+    /// the monotonic time that has passed since. Otherwise it is the machine's clock. It may jump.
     pub fn wall_time(&self) -> Timestamp {
         let agreed_time = *self.agreed_time.lock();
         match agreed_time {
@@ -129,7 +129,8 @@ impl Clock {
         self.is_unconfirmed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the time may be wrong, in which case no request should be rejected because of the time.
+    /// Returns whether this node has yet to agree on the time with its peers. Until it has, no request should be
+    /// rejected because of the time.
     pub fn may_be_wrong(&self) -> bool {
         self.is_unconfirmed.load(Ordering::Relaxed)
     }
@@ -240,7 +241,7 @@ pub(crate) type BlockingWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 /// Blocking work or a task did not finish: it panicked, or the process is stopping.
 #[derive(Debug, thiserror::Error)]
 #[error("the task did not finish: {0}")]
-pub struct BlockingError(String);
+pub struct UnfinishedTaskError(String);
 
 /// Manages background tasks: spawns them, signals them to stop with a cancellation token, and joins them at shutdown.
 #[derive(Debug, Clone, Default)]
@@ -276,7 +277,7 @@ impl Tasks {
     ///
     /// # Errors
     /// Fails if the work panics, or the process is stopping.
-    pub async fn run_blocking_work<T, F>(&self, work: F) -> Result<T, BlockingError>
+    pub async fn run_blocking_work<T, F>(&self, work: F) -> Result<T, UnfinishedTaskError>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
@@ -285,7 +286,10 @@ impl Tasks {
         Ok(*result.downcast().expect("the result has the work's return type"))
     }
 
-    fn run_boxed_blocking_work(&self, work: BlockingWork) -> BoxFuture<'_, Result<Box<dyn Any + Send>, BlockingError>> {
+    fn run_boxed_blocking_work(
+        &self,
+        work: BlockingWork,
+    ) -> BoxFuture<'_, Result<Box<dyn Any + Send>, UnfinishedTaskError>> {
         Box::pin(async move {
             let result = match &self.blocking_mode {
                 BlockingMode::Threads => tokio::task::spawn_blocking(work).await,
@@ -294,7 +298,7 @@ impl Tasks {
                     crate::simulated_wait::run_and_perform_waits(work).await
                 }
             };
-            result.map_err(|error| BlockingError(error.to_string()))
+            result.map_err(|error| UnfinishedTaskError(error.to_string()))
         })
     }
 
@@ -306,13 +310,13 @@ impl Tasks {
     pub async fn run_in_task<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, BlockingError> {
+    ) -> Result<T, UnfinishedTaskError> {
         let task = AbortOnDropHandle::new(self.tracker.spawn(work.in_current_span().boxed()));
-        task.await.map_err(|error| BlockingError(error.to_string()))
+        task.await.map_err(|error| UnfinishedTaskError(error.to_string()))
     }
 
-    /// Returns the disk delay of a simulation, or `None` outside of one. In a simulation, components with a thread of
-    /// their own run as tasks instead.
+    /// Returns the disk delay of a simulation, or `None` outside of one. Components that normally have a thread of
+    /// their own use this to detect a simulation, in which they run as tasks instead.
     pub fn simulated_disk_delay(&self) -> Option<&SimulatedDiskDelay> {
         match &self.blocking_mode {
             BlockingMode::Threads => None,
@@ -431,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shutdown_waits_for_work_that_observes_the_token() {
+    async fn shutdown_waits_for_work_that_observes_the_stop_token() {
         let tasks = Tasks::default();
         let stop_token = tasks.stop_token();
         tasks.spawn("heeds", async move { stop_token.cancelled().await });

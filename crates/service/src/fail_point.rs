@@ -15,7 +15,7 @@ pub const ENV_VARIABLE: &str = "BULKHEAD_FAIL_POINT";
 
 static ARMED: OnceLock<ArmedPoint> = OnceLock::new();
 
-/// A moment between two steps, where a crash leaves only the first one done.
+/// A point between two steps of an operation, at which a crash leaves only the first step done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailPoint {
     /// Entries are written to the Raft log but not synced.
@@ -39,7 +39,7 @@ pub enum FailPoint {
     /// The new database generation is in use, but the old one still exists.
     GenerationSwitched,
     /// A request that a test has marked to crash the node, in order to test quarantine, is about to be executed.
-    PoisonRequest,
+    CrashTestRequest,
     /// The control plane has executed a step of a cell's lifecycle, but has not recorded it.
     CellStepExecuted,
     /// A step of a cell's lifecycle is recorded, but the next one has not been executed.
@@ -88,7 +88,7 @@ impl FailPoint {
         Self::CheckpointReceived,
         Self::GenerationLinked,
         Self::GenerationSwitched,
-        Self::PoisonRequest,
+        Self::CrashTestRequest,
         Self::CellStepExecuted,
         Self::CellStepRecorded,
         Self::ProcessStarted,
@@ -112,7 +112,7 @@ impl FailPoint {
             Self::CheckpointReceived => "checkpoint-received",
             Self::GenerationLinked => "generation-linked",
             Self::GenerationSwitched => "generation-switched",
-            Self::PoisonRequest => "poison-request",
+            Self::CrashTestRequest => "poison-request",
             Self::CellStepExecuted => "cell-step-taken",
             Self::CellStepRecorded => "cell-step-recorded",
             Self::ProcessStarted => "process-started",

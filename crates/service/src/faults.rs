@@ -1,5 +1,5 @@
-//! Injected faults of this process: slow flushes, unreachable peers, a wrong clock, a disk that loses chunks, and
-//! unfair request scheduling.
+//! Faults that are injected into this process: slow disk flushes, unreachable peers, a wrong clock, a disk that loses
+//! chunks, and unfair request scheduling.
 //!
 //! The checks are always compiled in, and do nothing until a fault is set: each costs one atomic read. Authorization to
 //! set faults is checked elsewhere.

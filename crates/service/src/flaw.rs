@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The environment variable that enables flaws. Its value is `BUILD=FLAW`, or several of these separated by commas.
-pub const VARIABLE: &str = "BULKHEAD_FLAWS";
+pub const ENV_VARIABLE: &str = "BULKHEAD_FLAWS";
 
 static ACTIVE_FLAW: OnceLock<Flaw> = OnceLock::new();
 static REQUEST_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -41,8 +41,8 @@ pub enum InjectedError {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE} is {0:?}, but is allowed only on nodes of the dev blueprint and must be BUILD=fails, slow:MS, leaks, \
-     crashes, forgets, diverges or far:MS"
+    "{ENV_VARIABLE} is {0:?}, but is allowed only on nodes of the dev blueprint and must be BUILD=fails, slow:MS, \
+     leaks, crashes, forgets, diverges or far:MS"
 )]
 pub struct FlawError(String);
 
@@ -51,7 +51,7 @@ pub struct FlawError(String);
 /// # Errors
 /// Fails if the variable is set and `is_allowed` is false, or its value is malformed.
 pub fn enable_from_env(is_allowed: bool) -> Result<(), FlawError> {
-    let Some(text) = std::env::var_os(VARIABLE) else { return Ok(()) };
+    let Some(text) = std::env::var_os(ENV_VARIABLE) else { return Ok(()) };
     let text = text.to_string_lossy();
     for entry in text.split(',') {
         let (build, flaw) = match entry.split_once('=').filter(|_| is_allowed) {
@@ -108,7 +108,8 @@ pub async fn delay_transfer() {
     }
 }
 
-/// Returns whether this build must report log digests that differ from those of its peers.
+/// Returns whether this build must report digests of its applied Raft log entries that differ from those of its peers,
+/// as if its state had diverged.
 pub fn reports_wrong_digests() -> bool {
     matches!(ACTIVE_FLAW.get(), Some(Flaw::ReportsWrongDigests))
 }

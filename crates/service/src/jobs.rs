@@ -92,10 +92,10 @@ impl JobRunner {
         };
 
         self.statuses.lock().insert(J::NAME, status);
-        let this = self.clone();
+        let runner = self.clone();
         let stop_token = self.env.tasks.stop_token();
         self.env.tasks.spawn(J::NAME, async move {
-            stop_token.run_until_cancelled(this.run_job(job)).await;
+            stop_token.run_until_cancelled(runner.run_job(job)).await;
         });
     }
 
@@ -176,8 +176,8 @@ impl JobRunner {
     }
 }
 
-/// Exponential backoff: the pause after this many failures in a row. It doubles each time, up to a bound, and half of
-/// it is random.
+/// Returns the pause after this many consecutive failures. Its upper bound doubles with each failure, up to a maximum,
+/// and the pause is a random value between half of that bound and the bound.
 fn backoff(failures: u32, env: &Env) -> Duration {
     let max_pause = JOB_RETRY_DELAY_MIN.saturating_mul(1 << failures.min(16)).min(JOB_RETRY_DELAY_MAX);
     max_pause / 2 + env.rng.jitter(max_pause / 2)

@@ -22,7 +22,7 @@ pub mod limits;
 pub mod open_files;
 pub mod settings;
 pub mod shutdown;
-pub mod simulated;
+pub mod simulated_machine;
 pub mod simulated_wait;
 pub mod telemetry;
 pub mod tls;

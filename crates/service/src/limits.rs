@@ -28,8 +28,8 @@ pub const HTTP2_TOTAL_REQUESTS_MAX: usize = 8192;
 /// The default flow-control window of an HTTP/2 connection: the bytes that a client may send before a handler has read
 /// them.
 pub const HTTP2_WINDOW_BYTES: u32 = 128 << 10;
-/// The window of a connection that uploads, and the number of connections that can have such a window at a time. A
-/// client can send this much in one round trip.
+/// The enlarged flow-control window of an HTTP/2 connection that uploads, and the number of connections that can have
+/// such a window at a time. A client can send one window of data in one round trip.
 pub const HTTP2_LARGE_WINDOW_BYTES: u32 = 16 << 20;
 pub const HTTP2_LARGE_WINDOWS_MAX: usize = 64;
 
@@ -67,8 +67,9 @@ pub const TLS_REJECTION_WARNING_INTERVAL: Duration = Duration::from_hours(1);
 pub const TLS_REJECTION_WARNINGS_MAX: usize = 100;
 /// How often a process reports its TLS certificates to the control plane.
 pub const CERTIFICATE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// How often routers and control-plane nodes report that they are running, and how often a process checks whether it
-/// has new certificates to report. The next two constants are the initial retry delay and the timeout of a report.
+/// How often routers and control-plane nodes send the certificate report, which also shows that they are running, and
+/// how often any process checks whether it has new certificates to report. The next two constants are the initial retry
+/// delay and the timeout of a certificate report.
 pub const LIVENESS_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 pub const CERTIFICATE_REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const CERTIFICATE_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,12 +115,12 @@ pub const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout of a span export, including the final one at shutdown.
 pub const SPAN_EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One in this many polls fetches the settings even if their version is unchanged.
+/// One in this many polls of the control plane fetches all runtime settings, even if their version is unchanged.
 pub const SETTINGS_POLLS_PER_FULL_FETCH: u64 = 30;
 /// How often settings are polled, and how long one poll may take.
 pub const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub const SETTINGS_POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the control plane holds a long poll for settings.
+/// How long the control plane waits for a change before it responds to a long poll for settings.
 pub const SETTINGS_LONG_POLL_WAIT: Duration = Duration::from_secs(20);
 /// The interval between readiness checks for systemd notifications.
 pub const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);

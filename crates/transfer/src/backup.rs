@@ -36,7 +36,8 @@ impl std::fmt::Debug for BackupKey {
 pub struct BackupPage {
     /// The exported page, without its inline bodies.
     pub exported: ExportedPage,
-    /// The account's digests after this page. Present only if this is the last page and the digests are complete.
+    /// The checksums of the account's index rows after this page. Present only if this is the last page and the cell
+    /// has finished computing them.
     #[serde(rename = "proof")]
     pub digests: Option<AccountDigests>,
     /// The bodies of inline objects, each with the blob id under which it was encrypted.
@@ -61,7 +62,8 @@ pub struct Catalogue {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogueBucket {
     pub name: String,
-    /// Distinguishes the bucket from earlier buckets with the same name. `None` if it is deleted.
+    /// The claim of the bucket's name, which distinguishes the bucket from earlier buckets with the same name. `None`
+    /// if the bucket is deleted.
     pub claim: Option<ClaimId>,
     /// Each key with its current object, or `None` if the key has no current object.
     pub objects: Vec<(String, Option<CatalogueObject>)>,
@@ -79,7 +81,7 @@ pub struct CatalogueObject {
     #[serde(rename = "body")]
     pub inline_blob_id: Option<String>,
     pub blobs: Vec<CatalogueBlob>,
-    /// The object's record from the cell's index, with its headers and tags.
+    /// The object's encoded record from the cell's index, with its headers and tags.
     pub record: String,
 }
 
@@ -100,7 +102,7 @@ pub enum ObjectEncryptionKey {
     Manifest { wrapped: String, runs: Vec<(Option<u32>, u64, u64)> },
 }
 
-/// A blob with the sizes that it has in the chunk store.
+/// A blob with its length and chunk size as stored, that is, after encryption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogueBlob {
     pub id: String,
@@ -132,8 +134,8 @@ pub struct RestoreObject {
     pub sealed_backup_key: Option<SealedBackupKey>,
 }
 
-/// Calls that restore objects with their retention periods and legal holds. They are separate calls because an older
-/// build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
+/// Calls that restore objects with their Object Lock settings (retention periods and legal holds). They are separate
+/// calls because an older build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectLockCall {
     /// Fails unless the cell can restore locks into this bucket.
@@ -147,11 +149,11 @@ pub enum ObjectLockCall {
 /// The response to [`RestoreObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreObjectOutcome {
-    /// The object is being stored.
+    /// The cell has stored the object, or needs its chunks first. The receipt says which.
     Storing(ImportReceipt),
-    /// The cell has verified another `bytes` bytes of the object that it already has. If `next` is set, the caller
-    /// repeats the call with that value. Otherwise the current object is readable and has the same ETag, headers and
-    /// tags.
+    /// The cell already has the object, and has verified another `bytes` bytes of it. If `next` is set, the caller
+    /// repeats the call with that value as `verify_cursor`. Otherwise the current object is readable and has the same
+    /// ETag, headers and tags as the one in the backup.
     Intact { next: Option<u64>, bytes: u64 },
     /// The object is not restored, for this reason.
     Skipped(String),

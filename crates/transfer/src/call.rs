@@ -2,15 +2,18 @@
 //! responses. They are encoded with postcard and sent to `POST /admin/v1/accounts/{account}/move`.
 //!
 //! An account is copied in *pages*, which are opaque batches of index rows. Each copy is a named consumer of the
-//! account's change feed, and has a *step*, a counter that increases with each imported page.
+//! account's change feed, and is identified by its *start epoch*, the account's epoch when the copy was started. It has
+//! a *position*, an opaque cursor that says how much it has imported, and an *import step*, a counter that increases
+//! with each imported page. *Digests* are checksums of an account's index rows, with which a copy is compared with the
+//! account.
 //!
 //! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
 //! types.
 
 use crate::{
-    AccountPresence, PresenceOrder,
+    AccountPresence, PresenceCommand,
     backup::{BackupKey, CatalogueObject},
-    discard::DiscardProof,
+    copy_deletion::DiscardProof,
     limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
 };
 use bulkhead_model::{
@@ -21,7 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
-/// The path of all calls about an account.
+/// The URL path of all calls about an account.
 pub fn path(account: AccountId) -> String {
     format!("/admin/v1/accounts/{account}/move")
 }
@@ -42,7 +45,7 @@ pub enum Call {
     Status,
     /// Changes the account's [`AccountPresence`], its state in this cell. Returns [`AccountStatus`].
     #[serde(rename = "Order")]
-    ChangePresence(PresenceOrder, PresenceOrderParams),
+    ChangePresence(PresenceCommand, PresenceCommandParams),
     /// Starts retaining the account's change feed for a consumer, unless it is already retained.
     #[serde(rename = "Follow")]
     AddFeedConsumer {
@@ -63,14 +66,14 @@ pub enum Call {
         feed_consumer: String,
         position: Bytes,
     },
-    /// Returns [`ImportReceipt`].
+    /// Imports a page into the copy as import step `step`. Returns [`ImportReceipt`].
     Import {
         #[serde(rename = "began")]
         start_epoch: Epoch,
         step: u64,
         page: Bytes,
     },
-    /// Returns [`Chunk`].
+    /// Returns the [`Chunk`] of a blob that has this index and length.
     ReadChunk {
         blob: u128,
         index: u32,
@@ -114,9 +117,9 @@ pub enum Call {
     CheckReadable {
         from: Option<Bytes>,
     },
-    // The following calls require index format 13.
-    /// Like `AddFeedConsumer`, but the consumer never expires. A backup's consumer (see
-    /// [`crate::backup::feed_consumer_name`]) replaces the consumers of earlier backups.
+    // The following calls require version 13 of the cell's index format.
+    /// Like `AddFeedConsumer`, but the consumer never expires. Adding a backup's consumer (see
+    /// [`crate::backup::feed_consumer_name`]) removes the consumers of earlier backups.
     #[serde(rename = "Pin")]
     AddPermanentFeedConsumer {
         #[serde(rename = "follower")]
@@ -158,7 +161,8 @@ pub enum Call {
     ListUnsentChanges {
         position: Bytes,
     },
-    /// Returns [`crate::backup::BackupPage`]. The feed retains the entries after `committed_position`.
+    /// Exports the next page of a backup. Returns [`crate::backup::BackupPage`]. The change feed retains the entries
+    /// after `committed_position`.
     #[serde(rename = "Back")]
     ExportBackup {
         #[serde(rename = "follower")]
@@ -198,7 +202,7 @@ pub enum Call {
     /// [`AccountId::PROBE`], or the cell runs an older build, returns the queues of all accounts.
     #[serde(rename = "Queues")]
     ListReplicationQueues,
-    /// Returns the next versions in a queue, each as a [`crate::replication::QueuedVersion`].
+    /// Returns the next versions in a replication queue, each as a [`crate::replication::QueuedVersion`].
     #[serde(rename = "Queued")]
     ReadQueue {
         queue: crate::replication::ReplicationQueue,
@@ -218,24 +222,25 @@ pub enum Call {
     /// Transfers the account's undo log.
     Undo(crate::undo::UndoCall),
     Damage(crate::damage::DamageCall),
-    /// Like [`PresenceOrder::Activate`], for a copy that may be missing changes. See
+    /// Like [`PresenceCommand::Activate`], for a copy that may be missing changes. See
     /// [`crate::CellClient::activate_outdated_copy`]. Returns [`AccountStatus`].
     ActivateOutdated {
         #[serde(rename = "began")]
         start_epoch: Epoch,
         epoch: Epoch,
         #[serde(rename = "terms")]
-        params: PresenceOrderParams,
+        params: PresenceCommandParams,
     },
     /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::RestoreObjectOutcome`].
     RestoreObject(Box<crate::backup::RestoreObject>),
-    /// Like `ChangePresence`, with the proof that is required to delete a copy. From index format 14 on,
+    /// Like `ChangePresence`, with the proof that is required to delete a copy. From version 14 of the index format on,
     /// `ChangePresence` and `DeleteCopy` delete only copies that are incomplete or were restored from a backup.
     #[serde(rename = "ProvenOrder")]
     ChangePresenceWithProof {
-        order: PresenceOrder,
+        #[serde(rename = "order")]
+        presence_command: PresenceCommand,
         #[serde(rename = "terms")]
-        params: PresenceOrderParams,
+        params: PresenceCommandParams,
         proof: DiscardProof,
     },
     /// Like `DeleteCopy`, with the proof required to delete a copy.
@@ -251,7 +256,8 @@ pub enum Call {
     /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
     #[serde(rename = "Rescue")]
     UnsentWrite(crate::unsent_writes::UnsentWriteCall),
-    /// Like `ReadChunk`, for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a replica. Returns [`Chunk`].
+    /// Like `ReadChunk`, for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a version that S3 replication delivers.
+    /// Returns [`Chunk`].
     ReadFlattened {
         replica: Bytes,
         blob: u128,
@@ -261,7 +267,7 @@ pub enum Call {
     AwaitEndpointUploads {
         epoch: Epoch,
     },
-    /// Exports a page of a backup like `ExportBackup`, but with a sealed key, which the caller cannot decrypt.
+    /// Like `ExportBackup`, but the backup key is sealed (encrypted for the cell), so that the caller cannot read it.
     #[serde(rename = "BackSealed")]
     ExportBackupSealed {
         #[serde(rename = "follower")]
@@ -271,7 +277,7 @@ pub enum Call {
         committed_position: Bytes,
         key: crate::ticket::SealedBackupKey,
     },
-    /// Like `Restore`, with a key that the caller cannot decrypt.
+    /// Like `Restore`, but the backup key is sealed as in `ExportBackupSealed`.
     RestoreSealed {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -282,12 +288,12 @@ pub enum Call {
         lost_blobs: Vec<u128>,
         key: crate::ticket::SealedBackupKey,
     },
-    ExportPages(crate::batch::ExportPages),
+    ExportPages(crate::page_batch::ExportPages),
     #[serde(rename = "Stage")]
-    StageBlobs(crate::batch::StagePages),
-    ImportPages(crate::batch::ImportPages),
-    /// If the cell has this copy, starts a new [series](crate::series) of import steps, so that imports from earlier
-    /// jobs are rejected. Returns [`AccountStatus`].
+    StageBlobs(crate::page_batch::StagePages),
+    ImportPages(crate::page_batch::ImportPages),
+    /// If the cell has this copy, starts a new [import session](crate::import_session), which is a new range of import
+    /// steps, so that imports from earlier jobs are rejected. Returns [`AccountStatus`].
     #[serde(rename = "BeginSeries")]
     BeginImportSeries {
         #[serde(rename = "began")]
@@ -297,14 +303,15 @@ pub enum Call {
     ReplicationSources {
         after: Option<AccountId>,
     },
-    /// Revokes the tickets of the account's replication jobs. Returns the number for the next job, a `u64`.
+    /// Revokes the tickets of the account's earlier replication jobs. Returns the job number, a `u64`, that the tickets
+    /// of the next job must contain.
     BeginReplication,
-    /// Makes a standby follow the account's new cell, provided that the standby is complete at this import step.
-    /// Returns the standby's [`AccountStatus`].
+    /// Makes a standby consume the change feed of the account's new cell after a move, provided that the standby is
+    /// complete at this import step. Returns the standby's [`AccountStatus`].
     ChangeSource {
         step: u64,
         #[serde(rename = "terms")]
-        params: PresenceOrderParams,
+        params: PresenceCommandParams,
     },
     #[serde(rename = "Locks")]
     ObjectLock(crate::backup::ObjectLockCall),
@@ -371,10 +378,10 @@ impl Call {
     }
 }
 
-/// How far a copy is behind.
+/// How far a copy is behind its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyLag {
-    /// The number of feed entries that the copy is missing.
+    /// The number of change feed entries that the copy is missing.
     pub changes: u64,
     /// The time of the oldest missing entry.
     #[serde(rename = "oldest")]
@@ -395,9 +402,9 @@ pub struct UnsentChanges {
     pub next: Option<Bytes>,
 }
 
-/// The parameters of a [`PresenceOrder`]. They are written to the Raft logs of cells, so the format is frozen.
+/// The parameters of a [`PresenceCommand`]. They are written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PresenceOrderParams {
+pub struct PresenceCommandParams {
     /// For `Prepare`: the name under which the source cell will consume the target's change feed, to keep its copy up
     /// to date after the move.
     #[serde(rename = "follower")]
@@ -459,7 +466,7 @@ pub enum ImportReceipt {
     },
 }
 
-/// A blob of the source, with the sizes that it has in the chunk store.
+/// A blob of the source, with its length and chunk size as stored, that is, after encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Blob {
     pub id: u128,
@@ -468,8 +475,9 @@ pub struct Blob {
 }
 
 impl Blob {
-    /// The lowest id of a flattened blob. Such a blob is not stored: the source assembles its chunks on demand from the
-    /// deduplicated blobs that one object shares with others.
+    /// The lowest id of a flattened blob. Such a blob represents the data of a deduplicated object as one sequence of
+    /// bytes. It is not stored: the source assembles its chunks on demand from the blobs that the object shares with
+    /// others.
     pub const FIRST_FLATTENED_ID: u128 = u128::MAX << 64;
 
     /// How many chunks of these blobs may be in transit concurrently.
@@ -512,7 +520,7 @@ pub struct AccountDigests {
     /// Backups store this field under its old name, so the serialized name must not change.
     #[serde(rename = "standing")]
     pub presence: AccountPresence,
-    /// The digest of everything but buckets.
+    /// The digest of the account's settings, users and keys, which is everything except its buckets.
     pub account: Digest,
     pub buckets: BTreeMap<String, Digest>,
 }
@@ -566,8 +574,8 @@ pub enum TransferFailure {
     Permanent(String),
 }
 
-/// Text contained in the permanent failure of an import that is too large for an erasure-coded cell. The existing copy
-/// remains valid.
+/// Text contained in the permanent failure of an import for which an erasure-coded cell has too little raw (physical)
+/// disk space. The existing copy remains valid.
 pub const NO_RAW_SPACE_MESSAGE: &str = "not enough raw space";
 
 impl TransferFailure {

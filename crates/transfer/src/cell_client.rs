@@ -1,8 +1,8 @@
 //! Sends calls about one account to the nodes of one cell.
 
 use crate::{
-    PresenceOrder,
-    call::{self, AccountStatus, Call, Chunk, PresenceOrderParams, TransferFailure},
+    PresenceCommand,
+    call::{self, AccountStatus, Call, Chunk, PresenceCommandParams, TransferFailure},
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, SHORT_CALL_TIMEOUT},
     response::{self, CodedFailure},
@@ -75,7 +75,8 @@ impl CellClient {
         }
     }
 
-    /// Makes the cell encrypt exported secrets for `peer_key`. Applies only to calls with the admin token.
+    /// Makes the cell encrypt exported secrets for `peer_key`, the public key of the other cell in the transfer.
+    /// Applies only to calls with the admin token.
     #[must_use]
     pub fn with_peer_key(self, peer_key: PublicKey) -> Self {
         Self { peer_key: Some(peer_key), ..self }
@@ -117,29 +118,30 @@ impl CellClient {
 
     pub async fn change_presence(
         &self,
-        order: PresenceOrder,
-        params: PresenceOrderParams,
+        presence_command: PresenceCommand,
+        params: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferFailure> {
-        Ok(self.call_any_node(&Call::ChangePresence(order, params), SHORT_CALL_TIMEOUT).await?)
+        Ok(self.call_any_node(&Call::ChangePresence(presence_command, params), SHORT_CALL_TIMEOUT).await?)
     }
 
-    /// Activates a copy that may be missing changes, such as a restored backup or the standby of a lost cell. In the
-    /// same step, the cell pauses the account's lifecycle rules and restarts the waiting periods of its pending key
-    /// deletions. A cell with nodes of an older build only activates the copy.
+    /// Makes the cell serve the account from a copy that may be missing changes, such as a restored backup or the
+    /// standby of a lost cell. In the same step, the cell pauses the account's lifecycle rules and restarts the waiting
+    /// periods of its pending KMS key deletions. A cell with nodes of an older build only activates the copy.
     pub async fn activate_outdated_copy(
         &self,
         start_epoch: Epoch,
         epoch: Epoch,
-        params: PresenceOrderParams,
+        params: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferFailure> {
         let call = Call::ActivateOutdated { start_epoch, epoch, params: params.clone() };
         match none_if_unsupported(self.call_any_node(&call, SHORT_CALL_TIMEOUT).await)? {
             Some(status) => Ok(status),
-            None => self.change_presence(PresenceOrder::Activate { start_epoch, epoch }, params).await,
+            None => self.change_presence(PresenceCommand::Activate { start_epoch, epoch }, params).await,
         }
     }
 
-    /// Sends [`Call::BeginReplication`]. Returns `None` if the node does not know the call, and so has revoked nothing.
+    /// Sends [`Call::BeginReplication`], which revokes the tickets of earlier replication jobs, and returns the number
+    /// of the next job. Returns `None` if the node does not know the call, and so has revoked nothing.
     pub async fn begin_replication(&self) -> Result<Option<u64>, TransferFailure> {
         none_if_unsupported(self.call_any_node(&Call::BeginReplication, SHORT_CALL_TIMEOUT).await)
     }
@@ -149,9 +151,9 @@ impl CellClient {
         self.call(&Call::ReadChunk { blob, index, len }).await
     }
 
-    /// The account's undo log as reported by the admin API. `None` if the cell does not serve the account, or its build
-    /// has no undo logs.
-    pub(crate) async fn undo_log(&self) -> Result<Option<UndoLogStatus>, TransferFailure> {
+    /// The status of the account's undo log, as reported by the admin API. `None` if the cell does not serve the
+    /// account, or its build has no undo logs.
+    pub(crate) async fn undo_log_status(&self) -> Result<Option<UndoLogStatus>, TransferFailure> {
         let failover_client = FailoverClient::new(self.client.clone(), &self.node_addresses);
         let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
         match failover_client.call_json(Method::GET, &path, None::<&()>, SHORT_CALL_TIMEOUT).await {
@@ -161,8 +163,9 @@ impl CellClient {
         }
     }
 
-    /// Returns the account's lost chunks according to the node that responded last. Returns an empty list for builds
-    /// without this call, because their reads and exports never skip a lost chunk.
+    /// Returns the account's lost chunks (those without an intact copy in the cell) according to the node that
+    /// responded last. Returns an empty list for builds without this call, because their reads and exports never skip a
+    /// lost chunk.
     pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, TransferFailure> {
         let node = self.node_addresses[self.current_node_index.load(Ordering::Relaxed) % self.node_addresses.len()];
         match self.client.call_json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await
@@ -206,7 +209,8 @@ impl CellClient {
         let mut node_index = self.current_node_index.load(Ordering::Relaxed);
         let mut remaining_nodes = self.node_addresses.len();
         loop {
-            // Advance first, so that a hung node is skipped next time even if the caller cancels this call.
+            // Advance to the next node before sending, so that a hung node is skipped next time even if the caller
+            // cancels this call.
             self.current_node_index.store(node_index.wrapping_add(1), Ordering::Relaxed);
             match self.send(node_index, call, timeout).await {
                 Err(CodedFailure { failure: TransferFailure::Transient(_), .. }) if remaining_nodes > 1 => {

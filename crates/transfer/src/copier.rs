@@ -1,17 +1,17 @@
-//! The transfer worker's part of an account move. It copies the index rows and the undo log, waits until the source
-//! cell is fenced (stops serving the account), and then copies the last changes.
+//! The transfer worker's part of an account move. It copies the index rows, in batches called pages, and the undo log.
+//! It then waits until the source cell is fenced (stops serving the account), and copies the last changes.
 //!
-//! The job is already running when the source is fenced, so its startup does not lengthen the pause. The
-//! [`crate::Mover`] verifies the result.
+//! The job is already running when the source is fenced, so its startup does not lengthen the pause of the account's
+//! requests. The [`crate::Mover`] verifies the result.
 
 use crate::{
     AccountPresence, CellClient, Throttle,
     call::{AccountStatus, Call, TransferFailure},
+    import_session::{self, ImportSession, RoundError},
     limits::{
         CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_ROUND_INTERVAL_MIN,
         FENCE_WAIT_TIMEOUT, ROUND_RETRY_PAUSE,
     },
-    series::{self, ImportSeries, RoundError},
     transfer::{self, CopyPagesOutcome},
     undo::UndoCopier,
 };
@@ -24,7 +24,8 @@ use std::time::Duration;
 /// A transfer worker's job that copies the account for one cutover attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyAccountJob {
-    pub series: ImportSeries,
+    #[serde(rename = "series")]
+    pub import_session: ImportSession,
     /// The epoch at which the source will be fenced.
     pub epoch: Epoch,
     /// Whether the initial copy of the rows is complete.
@@ -37,7 +38,7 @@ pub struct CopyProgress {
     pub stage: CopyStage,
     #[serde(rename = "has_rows")]
     pub has_initial_copy: bool,
-    /// The duration of the last catch-up round.
+    /// The duration of the last round of copying that brought the copy up to date (a *catch-up round*).
     #[serde(rename = "round")]
     pub round_duration: Option<Duration>,
 }
@@ -48,7 +49,8 @@ pub enum CopyStage {
     Copying,
     /// The last round failed for this reason.
     Stalled(String),
-    /// The digests are complete, and the worker is waiting for the fence.
+    /// Both cells have computed their digests (checksums of the account's rows), and the worker is waiting for the
+    /// fence.
     #[serde(rename = "Ready")]
     AwaitingFence,
     /// The copy is up to date with the fenced source.
@@ -73,7 +75,7 @@ impl CopyAccountJob {
             throttle,
             copy_status: None,
             undo_copier: UndoCopier::default(),
-            is_busy: false,
+            is_either_cell_busy: false,
             are_digests_complete: false,
             cutover_threshold: CUTOVER_THRESHOLD_INITIAL,
             round_duration: None,
@@ -112,7 +114,7 @@ struct Copier<'a> {
     copy_status: Option<AccountStatus>,
     undo_copier: UndoCopier,
     /// Whether either cell was busy with tenant requests during the last page.
-    is_busy: bool,
+    is_either_cell_busy: bool,
     are_digests_complete: bool,
     /// The source can be fenced once a catch-up round takes no longer than this.
     cutover_threshold: Duration,
@@ -125,11 +127,13 @@ impl Copier<'_> {
     }
 
     async fn copy_rows(&mut self, throttle: &Throttle) -> Result<CopyPagesOutcome, RoundError> {
-        let status = self.job.series.checked_status(self.target, self.copy_status.take()).await?;
+        let status = self.job.import_session.copy_status_if_current(self.target, self.copy_status.take()).await?;
         let import_step = status.import_step;
         let copy_outcome =
-            transfer::copy_pages((self.source, self.target), self.job.series.start_epoch, status, throttle).await;
-        let copy_outcome = series::make_transient_if_copy_advanced(copy_outcome, self.target, import_step).await?;
+            transfer::copy_pages((self.source, self.target), self.job.import_session.start_epoch, status, throttle)
+                .await;
+        let copy_outcome =
+            import_session::make_transient_if_copy_advanced(copy_outcome, self.target, import_step).await?;
         self.copy_status = Some(copy_outcome.status.clone());
         Ok(copy_outcome)
     }
@@ -139,23 +143,24 @@ impl Copier<'_> {
         let source = self.source;
         let target = self.target;
         let throttle = self.throttle;
-        let CopyAccountJob { series, has_initial_copy, .. } = self.job;
+        let CopyAccountJob { import_session, has_initial_copy, .. } = self.job;
         if self.copy_status.is_none() {
             // Find a responsive node first. Status calls have a short timeout, so they skip a hung node quickly.
             source.status().await?;
-            self.copy_status = Some(series.checked_status(target, None).await?);
+            self.copy_status = Some(import_session.copy_status_if_current(target, None).await?);
             self.undo_copier.prepare(source, target).await?;
         }
 
         // Pause for busy cells only during the initial copy. Afterwards, pauses could keep the copy from ever catching
         // up again.
-        let feed_end = if self.is_busy && !has_initial_copy { Some(source.status().await?.feed_end) } else { None };
+        let feed_end =
+            if self.is_either_cell_busy && !has_initial_copy { Some(source.status().await?.feed_end) } else { None };
         let started_at = throttle.clock.now();
 
-        // Send undo log records before the rows. An undo record can share its blobs with the copy's old version of the
-        // object, but only until the next page replaces that version.
+        // Send undo log records before the rows. An undo record can reuse the blobs of the object's old version in the
+        // copy, but only until the next page of rows replaces that version.
         let undo_result = if has_initial_copy {
-            self.undo_copier.copy_pages((source, target), series.start_epoch, throttle).await
+            self.undo_copier.copy_pages((source, target), import_session.start_epoch, throttle).await
         } else {
             Ok(false)
         };
@@ -165,13 +170,13 @@ impl Copier<'_> {
         // Pause only if the copy has caught up with the change feed. Otherwise it could fall permanently behind the
         // account's writes.
         let has_caught_up_with_feed = feed_end.is_some() && copy_outcome.status.next_feed_entry >= feed_end;
-        self.is_busy = copy_outcome.is_busy;
+        self.is_either_cell_busy = copy_outcome.is_either_cell_busy;
         self.job.has_initial_copy |= copy_outcome.has_caught_up;
 
         // The rows were copied above even if copying the undo log failed, because they may include a change to the
-        // account's undo retention.
+        // retention period of the account's undo log.
         if !(undo_result? && copy_outcome.has_caught_up) {
-            if copy_outcome.is_busy && has_caught_up_with_feed {
+            if copy_outcome.is_either_cell_busy && has_caught_up_with_feed {
                 throttle.yield_to_tenants(elapsed).await;
             }
             return Ok(false);
@@ -212,7 +217,11 @@ impl Copier<'_> {
     }
 
     async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), RoundError> {
-        while !self.undo_copier.copy_page((self.source, self.target), self.job.series.start_epoch, throttle).await? {}
+        while !self
+            .undo_copier
+            .copy_page((self.source, self.target), self.job.import_session.start_epoch, throttle)
+            .await?
+        {}
         while !self.copy_rows(throttle).await?.has_caught_up {}
         Ok(())
     }

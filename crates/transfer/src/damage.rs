@@ -62,7 +62,8 @@ pub enum DamageCall {
     FindBlobsInPage { page: Bytes, names: Vec<PortableChunkName> },
     /// Stores a lost chunk again under its old id.
     Write { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
-    /// Reports the result of a search for intact copies to one node, which keeps it in memory.
+    /// Reports to one node the result of searching other cells and backups for lost chunks. The node keeps the result
+    /// in memory.
     #[serde(rename = "Searched")]
     ReportRepairResults { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
     /// For each name, returns the id under which the chunk can be looked up among the inline bodies that a backup
@@ -75,11 +76,11 @@ pub enum DamageCall {
     /// Like [`Call::CheckReadable`](crate::call::Call::CheckReadable), but returns a [`ReadCheckResult`].
     #[serde(rename = "Inspect")]
     CheckReadable { from: Option<Bytes> },
-    /// Decrypts the next part of a copy and verifies its checksums. Returns the next position (`None` at the end) and
-    /// the number of bytes read.
+    /// Decrypts the next batch of data in this cell's copy of the account, and verifies its checksums. Returns the next
+    /// position (`None` at the end) and the number of bytes read.
     Verify { from: Option<Bytes> },
-    /// A blob's ancestors are the earlier blobs from which it was rewritten. For each ancestor of the lost chunk's
-    /// blob, returns the names of the chunks that contain the lost bytes.
+    /// A blob's ancestors are the earlier blobs from which it was rewritten, and which a backup may still have. For
+    /// each ancestor of the lost chunk's blob, returns the names of the chunks that contain the lost bytes.
     #[serde(rename = "Ancestors")]
     ListAncestorChunks { id: (u128, u32) },
     /// Extracts the bytes of the lost chunk `id` from a chunk of an ancestor. Returns them encrypted with the cell's
@@ -95,7 +96,7 @@ pub enum DamageCall {
     },
 }
 
-/// The result of reading a part of an account.
+/// The result of reading one batch of an account's data to check that it is readable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCheckResult {
     /// Where to continue; `None` at the end.

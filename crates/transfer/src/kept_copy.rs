@@ -5,27 +5,28 @@ use crate::{
     CellClient, Throttle,
     call::{Call, TransferFailure},
     damage::{DamageCall, ReadCheckResult},
-    series::{self, ImportSeries, RoundError},
+    import_session::{self, ImportSession, RoundError},
     transfer,
 };
 use bytes::Bytes;
 
-/// Transfers some pages from the cell that serves the account to the copy. Returns whether the copy has caught up.
+/// Transfers some pages (batches of index rows) from the cell that serves the account to the copy. Returns whether the
+/// copy has caught up.
 ///
 /// # Errors
-/// Stops with [`TransferFailure::Permanent`] if the copy can no longer follow the change feed.
+/// Stops with [`TransferFailure::Permanent`] if the change feed no longer has the entries that the copy needs.
 pub async fn update_kept_copy(
     serving_cell: &CellClient,
     copy: &CellClient,
-    series: ImportSeries,
+    import_session: ImportSession,
     throttle: &Throttle,
 ) -> Result<bool, RoundError> {
     let started_at = throttle.clock.now();
-    let status = series.checked_status(copy, None).await?;
+    let status = import_session.copy_status_if_current(copy, None).await?;
     let import_step = status.import_step;
-    let copy_outcome = transfer::copy_pages((serving_cell, copy), series.start_epoch, status, throttle).await;
-    let copy_outcome = series::make_transient_if_copy_advanced(copy_outcome, copy, import_step).await?;
-    if copy_outcome.is_busy && !copy_outcome.has_caught_up {
+    let copy_outcome = transfer::copy_pages((serving_cell, copy), import_session.start_epoch, status, throttle).await;
+    let copy_outcome = import_session::make_transient_if_copy_advanced(copy_outcome, copy, import_step).await?;
+    if copy_outcome.is_either_cell_busy && !copy_outcome.has_caught_up {
         throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
     }
     Ok(copy_outcome.has_caught_up)
@@ -46,8 +47,8 @@ pub async fn verify_next_batch(
         .await?
     {
         Some(read_check) => read_check,
-        // Older builds do not report the chunks that they skip. Use the cell's list of lost chunks instead, which
-        // includes all of them.
+        // Older builds skip unrecoverable chunks without reporting them. Use the cell's list of lost chunks instead,
+        // which includes all of them.
         None => {
             let (next, bytes) = serving_cell.call(&Call::CheckReadable { from }).await?;
             let lost_chunks =

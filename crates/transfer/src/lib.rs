@@ -9,21 +9,21 @@
 //! (batches of index rows) as opaque.
 
 pub mod backup;
-pub mod batch;
 pub mod call;
 mod cell_client;
 pub mod copier;
+pub mod copy_deletion;
 pub mod damage;
-pub mod discard;
+pub mod import_session;
 pub mod kept_copy;
 pub mod limits;
+mod move_state;
 mod mover;
+pub mod page_batch;
 pub mod presence;
 pub mod replication;
 pub mod response;
-pub mod series;
 pub mod standby;
-mod state;
 mod throttle;
 pub mod ticket;
 pub mod transfer;
@@ -31,9 +31,9 @@ pub mod undo;
 pub mod unsent_writes;
 
 pub use cell_client::CellClient;
+pub use move_state::{Move, MoveEvent, MoveStep};
 pub use mover::{MoveDirectory, Mover, ProgressStream, TransferWorkers};
-pub use state::{Move, MoveEvent, MoveStep};
 pub use throttle::{InFlightWindow, Throttle};
 pub use transfer::complete_import;
 
-pub use presence::{AccountPresence, PresenceOrder};
+pub use presence::{AccountPresence, PresenceCommand};

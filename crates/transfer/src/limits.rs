@@ -25,31 +25,31 @@ pub const CELL_PAIR_WINDOW_BYTES: u32 = 96 << 20;
 pub const CELL_WINDOW_BYTES: u32 = 128 << 20;
 pub const WORKER_WINDOW_BYTES: u32 = 320 << 20;
 const _: () = assert!(CELL_PAIR_WINDOW_BYTES < CELL_WINDOW_BYTES && CELL_WINDOW_BYTES * 2 < WORKER_WINDOW_BYTES);
-/// The minimum number of bytes that a chunk is charged in a job's window and in the shared windows, respectively. This
-/// limits the number of connections.
+/// A chunk counts as at least this many bytes in a job's window and in the windows that a worker's jobs share,
+/// respectively. This limits the number of concurrent chunks, and therefore of connections.
 pub const JOB_CHUNK_CHARGE_BYTES_MIN: u32 = 128 << 10;
 pub const SHARED_CHUNK_CHARGE_BYTES_MIN: u32 = 1 << 20;
 /// Windows and batches grow only while their calls are faster than this.
-pub const CALL_TIME_TARGET: Duration = Duration::from_secs(1);
-const _: () = assert!(CALL_TIME_TARGET.as_millis() * 8 <= CALL_TIMEOUT.as_millis());
-/// How far a job may run ahead of its rate limit.
+pub const CALL_DURATION_GOAL: Duration = Duration::from_secs(1);
+const _: () = assert!(CALL_DURATION_GOAL.as_millis() * 8 <= CALL_TIMEOUT.as_millis());
+/// The burst that a job's rate limit allows, expressed as the time that those bytes take at the limit.
 pub const RATE_LIMIT_BURST: Duration = Duration::from_millis(50);
 /// The maximum number of pages in one call.
 pub const BATCH_PAGES_MAX: u32 = 16;
-/// The maximum number of batches in memory per pass, and of multi-page batches per worker.
+/// The maximum number of batches that one pass holds in memory, and of multi-page batches that one worker holds.
 pub const BATCHES_PER_PASS_MAX: usize = 4;
 pub const BATCHES_PER_WORKER: u32 = 32;
-/// The number of backups that one worker writes concurrently. Each holds one of the backup's pack files and one of its
-/// index files in memory.
+/// The number of backups that one worker writes concurrently. Each backup holds two of its files in memory: one with
+/// object data, and one that indexes that data.
 pub const BACKUPS_PER_WORKER: u32 = 4;
 /// A pass exports no further batch after this time, so that its caller can report progress.
 pub const PASS_TIME_LIMIT: Duration = Duration::from_secs(5);
 /// How often a pass checks which nodes respond and whether they are busy. It is also the timeout of that check.
 pub const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of unsent versions that are copied concurrently from a cell that lost the account in a failover.
-pub const CONCURRENT_UNSENT_COPIES: usize = 8;
-/// The number of undo log pages that are sent before each pass over the index rows. The log has priority, because if it
-/// falls behind, objects in the copy are replaced before their undo records can share their blobs.
+/// The number of unsent writes that are copied concurrently from a cell that lost the account in a failover.
+pub const CONCURRENT_UNSENT_WRITE_COPIES: usize = 8;
+/// The number of undo log pages that are sent before each pass over the index rows. The log has priority because an
+/// undo record can reuse the blobs of an old object version in the copy only until that version is replaced.
 pub const UNDO_PAGES_PER_ROUND: usize = 16;
 
 /// The source is fenced (stops serving the account) once a catch-up round takes at most this long. The threshold
@@ -61,7 +61,7 @@ pub const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a move postpones its cutover for uploads that clients send directly to the cell's endpoints. Endpoints can
 /// delay new uploads for this long.
 pub const ENDPOINT_UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node blocks new uploads while it waits for a fence, which may never arrive.
+/// How long a node blocks new uploads while it waits to be fenced, which may never happen.
 pub const UPLOAD_BLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A cutover is abandoned after `CUTOVER_TIMEOUT_MIN`, or after the duration of `CUTOVER_TIMEOUT_ROUNDS` catch-up
 /// rounds if that is longer. A cutover's calls to the source take about as long as four rounds.
@@ -75,9 +75,10 @@ pub const FENCE_WAIT_TIMEOUT: Duration = ENDPOINT_UPLOAD_DRAIN_TIMEOUT.saturatin
 pub const FENCE_WAIT_ROUND_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Pause before a worker retries a round.
 pub const ROUND_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The number of low bits in a copy's import step that count the pages imported by one job. The high bits identify the
-/// job (see [`crate::series`]). A job that exhausts the low bits is restarted. This value must never change.
-pub const SERIES_STEP_BITS: u32 = 21;
+/// The number of low bits in a copy's import step (its counter of imported pages) that count the pages imported by one
+/// job. The high bits identify the job's [import session](crate::import_session). A job that exhausts the low bits is
+/// restarted. This value must never change.
+pub const IMPORT_SESSION_STEP_BITS: u32 = 21;
 /// Cutover attempts before a move fails.
 pub const CUTOVER_ATTEMPTS_MAX: u64 = 10;
 

@@ -3,15 +3,15 @@
 //! *fenced*, which means that it stops serving the account.
 
 use crate::{
-    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder, Throttle,
-    call::{AccountDigests, Call, PresenceOrderParams, TransferFailure},
+    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceCommand, Throttle,
+    call::{AccountDigests, Call, PresenceCommandParams, TransferFailure},
     copier::{CopyAccountJob, CopyProgress, CopyStage},
-    discard::{self, ReadabilityCheck},
+    copy_deletion::{self, ReadabilityCheck},
+    import_session::ImportSession,
     limits::{
         CUTOVER_ATTEMPTS_MAX, CUTOVER_THRESHOLD_MAX, CUTOVER_TIMEOUT_MIN, CUTOVER_TIMEOUT_ROUNDS,
         ENDPOINT_UPLOAD_DRAIN_TIMEOUT, UPLOAD_DRAIN_TIMEOUT,
     },
-    series::ImportSeries,
     undo::UndoCopier,
 };
 use bulkhead_model::{ClaimId, Epoch};
@@ -41,17 +41,18 @@ pub trait TransferWorkers: Send + Sync {
     /// Starts the job that copies the account.
     ///
     /// # Errors
-    /// Fails if `state` is no longer the current state of the move.
-    fn start(&self, state: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure>;
+    /// Fails if `move_state` is no longer the current state of the move.
+    fn start(&self, move_state: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure>;
 
-    /// Returns clients for the source and the target. Each cell encrypts exported secrets for the other's key.
+    /// Returns clients for the source and the target. Each cell encrypts the secrets that it exports with the other
+    /// cell's public key.
     fn clients_with_peer_keys<'a>(
         &'a self,
-        state: &'a Move,
+        move_state: &'a Move,
     ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>>;
 
-    /// Hands the account's standbys over to the target. Called when the target already serves the account and the
-    /// source still has its change feed.
+    /// Makes the account's standbys receive their changes from the target. Called when the target already serves the
+    /// account and the source still has its change feed.
     fn hand_over_standbys<'a>(&'a self, _source: &'a CellClient, _target: &'a CellClient) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
@@ -66,7 +67,7 @@ pub struct Mover {
     workers: Box<dyn TransferWorkers>,
     /// The running job and its epoch. `None` until this mover has prepared both cells, and after a failure.
     job: Option<(Epoch, ProgressStream)>,
-    /// The last report of a job.
+    /// The last progress report of a copy job.
     progress: CopyProgress,
     undo_copier: UndoCopier,
     /// Whether the check that the account could be moved back has passed.
@@ -74,7 +75,7 @@ pub struct Mover {
     /// When this mover started to block the account's requests, beginning with uploads through cell endpoints.
     blocked_since: Option<Instant>,
     /// How long requests were paused. Set once the target serves the account.
-    pause_duration: Option<Duration>,
+    request_pause_duration: Option<Duration>,
     /// The progress of checking that the source's data is readable, before an earlier copy in the target is deleted.
     readability_check: ReadabilityCheck,
 }
@@ -96,7 +97,7 @@ impl Mover {
             undo_copier: UndoCopier::default(),
             is_move_back_checked: false,
             blocked_since: None,
-            pause_duration: None,
+            request_pause_duration: None,
             readability_check: ReadabilityCheck::default(),
         }
     }
@@ -104,8 +105,8 @@ impl Mover {
     /// How long the account's requests would be paused if the source were fenced now. `None` until the copy has caught
     /// up once.
     pub fn expected_pause(&self) -> Option<Duration> {
-        // Estimate the time of one more catch-up round, and the same time again for the fence, the commit and the
-        // activation.
+        // Allow the time of one more round of copying, and the same time again to fence the source, record the switch
+        // in the directory and activate the target.
         self.progress.round_duration.map(|round_duration| round_duration * 2)
     }
 
@@ -114,13 +115,13 @@ impl Mover {
     ///
     /// # Errors
     /// If the step should be retried. A permanent failure is recorded in the directory instead of being returned.
-    pub async fn advance(&mut self, state: &Move, directory: &dyn MoveDirectory) -> Result<Move, TransferFailure> {
-        self.job.take_if(|(epoch, _)| *epoch != state.epoch);
-        let abort = |fatal_error| directory.record(state.epoch, MoveEvent::Abort { fatal_error });
-        let next_state = match &state.step {
-            MoveStep::Copying => match self.advance_copy(state).await {
-                Ok(false) => return Ok(state.clone()),
-                Ok(true) => directory.record(state.epoch, MoveEvent::Fence).await,
+    pub async fn advance(&mut self, move_state: &Move, directory: &dyn MoveDirectory) -> Result<Move, TransferFailure> {
+        self.job.take_if(|(epoch, _)| *epoch != move_state.epoch);
+        let abort = |fatal_error| directory.record(move_state.epoch, MoveEvent::Abort { fatal_error });
+        let next_state = match &move_state.step {
+            MoveStep::Copying => match self.advance_copy(move_state).await {
+                Ok(false) => return Ok(move_state.clone()),
+                Ok(true) => directory.record(move_state.epoch, MoveEvent::Fence).await,
                 Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
                 Err(transient) => Err(transient),
             },
@@ -129,16 +130,16 @@ impl Mover {
                 let timeout_error = || {
                     TransferFailure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()))
                 };
-                match tokio::time::timeout(timeout, self.fence_and_verify(state))
+                match tokio::time::timeout(timeout, self.fence_and_verify(move_state))
                     .await
                     .unwrap_or_else(|_| Err(timeout_error()))
                 {
-                    Ok(()) => directory.record(state.epoch, MoveEvent::Switch).await,
+                    Ok(()) => directory.record(move_state.epoch, MoveEvent::Switch).await,
                     Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
                     Err(TransferFailure::Transient(reason)) => {
-                        tracing::warn!(from = %state.from, to = %state.to, why = reason, "cutover failed and will be \
-                            retried; the source cell resumes serving the account");
-                        let is_last_attempt = state.aborted_cutovers() + 1 >= CUTOVER_ATTEMPTS_MAX;
+                        tracing::warn!(from = %move_state.from, to = %move_state.to, why = reason, "cutover failed and \
+                            will be retried; the source cell resumes serving the account");
+                        let is_last_attempt = move_state.aborted_cutovers() + 1 >= CUTOVER_ATTEMPTS_MAX;
                         abort(is_last_attempt.then(|| {
                             format!("cutover failed after {CUTOVER_ATTEMPTS_MAX} attempts; last error: {reason}")
                         }))
@@ -147,34 +148,38 @@ impl Mover {
                 }
             }
             MoveStep::Switched { last_claim_id } => {
-                self.activate_target(state, *last_claim_id).await?;
-                let pause_ms = self.pause_duration.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
-                directory.record(state.epoch, MoveEvent::Finish { pause_ms }).await
+                self.activate_target(move_state, *last_claim_id).await?;
+                let pause_ms =
+                    self.request_pause_duration.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+                directory.record(move_state.epoch, MoveEvent::Finish { pause_ms }).await
             }
             MoveStep::Resuming { .. } => {
                 self.blocked_since = None;
                 if let Some(source) = &self.source {
                     source
-                        .change_presence(PresenceOrder::Resume { epoch: state.epoch }, PresenceOrderParams::default())
+                        .change_presence(
+                            PresenceCommand::Resume { epoch: move_state.epoch },
+                            PresenceCommandParams::default(),
+                        )
                         .await?;
                 }
                 FailPoint::MoveStep.hit();
-                directory.record(state.epoch, MoveEvent::Resumed).await
+                directory.record(move_state.epoch, MoveEvent::Resumed).await
             }
-            MoveStep::Done { .. } | MoveStep::Failed { .. } => return Ok(state.clone()),
+            MoveStep::Done { .. } | MoveStep::Failed { .. } => return Ok(move_state.clone()),
         }?;
 
         FailPoint::MoveStep.hit();
         Ok(next_state)
     }
 
-    fn clients(&self, state: &Move) -> Result<(CellClient, CellClient), TransferFailure> {
+    fn clients(&self, move_state: &Move) -> Result<(CellClient, CellClient), TransferFailure> {
         let client = |client: &Option<CellClient>, cell| {
             client
                 .clone()
                 .ok_or_else(|| TransferFailure::Permanent("the cell has been written off".into()).in_cell(cell))
         };
-        Ok((client(&self.source, &state.from)?, client(&self.target, &state.to)?))
+        Ok((client(&self.source, &move_state.from)?, client(&self.target, &move_state.to)?))
     }
 
     /// Performs one step of deleting an earlier copy in the target that this move cannot reuse. Returns true once no
@@ -183,24 +188,32 @@ impl Mover {
         &mut self,
         source: &CellClient,
         target: &CellClient,
-        state: &Move,
+        move_state: &Move,
     ) -> Result<bool, TransferFailure> {
         let AccountPresence::Copy { start_epoch } = target.status().await?.presence else { return Ok(true) };
-        if start_epoch >= state.start_epoch || state.kept_copy_epoch == Some(start_epoch) {
+        if start_epoch >= move_state.start_epoch || move_state.kept_copy_epoch == Some(start_epoch) {
             return Ok(true);
         }
         let Some(proof) = self.readability_check.advance(source, target, &self.throttle).await? else {
             return Ok(false);
         };
-        discard::delete_copy_up_to_epoch(target, start_epoch, proof).await?;
+        copy_deletion::delete_copy_up_to_epoch(target, start_epoch, proof).await?;
         Ok(true)
     }
 
-    fn start_job(&mut self, state: &Move, series: ImportSeries) -> Result<ProgressStream, TransferFailure> {
+    fn start_job(
+        &mut self,
+        move_state: &Move,
+        import_session: ImportSession,
+    ) -> Result<ProgressStream, TransferFailure> {
         self.progress.stage = CopyStage::Copying;
         self.workers.start(
-            state,
-            CopyAccountJob { series, epoch: state.epoch, has_initial_copy: self.progress.has_initial_copy },
+            move_state,
+            CopyAccountJob {
+                import_session,
+                epoch: move_state.epoch,
+                has_initial_copy: self.progress.has_initial_copy,
+            },
         )
     }
 
@@ -223,30 +236,30 @@ impl Mover {
     }
 
     /// Starts the job if necessary, and handles one report. Returns whether the source can be fenced.
-    async fn advance_copy(&mut self, state: &Move) -> Result<bool, TransferFailure> {
-        let (source, target) = self.clients(state)?;
+    async fn advance_copy(&mut self, move_state: &Move) -> Result<bool, TransferFailure> {
+        let (source, target) = self.clients(move_state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
             None => {
-                if !self.delete_stale_target_copy(&source, &target, state).await? {
+                if !self.delete_stale_target_copy(&source, &target, move_state).await? {
                     return Ok(false);
                 }
-                let series = prepare_copy(&source, &target, state).await?;
-                self.start_job(state, series)?
+                let import_session = prepare_copy(&source, &target, move_state).await?;
+                self.start_job(move_state, import_session)?
             }
         };
 
         let mut can_fence = false;
         if self.is_ready_for_cutover() {
             if !self.is_move_back_checked {
-                check_move_back(self.workers.clients_with_peer_keys(state).await?).await?;
+                check_move_back_is_possible(self.workers.clients_with_peer_keys(move_state).await?).await?;
                 self.is_move_back_checked = true;
             }
 
-            // These clients were idle during the copy. Find responsive nodes now, because the cutover has no time to
-            // skip a hung node.
+            // These clients were idle during the copy. A status call makes each of them select a node that responds.
+            // That must happen now, because the cutover has no time to skip a hung node.
             try_join(source.status(), target.status()).await?;
-            can_fence = self.drain_endpoint_uploads(&source, state.epoch).await;
+            can_fence = self.drain_endpoint_uploads(&source, move_state.epoch).await;
             if self.progress.stage == CopyStage::AwaitingFence {
                 self.receive_report(&mut job).now_or_never().transpose()?;
             }
@@ -254,7 +267,7 @@ impl Mover {
             self.receive_report(&mut job).await?;
         }
 
-        self.job = Some((state.epoch, job));
+        self.job = Some((move_state.epoch, job));
         Ok(can_fence && self.is_ready_for_cutover())
     }
 
@@ -277,19 +290,19 @@ impl Mover {
     }
 
     /// Fences the source, waits for the last changes, and verifies that the copy matches the account.
-    async fn fence_and_verify(&mut self, state: &Move) -> Result<(), TransferFailure> {
-        let (source, target) = self.clients(state)?;
+    async fn fence_and_verify(&mut self, move_state: &Move) -> Result<(), TransferFailure> {
+        let (source, target) = self.clients(move_state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
             None => {
                 let status = target.status().await?;
-                self.start_job(state, ImportSeries::from_status(state.start_epoch, &status))?
+                self.start_job(move_state, ImportSession::from_status(move_state.start_epoch, &status))?
             }
         };
 
         self.blocked_since.get_or_insert(self.throttle.clock.now());
         for result in
-            source.call_all_nodes::<()>(&Call::AwaitUploads { epoch: state.epoch }, UPLOAD_DRAIN_TIMEOUT * 2).await
+            source.call_all_nodes::<()>(&Call::AwaitUploads { epoch: move_state.epoch }, UPLOAD_DRAIN_TIMEOUT * 2).await
         {
             // A failure is harmless: the fence aborts the uploads on that node, and their clients retry them.
             if let Err(error) = result {
@@ -297,7 +310,9 @@ impl Mover {
             }
         }
 
-        source.change_presence(PresenceOrder::Fence { epoch: state.epoch }, PresenceOrderParams::default()).await?;
+        source
+            .change_presence(PresenceCommand::Fence { epoch: move_state.epoch }, PresenceCommandParams::default())
+            .await?;
         FailPoint::MoveFenced.hit();
         while self.progress.stage != CopyStage::Complete {
             self.receive_report(&mut job).await?;
@@ -315,8 +330,8 @@ impl Mover {
 
         if (source_digests.presence, target_digests.presence)
             != (
-                AccountPresence::Fenced { epoch: state.epoch },
-                AccountPresence::Copy { start_epoch: state.start_epoch },
+                AccountPresence::Fenced { epoch: move_state.epoch },
+                AccountPresence::Copy { start_epoch: move_state.start_epoch },
             )
         {
             return Err(TransferFailure::Transient(format!(
@@ -332,17 +347,19 @@ impl Mover {
     }
 
     /// Activates the target, and only then turns the source's data into a kept copy, which allows a move back.
-    async fn activate_target(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), TransferFailure> {
+    async fn activate_target(&mut self, move_state: &Move, last_claim_id: ClaimId) -> Result<(), TransferFailure> {
         let mut first_feed_entry_as_owner = 0;
         if let Some(target) = &self.target {
-            let activate = PresenceOrder::Activate { start_epoch: state.start_epoch, epoch: state.current_owner().1 };
+            let activate =
+                PresenceCommand::Activate { start_epoch: move_state.start_epoch, epoch: move_state.current_owner().1 };
             first_feed_entry_as_owner = target
-                .change_presence(activate, PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() })
+                .change_presence(activate, PresenceCommandParams { last_claim_id, ..PresenceCommandParams::default() })
                 .await?
                 .first_feed_entry_as_owner;
         }
 
-        self.pause_duration = self.pause_duration.or(self.blocked_since.map(|since| self.throttle.clock.now() - since));
+        self.request_pause_duration =
+            self.request_pause_duration.or(self.blocked_since.map(|since| self.throttle.clock.now() - since));
         FailPoint::MoveStep.hit();
         if let Some((source, target)) = self.source.as_ref().zip(self.target.as_ref()) {
             self.workers.hand_over_standbys(source, target).await;
@@ -353,8 +370,8 @@ impl Mover {
                 self.undo_copier.keep_log_in_source(source).await?;
                 source
                     .change_presence(
-                        PresenceOrder::KeepAsCopy { epoch: state.epoch },
-                        PresenceOrderParams { first_feed_entry_as_owner, ..PresenceOrderParams::default() },
+                        PresenceCommand::KeepAsCopy { epoch: move_state.epoch },
+                        PresenceCommandParams { first_feed_entry_as_owner, ..PresenceCommandParams::default() },
                     )
                     .await
             };
@@ -376,20 +393,26 @@ impl Mover {
     }
 }
 
-/// The timeout of a cutover, given the duration of the last catch-up round. With a fixed timeout, an account could
-/// never leave a distant cell.
+/// The timeout of a cutover, given how long the copy last took to catch up. With a fixed timeout, an account could
+/// never be moved over a link with high latency.
 fn cutover_timeout(round_duration: Option<Duration>) -> Duration {
     let round_duration = round_duration.unwrap_or_default().min(CUTOVER_THRESHOLD_MAX);
     CUTOVER_TIMEOUT_MIN.max(round_duration * CUTOVER_TIMEOUT_ROUNDS)
 }
 
-/// Creates the copy in the target, and enables the source's change feed before the first page is read.
-async fn prepare_copy(source: &CellClient, target: &CellClient, state: &Move) -> Result<ImportSeries, TransferFailure> {
-    let order = PresenceOrder::Prepare { start_epoch: state.start_epoch, kept_copy_epoch: state.kept_copy_epoch };
+/// Creates the copy in the target, and enables the source's change feed before the first page (batch of index rows) is
+/// read.
+async fn prepare_copy(
+    source: &CellClient,
+    target: &CellClient,
+    move_state: &Move,
+) -> Result<ImportSession, TransferFailure> {
+    let presence_command =
+        PresenceCommand::Prepare { start_epoch: move_state.start_epoch, kept_copy_epoch: move_state.kept_copy_epoch };
     let status = target
         .change_presence(
-            order,
-            PresenceOrderParams { feed_consumer: source.feed_consumer_name(), ..PresenceOrderParams::default() },
+            presence_command,
+            PresenceCommandParams { feed_consumer: source.feed_consumer_name(), ..PresenceCommandParams::default() },
         )
         .await?;
 
@@ -400,11 +423,11 @@ async fn prepare_copy(source: &CellClient, target: &CellClient, state: &Move) ->
     }
 
     FailPoint::MoveStep.hit();
-    ImportSeries::begin(target, state.start_epoch).await
+    ImportSession::begin(target, move_state.start_epoch).await
 }
 
-/// Checks that the account could be moved back.
-async fn check_move_back((source, target): (CellClient, CellClient)) -> Result<(), TransferFailure> {
+/// Checks that the account could be moved back, by having the source decrypt a sample that the target exports.
+async fn check_move_back_is_possible((source, target): (CellClient, CellClient)) -> Result<(), TransferFailure> {
     let page: Bytes = target.call(&Call::ExportSample).await?;
     source.call(&Call::VerifySample { page }).await
 }

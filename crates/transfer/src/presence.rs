@@ -1,5 +1,5 @@
-//! The state of an account in one cell (its *presence*), and the orders (commands from the control plane) that change
-//! it during a move. The state machine is pure.
+//! The state of an account in one cell (its *presence*), and the commands from the control plane that change it during
+//! a move. The state machine performs no I/O.
 //!
 //! ```text
 //!            Prepare          Activate             Fence
@@ -8,7 +8,7 @@
 //!     └─── Discard ────┘  └─────────── KeepAsCopy ────────────┘
 //! ```
 //!
-//! Each order specifies an epoch of the account, and every move increases the epoch. Duplicate or delayed orders
+//! Each command specifies an epoch of the account, and every move increases the epoch. Duplicate or delayed commands
 //! therefore have no effect.
 
 use bulkhead_model::Epoch;
@@ -40,7 +40,7 @@ pub enum AccountPresence {
 
 /// A command that changes an account's presence. It is written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum PresenceOrder {
+pub enum PresenceCommand {
     /// The target starts a copy. It reuses the copy that was started at `kept_copy_epoch` if that exists, and otherwise
     /// starts empty.
     Prepare {
@@ -49,11 +49,11 @@ pub enum PresenceOrder {
         #[serde(rename = "keeps")]
         kept_copy_epoch: Option<Epoch>,
     },
-    /// The source stops serving this epoch.
+    /// The source stops serving the account at this epoch.
     Fence { epoch: Epoch },
     /// The source serves again, at this new epoch.
     Resume { epoch: Epoch },
-    /// The target serves its copy at this new epoch.
+    /// The target starts to serve the account from its copy, at this new epoch.
     Activate {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -62,7 +62,7 @@ pub enum PresenceOrder {
     /// The source, which is fenced at this epoch, no longer owns the account. Its data becomes a copy.
     #[serde(rename = "Keep")]
     KeepAsCopy { epoch: Epoch },
-    /// Deletes this copy, or an earlier one.
+    /// Deletes the copy that was started at `start_epoch` or earlier.
     Discard {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -70,58 +70,60 @@ pub enum PresenceOrder {
 }
 
 impl AccountPresence {
-    /// The presence after an order, which is unchanged if the order was already applied. `None` if the order is
+    /// The presence after a command, which is unchanged if the command was already applied. `None` if the command is
     /// rejected.
-    pub fn apply_order(self, order: PresenceOrder) -> Option<Self> {
+    pub fn apply_command(self, command: PresenceCommand) -> Option<Self> {
         use AccountPresence::{Absent, Copy, Fenced, Serving};
-        let unchanged_if = |is_done: bool| is_done.then_some(self);
-        match (order, self) {
-            (PresenceOrder::Prepare { start_epoch, .. }, Copy { start_epoch: current_epoch }) => {
+        let unchanged_if = |is_already_applied: bool| is_already_applied.then_some(self);
+        match (command, self) {
+            (PresenceCommand::Prepare { start_epoch, .. }, Copy { start_epoch: current_epoch }) => {
                 (current_epoch <= start_epoch).then_some(Copy { start_epoch })
             }
             // A cell that was never told the outcome of an earlier move is still fenced, and can be the target of a
             // later one.
-            (PresenceOrder::Prepare { start_epoch, .. }, Absent { last_epoch } | Fenced { epoch: last_epoch }) => {
+            (PresenceCommand::Prepare { start_epoch, .. }, Absent { last_epoch } | Fenced { epoch: last_epoch }) => {
                 (last_epoch < start_epoch).then_some(Copy { start_epoch })
             }
-            (PresenceOrder::Prepare { .. }, Serving { .. }) => None,
+            (PresenceCommand::Prepare { .. }, Serving { .. }) => None,
 
-            (PresenceOrder::Fence { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
+            (PresenceCommand::Fence { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
                 (current_epoch == epoch).then_some(Fenced { epoch })
             }
-            (PresenceOrder::Fence { .. }, Absent { .. } | Copy { .. }) => None,
+            (PresenceCommand::Fence { .. }, Absent { .. } | Copy { .. }) => None,
 
-            (PresenceOrder::Resume { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
+            (PresenceCommand::Resume { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
                 Some(if current_epoch < epoch { Serving { epoch } } else { self })
             }
             // The account was deleted, so there is nothing to resume.
-            (PresenceOrder::Resume { .. }, Absent { .. }) => Some(self),
-            (PresenceOrder::Resume { .. }, Copy { .. }) => None,
+            (PresenceCommand::Resume { .. }, Absent { .. }) => Some(self),
+            (PresenceCommand::Resume { .. }, Copy { .. }) => None,
 
-            (PresenceOrder::Activate { start_epoch, epoch }, Copy { start_epoch: current_epoch }) => {
+            (PresenceCommand::Activate { start_epoch, epoch }, Copy { start_epoch: current_epoch }) => {
                 (current_epoch == start_epoch).then_some(Serving { epoch })
             }
             (
-                PresenceOrder::Activate { epoch, .. },
+                PresenceCommand::Activate { epoch, .. },
                 Serving { epoch: current_epoch }
                 | Fenced { epoch: current_epoch }
                 | Absent { last_epoch: current_epoch },
             ) => unchanged_if(current_epoch >= epoch),
 
-            (PresenceOrder::KeepAsCopy { epoch }, Fenced { epoch: current_epoch }) => {
+            (PresenceCommand::KeepAsCopy { epoch }, Fenced { epoch: current_epoch }) => {
                 (current_epoch == epoch).then_some(Copy { start_epoch: epoch })
             }
             (
-                PresenceOrder::KeepAsCopy { epoch },
+                PresenceCommand::KeepAsCopy { epoch },
                 Copy { start_epoch: current_epoch } | Absent { last_epoch: current_epoch },
             ) => unchanged_if(current_epoch >= epoch),
-            (PresenceOrder::KeepAsCopy { .. }, Serving { .. }) => None,
+            (PresenceCommand::KeepAsCopy { .. }, Serving { .. }) => None,
 
             (
-                PresenceOrder::Discard { start_epoch },
+                PresenceCommand::Discard { start_epoch },
                 Copy { start_epoch: current_epoch } | Absent { last_epoch: current_epoch },
             ) if current_epoch <= start_epoch => Some(Absent { last_epoch: start_epoch }),
-            (PresenceOrder::Discard { .. }, Absent { .. } | Serving { .. } | Fenced { .. } | Copy { .. }) => Some(self),
+            (PresenceCommand::Discard { .. }, Absent { .. } | Serving { .. } | Fenced { .. } | Copy { .. }) => {
+                Some(self)
+            }
         }
     }
 

@@ -19,8 +19,9 @@ pub fn sources_digest(sources: &ReplicationSources) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&call::encode(sources))
 }
 
-/// Lists a cell's accounts that have replication rules or queued versions. `cell` must be a client for
-/// [`AccountId::PROBE`]. An older build lists only accounts with queued versions, and no destinations.
+/// Lists a cell's accounts that have replication rules or queued versions. `cell` must be a client for the reserved id
+/// [`AccountId::PROBE`], which here stands for all accounts. An older build lists only accounts with queued versions,
+/// and no destinations.
 ///
 /// # Errors
 /// Fails if a call to the cell fails.
@@ -66,7 +67,8 @@ pub struct QueuedVersion {
 pub struct VersionReplicationOutcome {
     #[serde(rename = "place")]
     pub position: Bytes,
-    pub revision: u64,
+    #[serde(rename = "revision")]
+    pub attributes_hash: u64,
     pub outcome: ReplicationOutcome,
 }
 
@@ -74,11 +76,11 @@ pub struct VersionReplicationOutcome {
 pub enum ReplicationOutcome {
     Completed,
     Failed,
-    /// No rule selects the version any more.
+    /// No replication rule applies to the version any more.
     Dropped,
 }
 
-/// Transfers one replica, with its chunks. Safe to retry.
+/// Transfers one replica (an encoded object version for a destination bucket), with its chunks. Safe to retry.
 ///
 /// # Errors
 /// [`TransferFailure::Permanent`] if the destination rejects it.
@@ -92,7 +94,7 @@ pub async fn deliver_replica(
     let target = target.independent_clone();
     let replica = &replica;
     let receipt = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
-    let read = |blob: Blob, (index, len): (u32, u32)| async move {
+    let read_chunk = |blob: Blob, (index, len): (u32, u32)| async move {
         match blob.id {
             blob @ Blob::FIRST_FLATTENED_ID.. => {
                 source.call(&Call::ReadFlattened { replica: replica.clone(), blob, index }).await
@@ -101,6 +103,6 @@ pub async fn deliver_replica(
         }
     };
 
-    transfer::complete_import_from(receipt, (Some(&source.cell), &target), throttle, read).await?;
+    transfer::complete_import_from(receipt, (Some(&source.cell), &target), throttle, read_chunk).await?;
     Ok(())
 }

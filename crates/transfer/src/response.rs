@@ -12,7 +12,8 @@ use serde::{Serialize, de::DeserializeOwned};
 /// [`Call::Damage`].
 const CALL_TAG_BYTES: usize = 2;
 
-/// A failure with its cause. [`TransferFailure`] itself cannot hold the code, because its encoding is frozen.
+/// A failure with an error code that identifies its cause. [`TransferFailure`] itself cannot hold the code, because its
+/// encoding is frozen.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{failure}")]
 pub struct CodedFailure {
@@ -33,8 +34,8 @@ impl From<TransferFailure> for CodedFailure {
 }
 
 impl From<CodedFailure> for TransferFailure {
-    fn from(coded: CodedFailure) -> Self {
-        coded.failure
+    fn from(coded_failure: CodedFailure) -> Self {
+        coded_failure.failure
     }
 }
 
@@ -99,13 +100,13 @@ mod tests {
         let damage_tag = call::encode(&Call::Damage(DamageCall::CheckReadable { from: None }))[0];
 
         for request in [&[UNKNOWN_TAG][..], &[UNKNOWN_TAG, 1, 2], &[0x80, 1], &[damage_tag, UNKNOWN_TAG, 1]] {
-            let older = older_build_response(request);
-            let current = current_build_response(request);
+            let older_response = older_build_response(request);
+            let current_response = current_build_response(request);
 
-            assert_eq!(decode_error_code(&older), TransferErrorCode::UnknownCall, "{request:?}");
-            assert_eq!(decode_error_code(&current), TransferErrorCode::UnknownCall, "{request:?}");
-            // An older caller must decode the same failure from both responses.
-            assert_eq!(call::decode::<Result<(), TransferFailure>>(&current), call::decode(&older));
+            assert_eq!(decode_error_code(&older_response), TransferErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(decode_error_code(&current_response), TransferErrorCode::UnknownCall, "{request:?}");
+            // A caller that runs an older build must decode the same failure from both responses.
+            assert_eq!(call::decode::<Result<(), TransferFailure>>(&current_response), call::decode(&older_response));
         }
     }
 
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn code_takes_precedence_over_the_text() {
+    fn error_code_takes_precedence_over_the_message_text() {
         let reworded = CodedFailure {
             code: TransferErrorCode::CopyChanged,
             failure: TransferFailure::Transient("new wording".into()),
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn success_has_no_code() {
+    fn successful_response_has_no_error_code() {
         assert_eq!(encode(Ok(7_u8)), [0, 7][..]);
         assert_eq!(decode(&[0, 7]), Ok(Ok(7_u8)));
     }

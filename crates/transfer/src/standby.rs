@@ -1,10 +1,12 @@
-//! Updates and verifies a standby, which is a permanent copy of an account in another region.
+//! Updates and verifies a standby, which is a permanent copy of an account in another region. The cell that serves the
+//! account is called the *primary*. Data is transferred in *pages* (batches of index rows), and compared by *digests*
+//! (checksums of those rows).
 
 use crate::{
-    AccountPresence, CellClient, PresenceOrder, Throttle,
-    call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, PresenceOrderParams, TransferFailure},
-    discard::{self, DiscardProof},
-    series, transfer,
+    AccountPresence, CellClient, PresenceCommand, Throttle,
+    call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, PresenceCommandParams, TransferFailure},
+    copy_deletion::{self, DiscardProof},
+    import_session, transfer,
 };
 use bulkhead_model::Epoch;
 use serde::{Deserialize, Serialize};
@@ -24,9 +26,11 @@ pub async fn prepare(
         AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => None,
     };
 
-    let params = PresenceOrderParams { feed_consumer: primary.feed_consumer_name(), ..PresenceOrderParams::default() };
-    let status = copy.change_presence(PresenceOrder::Prepare { start_epoch, kept_copy_epoch }, params).await?;
-    // The copy needs its own change feed to maintain digests and to allow a failback.
+    let params =
+        PresenceCommandParams { feed_consumer: primary.feed_consumer_name(), ..PresenceCommandParams::default() };
+    let status = copy.change_presence(PresenceCommand::Prepare { start_epoch, kept_copy_epoch }, params).await?;
+    // The copy needs its own change feed to keep its digests up to date, and to allow the account to return to the
+    // primary after a failover.
     copy.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: primary.feed_consumer_name() }).await?;
 
     // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
@@ -38,20 +42,21 @@ pub async fn prepare(
 }
 
 /// Deletes a copy that is incomplete or was restored from a backup. Any other copy is kept.
-pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), TransferFailure> {
+pub async fn delete_incomplete_or_restored_copy(copy: &CellClient) -> Result<(), TransferFailure> {
     if copy.call(&Call::IsDeletableWithoutProof).await == Ok(false) {
         return Ok(());
     }
-    discard::delete_any_copy(copy, DiscardProof::IncompleteOrRestored).await
+    copy_deletion::delete_any_copy(copy, DiscardProof::IncompleteOrRestored).await
 }
 
-/// The digests of an account and its standby at the same position. Each cell's digests are combined into one hash, so
-/// that the size does not depend on the number of buckets.
+/// The digests of an account and its standby at the same position in the change feed. Each cell's digests are combined
+/// into one hash, so that the size does not depend on the number of buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyDigests {
     #[serde(rename = "home")]
-    primary: [u8; 16],
-    copy: [u8; 16],
+    primary_hash: [u8; 16],
+    #[serde(rename = "copy")]
+    copy_hash: [u8; 16],
     /// Describes the first difference to the operator.
     #[serde(rename = "detail")]
     difference: Option<String>,
@@ -63,11 +68,11 @@ impl StandbyDigests {
             xxhash_rust::xxh3::xxh3_128(&call::encode(&(account_digests.account, &account_digests.buckets)))
                 .to_be_bytes()
         };
-        Self { primary: hash(primary), copy: hash(copy), difference: primary.first_difference(copy) }
+        Self { primary_hash: hash(primary), copy_hash: hash(copy), difference: primary.first_difference(copy) }
     }
 
     pub fn first_difference(&self) -> Option<&str> {
-        (self.primary != self.copy).then(|| self.difference.as_deref().unwrap_or("the checksums differ"))
+        (self.primary_hash != self.copy_hash).then(|| self.difference.as_deref().unwrap_or("the checksums differ"))
     }
 }
 
@@ -102,7 +107,7 @@ pub async fn update(
     };
 
     let (exported, primary_digests): (ExportedPage, Option<AccountDigests>) =
-        series::make_transient_if_copy_advanced(response, copy, status.import_step).await?;
+        import_session::make_transient_if_copy_advanced(response, copy, status.import_step).await?;
     // Treat import failures as transient, so that the standby is kept. A standby that accepts no more pages, for
     // example in a full cell, is still better than none.
     let copy_outcome =
@@ -112,7 +117,9 @@ pub async fn update(
         UpdateOutcome { status: copy_outcome.status, has_caught_up: copy_outcome.has_caught_up, digests: None };
 
     if !copy_outcome.has_caught_up {
-        if copy_outcome.is_busy && primary.status().await?.feed_end <= outcome.status.next_feed_entry.unwrap_or(0) {
+        if copy_outcome.is_either_cell_busy
+            && primary.status().await?.feed_end <= outcome.status.next_feed_entry.unwrap_or(0)
+        {
             throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
         }
     } else if should_verify

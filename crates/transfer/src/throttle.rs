@@ -6,7 +6,7 @@
 //! capacity for all other pairs. A job queues one chunk at a time, so waiting jobs are served in turn.
 
 use crate::limits::{
-    BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET,
+    BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_DURATION_GOAL,
     CELL_PAIR_WINDOW_BYTES, CELL_WINDOW_BYTES, CONCURRENT_CHUNKS, JOB_CHUNK_CHARGE_BYTES_MIN, JOB_WINDOW_INITIAL_BYTES,
     JOB_WINDOW_MAX_BYTES, RATE_LIMIT_BURST, SHARED_CHUNK_CHARGE_BYTES_MIN, WORKER_WINDOW_BYTES,
 };
@@ -36,10 +36,12 @@ pub struct Throttle {
 #[derive(Debug, Clone, Default)]
 pub struct InFlightWindow {
     budgets: Arc<Mutex<BTreeMap<BudgetKey, Weak<Semaphore>>>>,
-    job: Arc<JobState>,
+    job: Arc<JobWindowState>,
 }
 
-/// Identifies a shared budget. The source is `None` if the data comes from a backup.
+/// Identifies a budget that a worker's jobs share. `Batches` limits the multi-page batches of index rows in memory, and
+/// `Backups` the concurrent backups. The others limit bytes in flight. The source is `None` if the data comes from a
+/// backup.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum BudgetKey {
     CellPair(Option<CellId>, CellId),
@@ -50,13 +52,14 @@ enum BudgetKey {
     Backups,
 }
 
-/// The shared budgets that chunks between two cells need.
+/// The shared budgets in which a chunk needs capacity: those of the pair of cells, the source, the target and the
+/// worker.
 pub(crate) struct ChunkBudgets([Arc<Semaphore>; 4]);
 
 #[derive(Debug, Default)]
-struct JobState {
-    flow: Mutex<FlowControl>,
-    /// Held while a chunk waits for admission, so that the job queues only one chunk at a time.
+struct JobWindowState {
+    flow_control: Mutex<FlowControl>,
+    /// Held while a chunk waits for capacity, so that the job queues only one chunk at a time.
     admission_lock: tokio::sync::Mutex<()>,
     chunk_finished: Notify,
     is_cutover: bool,
@@ -67,9 +70,10 @@ struct FlowControl {
     in_flight_bytes: u64,
     /// The window size. It grows while chunks are transferred quickly, and shrinks long before they would time out.
     window_bytes: u64,
-    /// The window size while a cell is busy. It allows a few chunks of any size, so that the copy can still catch up.
+    /// The window size while a cell is busy with tenant requests. It allows a few chunks of any size, so that the copy
+    /// can still catch up.
     busy_window_bytes: u64,
-    is_busy: bool,
+    is_cell_busy: bool,
     /// The time by which the rate limit will have allowed all bytes admitted so far.
     rate_limited_until: Option<Instant>,
 }
@@ -80,7 +84,7 @@ impl Default for FlowControl {
             in_flight_bytes: 0,
             window_bytes: JOB_WINDOW_INITIAL_BYTES,
             busy_window_bytes: JOB_WINDOW_INITIAL_BYTES,
-            is_busy: false,
+            is_cell_busy: false,
             rate_limited_until: None,
         }
     }
@@ -93,13 +97,13 @@ impl FlowControl {
 }
 
 impl InFlightWindow {
-    fn budget(&self, budget: BudgetKey) -> Arc<Semaphore> {
+    fn budget(&self, budget_key: BudgetKey) -> Arc<Semaphore> {
         let mut budgets = self.budgets.lock();
-        if let Some(existing) = budgets.get(&budget).and_then(Weak::upgrade) {
+        if let Some(existing) = budgets.get(&budget_key).and_then(Weak::upgrade) {
             return existing;
         }
 
-        let size = match budget {
+        let permit_count = match budget_key {
             BudgetKey::CellPair(..) => CELL_PAIR_WINDOW_BYTES,
             BudgetKey::Source(_) | BudgetKey::Target(_) => CELL_WINDOW_BYTES,
             BudgetKey::Worker => WORKER_WINDOW_BYTES,
@@ -107,19 +111,19 @@ impl InFlightWindow {
             BudgetKey::Backups => BACKUPS_PER_WORKER,
         };
 
-        let semaphore = Arc::new(Semaphore::new(size as usize));
+        let semaphore = Arc::new(Semaphore::new(permit_count as usize));
         budgets.retain(|_, existing| existing.strong_count() > 0);
-        budgets.insert(budget, Arc::downgrade(&semaphore));
+        budgets.insert(budget_key, Arc::downgrade(&semaphore));
         semaphore
     }
 
     pub(crate) fn chunk_budgets(&self, source: Option<&CellId>, target: &CellId) -> ChunkBudgets {
         let pair = BudgetKey::CellPair(source.cloned(), target.clone());
         let budgets = [pair, BudgetKey::Source(source.cloned()), BudgetKey::Target(target.clone()), BudgetKey::Worker];
-        ChunkBudgets(budgets.map(|budget| self.budget(budget)))
+        ChunkBudgets(budgets.map(|budget_key| self.budget(budget_key)))
     }
 
-    /// Reserves memory for a batch of several pages. If this fails, the job continues with single pages.
+    /// Reserves memory for a batch of several pages of index rows. If this fails, the job continues with single pages.
     pub(crate) fn try_reserve_batch(&self) -> Option<OwnedSemaphorePermit> {
         self.budget(BudgetKey::Batches).try_acquire_owned().ok()
     }
@@ -132,17 +136,18 @@ impl InFlightWindow {
 
     /// The bytes that the job may currently have in flight.
     pub(crate) fn window_bytes(&self) -> u64 {
-        self.job.flow.lock().window_bytes
+        self.job.flow_control.lock().window_bytes
     }
 
-    /// Keeps the job's window small while one of its cells is busy. Returns whether the job must yield to tenants.
-    pub(crate) fn set_busy(&self, is_busy: bool) -> bool {
-        let mut flow = self.job.flow.lock();
-        flow.is_busy = is_busy && !self.job.is_cutover;
-        if flow.is_busy {
-            flow.window_bytes = flow.window_bytes.min(flow.busy_window_bytes);
+    /// Keeps the job's window small while one of its cells is busy with tenant requests. Returns whether the job must
+    /// pause to leave capacity for those requests.
+    pub(crate) fn set_cell_busy(&self, is_cell_busy: bool) -> bool {
+        let mut flow_control = self.job.flow_control.lock();
+        flow_control.is_cell_busy = is_cell_busy && !self.job.is_cutover;
+        if flow_control.is_cell_busy {
+            flow_control.window_bytes = flow_control.window_bytes.min(flow_control.busy_window_bytes);
         }
-        flow.is_busy
+        flow_control.is_cell_busy
     }
 }
 
@@ -159,8 +164,12 @@ impl Throttle {
     /// Returns a throttle for a cutover, during which the account's requests wait. It is not slowed down by other jobs
     /// or busy cells.
     pub fn for_cutover(&self) -> Self {
-        let flow = FlowControl { window_bytes: JOB_WINDOW_MAX_BYTES, ..FlowControl::default() };
-        let job = Arc::new(JobState { flow: flow.into(), is_cutover: true, ..JobState::default() });
+        let flow_control = FlowControl { window_bytes: JOB_WINDOW_MAX_BYTES, ..FlowControl::default() };
+        let job = Arc::new(JobWindowState {
+            flow_control: flow_control.into(),
+            is_cutover: true,
+            ..JobWindowState::default()
+        });
         Self {
             clock: self.clock.clone(),
             bytes_per_second: u64::MAX,
@@ -182,11 +191,11 @@ impl Throttle {
     pub(crate) async fn wait_for_rate_limit(&self, bytes: u64) {
         let now = self.clock.now();
         let rate_limited_until = {
-            let mut flow = self.window.job.flow.lock();
+            let mut flow_control = self.window.job.flow_control.lock();
             let rate_limited_until =
-                flow.rate_limited_until.map_or(now, |rate_limited_until| rate_limited_until.max(now))
+                flow_control.rate_limited_until.map_or(now, |rate_limited_until| rate_limited_until.max(now))
                     + self.transfer_time(bytes);
-            *flow.rate_limited_until.insert(rate_limited_until)
+            *flow_control.rate_limited_until.insert(rate_limited_until)
         };
 
         if rate_limited_until > now + RATE_LIMIT_BURST {
@@ -195,12 +204,12 @@ impl Throttle {
     }
 
     /// Waits until a chunk of `len` bytes may be read. Cancel safe.
-    pub(crate) async fn admit(&self, budgets: &ChunkBudgets, len: u32) -> ChunkPermit {
+    pub(crate) async fn admit_chunk(&self, budgets: &ChunkBudgets, len: u32) -> ChunkPermit {
         let job = &self.window.job;
         let charged_bytes = u64::from(len.max(JOB_CHUNK_CHARGE_BYTES_MIN));
         let _admission_guard = job.admission_lock.lock().await;
         self.wait_for_rate_limit(len.into()).await;
-        while !job.flow.lock().has_capacity(charged_bytes) {
+        while !job.flow_control.lock().has_capacity(charged_bytes) {
             job.chunk_finished.notified().await;
         }
 
@@ -213,12 +222,12 @@ impl Throttle {
             permits.push(permit.await.expect("budgets are never closed"));
         }
 
-        let mut flow = job.flow.lock();
-        flow.in_flight_bytes += charged_bytes;
-        flow.busy_window_bytes =
-            (charged_bytes * *CONCURRENT_CHUNKS.start() as u64).clamp(flow.busy_window_bytes, JOB_WINDOW_MAX_BYTES);
+        let mut flow_control = job.flow_control.lock();
+        flow_control.in_flight_bytes += charged_bytes;
+        flow_control.busy_window_bytes = (charged_bytes * *CONCURRENT_CHUNKS.start() as u64)
+            .clamp(flow_control.busy_window_bytes, JOB_WINDOW_MAX_BYTES);
 
-        let in_flight_at_admission = flow.in_flight_bytes;
+        let in_flight_at_admission = flow_control.in_flight_bytes;
         ChunkPermit {
             throttle: self.clone(),
             charged_bytes,
@@ -251,22 +260,22 @@ impl Drop for ChunkPermit {
     fn drop(&mut self) {
         let job = &self.throttle.window.job;
         let elapsed = self.throttle.clock.now() - self.started_at;
-        let mut flow = job.flow.lock();
-        let peak_in_flight = self.in_flight_at_admission.max(flow.in_flight_bytes);
-        if elapsed > CALL_TIME_TARGET * 2 {
+        let mut flow_control = job.flow_control.lock();
+        let peak_in_flight = self.in_flight_at_admission.max(flow_control.in_flight_bytes);
+        if elapsed > CALL_DURATION_GOAL * 2 {
             // One slow chunk shrinks the window slightly, but a whole window of slow chunks shrinks it to the minimum.
-            flow.window_bytes = flow
+            flow_control.window_bytes = flow_control
                 .window_bytes
                 .min(peak_in_flight * 2)
                 .saturating_sub(self.charged_bytes * 2)
                 .max(self.charged_bytes);
-        } else if self.is_stored && elapsed < CALL_TIME_TARGET && flow.window_bytes <= peak_in_flight * 2 {
-            let window_max = if flow.is_busy { 0 } else { self.throttle.bytes_per_second };
-            flow.window_bytes = (flow.window_bytes + self.charged_bytes)
-                .min(window_max.clamp(flow.busy_window_bytes, JOB_WINDOW_MAX_BYTES));
+        } else if self.is_stored && elapsed < CALL_DURATION_GOAL && flow_control.window_bytes <= peak_in_flight * 2 {
+            let window_max = if flow_control.is_cell_busy { 0 } else { self.throttle.bytes_per_second };
+            flow_control.window_bytes = (flow_control.window_bytes + self.charged_bytes)
+                .min(window_max.clamp(flow_control.busy_window_bytes, JOB_WINDOW_MAX_BYTES));
         }
 
-        flow.in_flight_bytes -= self.charged_bytes;
+        flow_control.in_flight_bytes -= self.charged_bytes;
         job.chunk_finished.notify_one();
     }
 }

@@ -1,4 +1,5 @@
-//! Tickets, which let a transfer worker make a few calls about one account in one cell for a limited time.
+//! Tickets, which let a transfer worker make a few calls about one account in one cell for a limited time. A ticket's
+//! *grant* says which calls it allows.
 //!
 //! The control plane and the cell both derive the [`TicketKey`] from the cell's admin token, so issuing a ticket needs
 //! no call.
@@ -8,9 +9,9 @@
 
 use crate::{
     backup::{BackupKey, ObjectLockCall},
-    batch::{ExportPages, ImportPages, StagePages},
     call::{self, Call, TransferFailure},
     damage::DamageCall,
+    page_batch::{ExportPages, ImportPages, StagePages},
     undo::UndoCall,
     unsent_writes,
 };
@@ -27,9 +28,10 @@ use std::fmt;
 /// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's index format does not support
 /// tickets yet.
 pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
-/// Carries the peer's [`PublicKey`], in hex, on a call with the admin token. Ignored on a call with a ticket.
+/// On a call with the admin token, this header carries the [`PublicKey`] of the other cell in the transfer, in hex. It
+/// is ignored on a call with a ticket.
 pub const PEER_KEY_HEADER: &str = "x-bulkhead-peer-key";
-/// Carries a node id on a call with the admin token, which then has only the rights of
+/// On a call with the admin token, this header carries the id of an expelled node. The call then has only the rights of
 /// [`TicketGrant::SendFromExpelledNode`].
 pub const EXPELLED_NODE_HEADER: &str = "x-bulkhead-expelled-node";
 const AUTHORIZATION_SCHEME: &str = "Ticket ";
@@ -116,7 +118,7 @@ impl TicketGrant {
             Call::Export { feed_consumer, .. }
             | Call::ExportWithDigests { feed_consumer, .. }
             | Call::ExportPages(ExportPages { feed_consumer, .. }) => {
-                matches!(self, Self::Export { feed_consumer: granted } if granted == feed_consumer)
+                matches!(self, Self::Export { feed_consumer: granted_consumer } if granted_consumer == feed_consumer)
             }
             Call::Import { start_epoch, .. }
             | Call::StageBlobs(StagePages { start_epoch, .. })
@@ -126,11 +128,11 @@ impl TicketGrant {
             Call::Undo(UndoCall::Status) => is_export || is_import,
             Call::WriteAndReadCanary(_) => is_import,
             Call::ExportBackupSealed { feed_consumer, .. } => {
-                matches!(self, Self::Backup { feed_consumer: granted } if granted == feed_consumer)
+                matches!(self, Self::Backup { feed_consumer: granted_consumer } if granted_consumer == feed_consumer)
             }
             Call::RestoreSealed { start_epoch, .. } => *self == Self::Restore { start_epoch: *start_epoch },
             Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
-            Call::ObjectLock(call) => self.allows_lock_call(call),
+            Call::ObjectLock(call) => self.allows_object_lock_call(call),
             Call::ListReplicationQueues
             | Call::ReadQueue { .. }
             | Call::RecordReplicationOutcomes { .. }
@@ -147,8 +149,8 @@ impl TicketGrant {
                 unsent_writes::UnsentWriteCall::FilterMissing(_) | unsent_writes::UnsentWriteCall::Store { .. },
             ) => *self == Self::ReceiveUnsentWrites,
             Call::Damage(call) => self.allows_damage_call(call),
-            // These calls take an unsealed key. A worker could pass a key of its own choice and then decrypt the
-            // account's secrets.
+            // These calls take a backup key in plaintext. A worker could pass a key of its own choice and then decrypt
+            // the account's secrets.
             Call::ExportBackup { .. } | Call::Restore { .. } => false,
             Call::ChangePresence(..)
             | Call::ChangePresenceWithProof { .. }
@@ -182,7 +184,7 @@ impl TicketGrant {
         }
     }
 
-    fn allows_lock_call(&self, call: &ObjectLockCall) -> bool {
+    fn allows_object_lock_call(&self, call: &ObjectLockCall) -> bool {
         match call {
             ObjectLockCall::Restore(object) => {
                 matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)

@@ -1,4 +1,5 @@
-//! Copies an account's undo log, which holds the previous values of recently changed data, to the target of a move.
+//! Copies an account's undo log, which holds the previous values of recently changed data, to the target of a move. The
+//! log is transferred in *pages* (batches of records), and a *position* says how much of it the copy has.
 //!
 //! The log is append-only, so it is copied in time order while the account stays online. The last records are copied
 //! during the cutover, when the source is fenced (has stopped serving the account).
@@ -22,7 +23,8 @@ pub enum UndoCall {
     Status,
     /// Returns [`ExportedUndoPage`]: the next records for a copy at this position.
     Export { position: Bytes },
-    /// Returns [`crate::call::ImportReceipt`]. A page that does not continue the copy's log is ignored.
+    /// Imports a page, and returns [`crate::call::ImportReceipt`]. A page that does not start where the copy's log ends
+    /// is ignored.
     Import {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -63,8 +65,8 @@ pub(crate) struct UndoCopier {
 }
 
 impl UndoCopier {
-    /// Reads the copy's position. Fails permanently if the move would lose records, because a cell runs a build that
-    /// cannot move them.
+    /// Reads the copy's position. Fails permanently if the log has records and either cell runs a build that cannot
+    /// transfer them.
     pub async fn prepare(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
         let (source_status, target_status) = try_join(fetch_status(source), fetch_status(target)).await?;
         let is_supported = |status: &Option<UndoStatus>| status.as_ref().is_some_and(|status| status.is_supported);
@@ -78,7 +80,7 @@ impl UndoCopier {
         self.position = None;
         let has_records = match &source_status {
             Some(source_status) => source_status.has_records,
-            None => source.undo_log().await?.is_some_and(|log| log.days > 0 && log.records > 0),
+            None => source.undo_log_status().await?.is_some_and(|log| log.days > 0 && log.records > 0),
         };
 
         if !has_records {
@@ -92,8 +94,8 @@ impl UndoCopier {
         Err(with_log_deletion_hint(source, TransferFailure::Permanent(reason)))
     }
 
-    /// Transfers up to [`UNDO_PAGES_PER_ROUND`] pages, so that the copying of rows is not starved. Returns whether the
-    /// copy has caught up.
+    /// Transfers up to [`UNDO_PAGES_PER_ROUND`] pages, so that the copying of the account's index rows is not starved.
+    /// Returns whether the copy has caught up.
     pub async fn copy_pages(
         &mut self,
         cells: (&CellClient, &CellClient),
@@ -142,8 +144,8 @@ impl UndoCopier {
         Ok(has_caught_up)
     }
 
-    /// Checks that the copy has all records of the fenced source. This is a separate check, because the account's
-    /// digests do not cover the undo log.
+    /// Checks that the copy has all records of the fenced source. This is a separate check, because the checksums with
+    /// which the account's rows are compared do not cover the undo log.
     pub async fn verify(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
         self.prepare(source, target).await?;
         let Some(position) = self.position.clone() else { return Ok(()) };

@@ -1,6 +1,7 @@
 //! Preserves unsent writes after a failover: the writes that the previous (*deposed*) cell acknowledged but had not
 //! sent to the standby. They are copied to a hidden bucket in the account's new cell, where they are called *kept
-//! versions*. Unsent messages of event queues use the same calls as versions, but go directly into their queues.
+//! versions*. Unsent messages of event queues use the same calls as versions, but go directly into their queues. A
+//! *candidate* is a version or message in the deposed cell that may be unsent.
 //!
 //! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
 //! types.
@@ -8,7 +9,7 @@
 use crate::{
     CellClient, Throttle,
     call::{self, Blob, TransferFailure, default_if_missing},
-    limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_COPIES},
+    limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_WRITE_COPIES},
     transfer,
 };
 use bulkhead_model::{AccountId, Timestamp, error_text::UNCOPYABLE_WRITES_TEXT, text};
@@ -19,7 +20,8 @@ use std::collections::BTreeSet;
 
 /// A `GET` of this path on an expelled node returns [`ExpelledIndexSummary`] as JSON.
 pub const EXPELLED_INDEX_PATH: &str = "/admin/v1/recovery/expelled";
-/// A `GET` of this path returns the [key](crate::ticket::PublicKey) that an expelled node uses until it restarts.
+/// A `GET` of this path returns the temporary [public key](crate::ticket::PublicKey) that an expelled node uses for
+/// transfers until it restarts.
 pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
 
 /// A summary of the index of a node that a recovery has removed from its cell.
@@ -42,7 +44,8 @@ pub enum UnsentWriteCall {
         #[serde(rename = "failed_over")]
         failed_over_at: Option<Timestamp>,
     },
-    /// Sent to the serving cell. Returns the [`UnsentCandidate`]s that it does not have, or has with weaker locks.
+    /// Sent to the serving cell. Returns the [`UnsentCandidate`]s that it does not have, or has with weaker Object Lock
+    /// settings.
     #[serde(rename = "Lacking")]
     FilterMissing(Vec<UnsentCandidate>),
     /// Sent to the deposed cell. Returns the input to [`UnsentWriteCall::Store`] for the candidate with this
@@ -51,7 +54,7 @@ pub enum UnsentWriteCall {
         #[serde(rename = "summary")]
         descriptor: Bytes,
     },
-    /// Sent to the serving cell. Returns [`call::ImportReceipt`].
+    /// Sent to the serving cell. Stores the version or message, and returns [`call::ImportReceipt`].
     Store { version: Bytes },
     /// Returns the next kept versions as `(Vec<KeptUnsentVersion>, has_more)`, in the order of their ids.
     List { after: String },
@@ -100,7 +103,8 @@ pub enum SearchCursor {
     /// family and key of the last row that was read.
     #[serde(rename = "All")]
     AllVersions { bucket: String, after: Option<(u8, Bytes)> },
-    /// Continues [`Self::Feed`] after it has encountered changes to the queues with these ids.
+    /// Like [`Self::Feed`], once the search has encountered changes to event queues. `changed_queues` holds the ids of
+    /// those queues.
     FeedWithQueues {
         position: Bytes,
         #[serde(rename = "changed")]
@@ -141,7 +145,8 @@ pub struct CopyFailures {
     /// The first transient error, or the first error if all are permanent.
     #[serde(rename = "first")]
     pub first_error: String,
-    /// Whether a retry would copy none of the writes. Older builds do not report this.
+    /// Whether all failures are permanent, so that a retry would copy none of the writes. Older builds do not report
+    /// this.
     #[serde(default)]
     pub is_permanent: bool,
 }
@@ -153,13 +158,13 @@ impl CopyFailures {
     }
 
     #[must_use]
-    pub fn combine(self, later: Self) -> Self {
-        let count = self.count.saturating_add(later.count);
-        Self { count, ..if self.is_permanent && !later.is_permanent { later } else { self } }
+    pub fn combine(self, later_failures: Self) -> Self {
+        let count = self.count.saturating_add(later_failures.count);
+        Self { count, ..if self.is_permanent && !later_failures.is_permanent { later_failures } else { self } }
     }
 
-    /// Describes the failures to an operator. The operator may abandon the writes only if the description contains
-    /// [`UNCOPYABLE_WRITES_TEXT`].
+    /// Describes the failures to an operator, calling each write a `noun`. The operator may abandon the writes only if
+    /// the description contains [`UNCOPYABLE_WRITES_TEXT`].
     pub fn describe(&self, noun: &str) -> String {
         let outcome = if self.is_permanent { UNCOPYABLE_WRITES_TEXT } else { "could not be copied yet" };
         format!("{} {outcome}; the first is {}", text::format_count(self.count, noun), self.first_error)
@@ -230,7 +235,7 @@ impl UnsentWriteSearch<'_> {
         let clients = (self.deposed_cell, self.serving_cell);
         let copies: Vec<_> =
             missing.into_iter().map(|candidate| copy_candidate(clients, candidate, throttle).boxed()).collect();
-        let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_COPIES).collect().await;
+        let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_WRITE_COPIES).collect().await;
         Ok(outcomes.into_iter().filter_map(Result::err).reduce(CopyFailures::combine))
     }
 }
@@ -247,7 +252,7 @@ async fn copy_candidate(
         let version: Bytes =
             deposed_cell.call(&UnsentWriteCall::Read { descriptor: descriptor.clone() }.into()).await?;
         let receipt = serving_cell.call(&UnsentWriteCall::Store { version: version.clone() }.into()).await?;
-        let read = |blob: Blob, (index, len): (u32, u32)| {
+        let read_chunk = |blob: Blob, (index, len): (u32, u32)| {
             let deposed_cell = &deposed_cell;
             let descriptor = descriptor.clone();
             let version = version.clone();
@@ -263,7 +268,7 @@ async fn copy_candidate(
             }
         };
 
-        transfer::complete_import_from(receipt, (Some(&deposed_cell.cell), &serving_cell), throttle, read).await
+        transfer::complete_import_from(receipt, (Some(&deposed_cell.cell), &serving_cell), throttle, read_chunk).await
     };
 
     attempt.await.map(drop).map_err(|error| CopyFailures::for_write(&name, &error.failure))

@@ -1,13 +1,13 @@
-//! Model-checks every interleaving of one move. The model has one account with two keys, two clients, two routers with
-//! stale tables, two cells, the control plane's directory, and two movers (the controllers that drive the move), which
-//! can crash. It uses the production state machines of the cells and the directory.
+//! Model-checks every interleaving of one move. The model has one account with two object keys, two clients, two
+//! routers with stale routing tables, two cells, the control plane's directory, and two movers (the controllers that
+//! drive the move), which can crash. It uses the production state machines of the cells and the directory.
 //!
 //! Calls may be delayed or lost, and calls around the cutover may be duplicated. Each operation takes effect atomically
 //! between its request and response, so a history is linearizable if every read returns the latest write applied by any
 //! cell.
 
 use bulkhead_model::{ClaimId, Epoch};
-use bulkhead_transfer::{AccountPresence, Move, MoveEvent, MoveStep, PresenceOrder};
+use bulkhead_transfer::{AccountPresence, Move, MoveEvent, MoveStep, PresenceCommand};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ enum Bug {
     EpochCheckedOnlyOnArrival,
     FenceStopsOnlyWrites,
     ActivationBeforeSwitchIsRecorded,
-    TimerLiftsTheFence,
+    TimerRemovesTheFence,
     CopyOverwritesNewerRecords,
     FeedStartsAfterCopy,
 }
@@ -31,7 +31,8 @@ type Data = [u8; KEYS];
 /// A cell and an epoch.
 type Route = (usize, Epoch);
 
-/// The progress of a copy: the number of feed entries and of scanned keys that it has imported.
+/// The progress of a copy: how many change feed entries it has imported, and how many keys from the initial scan of the
+/// source.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Position {
     feed_entries: usize,
@@ -88,12 +89,12 @@ struct State {
     feed: Option<Vec<usize>>,
     position: Position,
     /// The next call of each mover. `None` if the mover has crashed, or will read the directory next.
-    movers: [Option<Call>; 2],
+    next_mover_calls: [Option<Call>; 2],
     replayable_calls: BTreeSet<Call>,
     /// A page in transit.
     page: Option<Page>,
     /// The expected values, given the writes that any cell has applied.
-    expected: Data,
+    expected_data: Data,
     has_digest_mismatch: bool,
 }
 
@@ -101,7 +102,7 @@ struct State {
 enum Action {
     /// A mover reads the directory, or receives the response to its call.
     StepMover(usize),
-    Crash(usize),
+    CrashMover(usize),
     /// A delayed or duplicated call arrives, and its response is lost.
     LateCall(Call),
     /// A mover times out, or an operator cancels the move.
@@ -112,16 +113,16 @@ enum Action {
         is_overtaken: bool,
     },
     /// A client's router sends the client's write to this cell and epoch.
-    Send(usize, Route),
-    Apply(usize),
+    SendWrite(usize, Route),
+    ApplyWrite(usize),
     FenceTimerFires,
 }
 
 struct MoveModel(Option<Bug>);
 
 impl State {
-    fn apply_order(&mut self, cell: usize, apply_order: PresenceOrder) -> Option<()> {
-        self.presences[cell] = self.presences[cell].apply_order(apply_order)?;
+    fn apply_presence_command(&mut self, cell: usize, command: PresenceCommand) -> Option<()> {
+        self.presences[cell] = self.presences[cell].apply_command(command)?;
         Some(())
     }
 
@@ -176,19 +177,22 @@ impl MoveModel {
 
     /// Executes a call, and returns the one that its mover makes next.
     fn execute(&self, state: &mut State, call: Call) -> Option<Call> {
-        let activate = |epoch: Epoch| PresenceOrder::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
+        let activate = |epoch: Epoch| PresenceCommand::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
         match call {
             Call::Prepare(epoch) => state
-                .apply_order(TARGET, PresenceOrder::Prepare { start_epoch: START_EPOCH, kept_copy_epoch: None })
+                .apply_presence_command(
+                    TARGET,
+                    PresenceCommand::Prepare { start_epoch: START_EPOCH, kept_copy_epoch: None },
+                )
                 .map(|()| Call::EnableFeed(epoch)),
             Call::EnableFeed(epoch) => {
                 state.feed.get_or_insert_default();
                 Some(Call::RecordFence(epoch))
             }
             Call::RecordFence(epoch) => state.record_event(epoch, MoveEvent::Fence),
-            Call::Fence(epoch) => {
-                state.apply_order(SOURCE, PresenceOrder::Fence { epoch }).map(|()| Call::GetSourceDigest(epoch))
-            }
+            Call::Fence(epoch) => state
+                .apply_presence_command(SOURCE, PresenceCommand::Fence { epoch })
+                .map(|()| Call::GetSourceDigest(epoch)),
             Call::GetSourceDigest(_) if state.position != state.end_position() => Some(call),
             Call::GetSourceDigest(epoch) => (state.presences[SOURCE] == AccountPresence::Fenced { epoch })
                 .then_some(Call::CompareTargetDigest(epoch, state.data[SOURCE])),
@@ -196,31 +200,33 @@ impl MoveModel {
                 if state.presences[TARGET] != (AccountPresence::Copy { start_epoch: START_EPOCH })
                     || state.data[TARGET] != source_data
                 {
-                    // Record the mismatch only if this mover is current. A stale mover may see any difference, and the
-                    // directory ignores it.
+                    // Record the mismatch only if this mover has seen the current state of the move. A mover with a
+                    // stale state may see any difference, and the directory ignores it.
                     state.has_digest_mismatch |=
                         (state.recorded_move.epoch, &state.recorded_move.step) == (epoch, &MoveStep::Fencing);
                     return None;
                 }
 
                 if self.has_bug(Bug::ActivationBeforeSwitchIsRecorded) {
-                    state.apply_order(TARGET, activate(epoch))?;
+                    state.apply_presence_command(TARGET, activate(epoch))?;
                 }
                 Some(Call::RecordSwitch(epoch))
             }
             Call::RecordSwitch(epoch) => state.record_event(epoch, MoveEvent::Switch),
-            Call::Activate(epoch) => state.apply_order(TARGET, activate(epoch)).map(|()| Call::KeepAsCopy(epoch)),
-            Call::KeepAsCopy(epoch) => {
-                state.apply_order(SOURCE, PresenceOrder::KeepAsCopy { epoch }).map(|()| Call::RecordFinish(epoch))
+            Call::Activate(epoch) => {
+                state.apply_presence_command(TARGET, activate(epoch)).map(|()| Call::KeepAsCopy(epoch))
             }
+            Call::KeepAsCopy(epoch) => state
+                .apply_presence_command(SOURCE, PresenceCommand::KeepAsCopy { epoch })
+                .map(|()| Call::RecordFinish(epoch)),
             Call::RecordFinish(epoch) => state.record_event(epoch, MoveEvent::Finish { pause_ms: None }),
             // The second abort fails the whole move.
             Call::RecordAbort(epoch) => {
                 state.record_event(epoch, MoveEvent::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
             }
-            Call::Resume(epoch) => {
-                state.apply_order(SOURCE, PresenceOrder::Resume { epoch }).map(|()| Call::RecordResumed(epoch))
-            }
+            Call::Resume(epoch) => state
+                .apply_presence_command(SOURCE, PresenceCommand::Resume { epoch })
+                .map(|()| Call::RecordResumed(epoch)),
             Call::RecordResumed(epoch) => state.record_event(epoch, MoveEvent::Resumed),
         }
     }
@@ -239,7 +245,7 @@ impl MoveModel {
         let (WriteState::Admitted(route @ (cell, _)), key) = (state.writes[client], client) else { return None };
         state.writes[client] = WriteState::Unsent;
         if state.serves(route) || self.has_bug(Bug::EpochCheckedOnlyOnArrival) {
-            (state.data[cell][key], state.expected[key], state.writes[client]) = (1, 1, WriteState::Applied(cell));
+            (state.data[cell][key], state.expected_data[key], state.writes[client]) = (1, 1, WriteState::Applied(cell));
             state.feed.iter_mut().filter(|_| cell == SOURCE).for_each(|feed| feed.push(key));
         }
         Some(())
@@ -271,7 +277,7 @@ impl Model for MoveModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let [from, to] = ["c1", "c2"].map(|name| name.parse().expect("a label"));
+        let [from, to] = ["c1", "c2"].map(|name| name.parse().expect("a valid name"));
         vec![State {
             recorded_move: Move::new(from, to, START_EPOCH, None),
             routes: vec![(SOURCE, START_EPOCH)],
@@ -283,34 +289,34 @@ impl Model for MoveModel {
             data: [[0; KEYS]; 2],
             feed: None,
             position: Position::default(),
-            movers: [None; 2],
+            next_mover_calls: [None; 2],
             replayable_calls: BTreeSet::new(),
             page: None,
-            expected: [0; KEYS],
+            expected_data: [0; KEYS],
             has_digest_mismatch: false,
         }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for n in 0..2 {
-            actions.extend([Action::StepMover(n), Action::Crash(n), Action::Apply(n)]);
+            actions.extend([Action::StepMover(n), Action::CrashMover(n), Action::ApplyWrite(n)]);
             let usable_routes =
                 state.routes.iter().filter(|route| state.writes[n] == WriteState::Unsent && state.serves(**route));
-            actions.extend(usable_routes.map(|route| Action::Send(n, *route)));
+            actions.extend(usable_routes.map(|route| Action::SendWrite(n, *route)));
         }
 
         actions.extend(state.replayable_calls.iter().copied().map(Action::LateCall));
         actions.push(Action::Abort);
         actions.extend([true, false].map(|is_overtaken| Action::Import { is_overtaken }));
         actions.extend((state.feed.is_some() || self.has_bug(Bug::FeedStartsAfterCopy)).then_some(Action::Export));
-        actions.extend(self.has_bug(Bug::TimerLiftsTheFence).then_some(Action::FenceTimerFires));
+        actions.extend(self.has_bug(Bug::TimerRemovesTheFence).then_some(Action::FenceTimerFires));
     }
 
     fn next_state(&self, previous_state: &State, action: Action) -> Option<State> {
         let mut state = previous_state.clone();
         match action {
             Action::StepMover(mover) => {
-                let next = match state.movers[mover] {
+                let next = match state.next_mover_calls[mover] {
                     Some(call) => self.execute(&mut state, call),
                     None => state.first_call(),
                 };
@@ -329,9 +335,9 @@ impl Model for MoveModel {
                 };
 
                 state.replayable_calls.extend(next.filter(is_replayable));
-                state.movers[mover] = next;
+                state.next_mover_calls[mover] = next;
             }
-            Action::Crash(mover) => state.movers[mover] = None,
+            Action::CrashMover(mover) => state.next_mover_calls[mover] = None,
             Action::LateCall(call) => drop(self.execute(&mut state, call)),
             Action::Abort => drop(self.execute(&mut state, Call::RecordAbort(previous_state.recorded_move.epoch))),
             Action::Export => state.page = state.export(),
@@ -342,8 +348,8 @@ impl Model for MoveModel {
                 self.import(&mut state, previous_state.page?);
                 state.page = None;
             }
-            Action::Send(client, route) => state.writes[client] = WriteState::Admitted(route),
-            Action::Apply(client) => self.apply_write(&mut state, client)?,
+            Action::SendWrite(client, route) => state.writes[client] = WriteState::Admitted(route),
+            Action::ApplyWrite(client) => self.apply_write(&mut state, client)?,
             Action::FenceTimerFires => {
                 let AccountPresence::Fenced { epoch } = state.presences[SOURCE] else { return None };
                 state.presences[SOURCE] = AccountPresence::Serving { epoch };
@@ -351,7 +357,7 @@ impl Model for MoveModel {
         }
 
         // The movers are interchangeable, so sort them to merge symmetric states.
-        state.movers.sort();
+        state.next_mover_calls.sort();
         (state != *previous_state).then_some(state)
     }
 
@@ -364,7 +370,7 @@ impl Model for MoveModel {
                 state
                     .routes
                     .iter()
-                    .all(|route| !model.serves_read(state, *route) || state.data[route.0] == state.expected)
+                    .all(|route| !model.serves_read(state, *route) || state.data[route.0] == state.expected_data)
             }),
             Property::<Self>::always("a copy that has caught up equals the account", |_, state| {
                 !state.has_digest_mismatch
@@ -372,10 +378,11 @@ impl Model for MoveModel {
             // It is enough to check states without a running mover. Movers may crash at any time, so every state leads
             // to such a state.
             Property::<Self>::always("when faults end, the move ends and one cell serves", |model, state| {
-                state.movers != [None; 2] || {
+                state.next_mover_calls != [None; 2] || {
                     let final_state = model.run_without_faults(state.clone());
-                    let is_served =
-                        |route: &Route| final_state.serves(*route) && final_state.data[route.0] == final_state.expected;
+                    let is_served = |route: &Route| {
+                        final_state.serves(*route) && final_state.data[route.0] == final_state.expected_data
+                    };
                     final_state.recorded_move.is_finished() && final_state.routes.last().is_some_and(is_served)
                 }
             }),
@@ -408,7 +415,7 @@ fn every_injected_bug_violates_a_property() {
         (Bug::EpochCheckedOnlyOnArrival, "every read returns the last write"),
         (Bug::FenceStopsOnlyWrites, "every read returns the last write"),
         (Bug::ActivationBeforeSwitchIsRecorded, "at most one cell takes writes"),
-        (Bug::TimerLiftsTheFence, "at most one cell takes writes"),
+        (Bug::TimerRemovesTheFence, "at most one cell takes writes"),
         (Bug::CopyOverwritesNewerRecords, "a copy that has caught up equals the account"),
         (Bug::FeedStartsAfterCopy, "a copy that has caught up equals the account"),
     ] {

@@ -2,9 +2,9 @@
 //! commands.
 
 use crate::scenario::{
-    bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fill, graynode, growth, listing, load,
-    moves, neighbours, null, overload, partition, powercut, racers, reclaim, rejection, rewind, rounds, runbooks,
-    sickcell, slowclients, warp, wipe,
+    bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fault_rounds, fill, graynode, growth,
+    listing, load, moves, neighbours, null, overload, partition, powercut, racers, reclaim, rejection, rewind,
+    runbooks, sickcell, slowclients, warp, wipe,
 };
 use bulkhead_loadtest::program;
 use clap::{Parser, Subcommand};
@@ -38,11 +38,11 @@ enum Command {
     /// Crash nodes and verify every object
     ///
     /// Crashes happen both at random times and at predefined points in the code.
-    Crash(rounds::RoundOptions),
+    Crash(fault_rounds::RoundOptions),
     /// Partition the network and verify every object (requires root)
     ///
     /// Includes links that fail in only one direction.
-    Partition(rounds::RoundOptions),
+    Partition(fault_rounds::RoundOptions),
     /// Simulate power failures and verify every object
     ///
     /// Data that was not synced to disk is lost or partially written.

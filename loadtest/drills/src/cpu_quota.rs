@@ -1,5 +1,5 @@
-//! Limits the combined CPU time of some processes with a cgroup, so that they run as if on a smaller machine than their
-//! clients. Requires Linux and root.
+//! Limits the combined CPU time of some server processes with a cgroup, so that they run as if on a smaller machine
+//! than their clients. Requires Linux and root.
 
 use anyhow::Context as _;
 use std::{

@@ -1,5 +1,5 @@
-//! An in-memory store that implements as much of S3 as the scenarios need. It can have one defect, to show that the
-//! scenarios pass with a correct store and fail with a defective one.
+//! An in-memory store that implements as much of S3 as the test scenarios need. It can have one defect, to show that
+//! the scenarios pass with a correct store and fail with a defective one.
 
 use bulkhead_loadtest::client::{Credentials, S3Target};
 use bytes::Bytes;
@@ -135,8 +135,8 @@ async fn serve(
 
 fn read(store: &Store, key: &str, defect: Defect, should_inject_defect: bool) -> Option<Object> {
     let versions = store.objects.get(key)?;
-    let versions_back = if defect == Defect::StaleRead && should_inject_defect { 2.min(versions.len()) } else { 1 };
-    let mut object = versions[versions.len() - versions_back].clone();
+    let position_from_end = if defect == Defect::StaleRead && should_inject_defect { 2.min(versions.len()) } else { 1 };
+    let mut object = versions[versions.len() - position_from_end].clone();
     if defect == Defect::CorruptRead && should_inject_defect && !object.bytes.is_empty() {
         let mut bytes = object.bytes.to_vec();
         let middle = bytes.len() / 2;

@@ -9,7 +9,7 @@ pub const LARGE_OBJECT_RESIDENT_BYTES_MAX: u64 = 300 << 20;
 pub const PART_BYTES: u64 = 32 << 20;
 /// The timeout of a request in fault tests. After it, the request's outcome is unknown.
 pub const SCENARIO_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time within which a killed process must release its volume.
+/// Time within which a killed process must stop using its simulated file system, so that it can be unmounted.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a node must reach the fail point (a named place in the code) at which it was configured to crash.
 pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -17,19 +17,20 @@ pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FAULT_DELAY_MAX: Duration = Duration::from_millis(1500);
 /// The longest time that a round of a fault test waits before it restarts killed processes.
 pub const DOWNTIME_MAX: Duration = Duration::from_millis(1500);
-/// The number of log bytes after which a node of a small private cluster (one with `small_logs_and_extents`) takes a
-/// checkpoint and purges its log.
+/// The number of Raft log bytes after which a node of a small private cluster (one with `small_logs_and_extents`) takes
+/// a checkpoint and truncates its log.
 pub const SMALL_CHECKPOINT_LOG_BYTES: u64 = 1 << 20;
 /// Extent size of a small private cluster.
 pub const SMALL_EXTENT_BYTES: u64 = 64 << 20;
 /// Free disk space that a small private cluster needs at its start.
 pub const SMALL_CLUSTER_FREE_BYTES_MIN: u64 = 3 << 30;
 /// The size of each node's disk in tests that fill a disk: the 1 GiB that a node keeps free, plus space for extents.
-pub const SCENARIO_DISK_BYTES: u64 = 2 << 30;
-/// The number of acknowledged writes after which a small private cluster has purged its log, so that a node that was
-/// down must catch up from a checkpoint.
-pub const WRITES_TO_FORCE_LOG_PURGE: u64 = 2500;
-/// The duration of a partition. It is longer than an election plus the timeouts that detect the partition.
+pub const FULL_DISK_TEST_DISK_BYTES: u64 = 2 << 30;
+/// The number of acknowledged writes after which a small private cluster has truncated its Raft log, so that a node
+/// that was down must catch up from a checkpoint.
+pub const WRITES_TO_FORCE_LOG_TRUNCATION: u64 = 2500;
+/// The duration of a network partition. It is longer than a leader election plus the timeouts that detect the
+/// partition.
 pub const PARTITION_DURATION: Duration = Duration::from_secs(20);
 /// The longest pause of writes after a partition that leaves a majority connected. It allows for an election and hedged
 /// requests.
@@ -72,10 +73,10 @@ pub const MACHINE_FREE_BYTES_MIN: u64 = 4 << 30;
 pub const PAUSE_BETWEEN_OPERATIONS: Duration = Duration::from_millis(150);
 /// A cell or disk counts as full after this many consecutive rejections per client, and as recovered after this many
 /// consecutive successful writes.
-pub const CONSECUTIVE_RESULTS_REQUIRED: u32 = 5;
+pub const CONSECUTIVE_WRITES_TO_CONFIRM_STATE: u32 = 5;
 /// Interval between progress messages of slow steps.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of requests that a continuous latency probe records.
+/// The maximum number of requests whose results a group of probe clients records.
 pub const PROBE_SAMPLES_MAX: usize = 1 << 20;
 /// The maximum resident memory of a router or node while thousands of slow clients are connected.
 pub const SLOW_CLIENTS_RESIDENT_BYTES_MAX: u64 = 512 << 20;
@@ -84,12 +85,12 @@ pub const SLOW_CLIENTS_RESIDENT_BYTES_MAX: u64 = 512 << 20;
 pub const OVERLOAD_P99_MS: f64 = 250.0;
 /// The maximum fraction of requests that may wait for a connection in an open-loop run.
 pub const CONNECTION_WAIT_FRACTION_MAX: f64 = 0.01;
-/// The number of consumer processes per queue in the `events` test, and the number of connections per consumer.
+/// The number of consumer processes per message queue in the `events` test, and the number of connections per consumer.
 pub const CONSUMERS_PER_QUEUE: usize = 3;
 pub const CONSUMER_CONNECTIONS: usize = 4;
 /// Time after which the messages of a killed consumer are delivered again.
 pub const CONSUMER_VISIBILITY_TIMEOUT_SECONDS: u32 = 5;
-/// The visibility timeout in benchmarks, long enough that no message is counted twice.
+/// The visibility timeout of queue messages in benchmarks, long enough that no message is counted twice.
 pub const BENCH_VISIBILITY_TIMEOUT_SECONDS: u32 = 600;
 /// Time within which the account move in the `events` test must finish.
 pub const EVENTS_MOVE_TIMEOUT: Duration = Duration::from_secs(10 * 60);

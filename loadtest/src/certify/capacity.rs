@@ -9,7 +9,8 @@ use bulkhead_api::certificate::Threshold;
 use bulkhead_model::api::faults::SimulatedUsage;
 use std::time::Duration;
 
-/// The capacity that is left free in the cell while its limits are tested. Simulated usage fills the rest.
+/// The capacity that is left free in the cell while its limits are tested. Simulated usage, which the cell counts
+/// against its limits although no data is stored, fills the rest.
 const FREE_OBJECTS: u64 = 20;
 const FREE_BYTES: u64 = 200 << 10;
 /// The size of each object; [`FREE_BYTES`] is a multiple of it.

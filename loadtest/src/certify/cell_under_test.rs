@@ -20,7 +20,7 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, Epoch, NodeId,
     api::{
         cell::{NodeStatus, NodeStorage, PlaintextSecretKey, PutAccount, PutLimits},
-        faults::{Fault, FaultPermit, FaultPurpose, LeftoverBucket, SimulatedUsage},
+        faults::{Fault, FaultPermit, FaultPermitPurpose, LeftoverBucket, SimulatedUsage},
     },
 };
 use parking_lot::Mutex;
@@ -33,9 +33,9 @@ use std::{
     time::Duration,
 };
 
-/// The time by which the fault injection permission outlasts the run. The permission expires by itself if this program
-/// cannot revoke it.
-const FAULT_PERMISSION_SLACK_SECONDS: u64 = 600;
+/// The time by which the fault injection permit outlasts the certification run. The permit expires by itself if this
+/// program cannot revoke it.
+const FAULT_PERMIT_SLACK_SECONDS: u64 = 600;
 /// The AWS region with which S3 requests are signed.
 const REGION: &str = "us-east-1";
 
@@ -46,8 +46,8 @@ pub struct Node {
     pub az: Az,
     pub s3_address: SocketAddr,
     pub admin_client: AdminClient,
-    /// The process name for `bulkhead node start`. `None` for a node on another machine, where the node is restarted
-    /// automatically.
+    /// The process name for `bulkhead node start`. It is `None` for a node on another machine, because such a node is
+    /// restarted automatically.
     pub process_name: Option<String>,
 }
 
@@ -117,7 +117,7 @@ impl CellUnderTest {
             .iter()
             .map(|process| anyhow::Ok((process.address("s3")?, process.address("admin")?, Some(process.name.clone()))));
         let addresses = addresses.collect::<anyhow::Result<Vec<_>>>()?;
-        Self::connect(cell, blueprint, addresses, (&token, first_node.tls()?), Some(local_cluster.clone())).await
+        Self::connect(cell, blueprint, addresses, (&token, first_node.tls_client()?), Some(local_cluster.clone())).await
     }
 
     /// Connects to a cell by the addresses of its nodes.
@@ -143,7 +143,7 @@ impl CellUnderTest {
     ) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
         let mut build = None;
-        for (s3, admin, name) in addresses {
+        for (s3, admin, process_name) in addresses {
             let admin = AdminClient::new(admin, bulkhead_model::text::without_bom(token), tls.clone());
             let status = admin.status().await?;
             anyhow::ensure!(status.cell == *cell, "{} is a node of cell {}, not of {cell}", admin.address, status.cell);
@@ -158,17 +158,15 @@ impl CellUnderTest {
 
             let build = build.get_or_insert_with(|| status.build.clone());
             anyhow::ensure!(*build == status.build, "nodes run different builds, {build} and {}", status.build);
-            nodes.push(Node {
-                id: status.node,
-                az: status.az,
-                s3_address: s3,
-                admin_client: admin,
-                process_name: name,
-            });
+            nodes.push(Node { id: status.node, az: status.az, s3_address: s3, admin_client: admin, process_name });
         }
 
-        let expected = blueprint.node_count() as usize;
-        anyhow::ensure!(nodes.len() == expected, "{} nodes are given, but the blueprint has {expected}", nodes.len());
+        let expected_node_count = blueprint.node_count() as usize;
+        anyhow::ensure!(
+            nodes.len() == expected_node_count,
+            "{} nodes are given, but the blueprint has {expected_node_count}",
+            nodes.len()
+        );
         let build = build.context("a cell has nodes")?;
         Ok(Self {
             cell: cell.clone(),
@@ -195,8 +193,8 @@ impl CellUnderTest {
     /// Fails if a node rejects the permission, which it does if the cell holds a tenant's bucket.
     pub async fn allow_faults(&self, duration: Duration) -> anyhow::Result<()> {
         let permit = FaultPermit {
-            purpose: FaultPurpose::Certify,
-            seconds: duration.as_secs() + FAULT_PERMISSION_SLACK_SECONDS,
+            purpose: FaultPermitPurpose::Certify,
+            seconds: duration.as_secs() + FAULT_PERMIT_SLACK_SECONDS,
         };
         for node in &self.nodes {
             let result = node.admin_client.allow_faults(&permit).await;
@@ -210,10 +208,10 @@ impl CellUnderTest {
         Ok(())
     }
 
-    /// Chunks that a node has received since the run began.
-    pub fn chunks_received(&self, node: &NodeStorage) -> u64 {
-        (node.chunks + node.freed_chunks)
-            .saturating_sub(self.baseline_chunks.lock().get(&node.node).copied().unwrap_or(0))
+    /// Returns the number of chunks that a node has received since the run began.
+    pub fn chunks_received(&self, storage: &NodeStorage) -> u64 {
+        (storage.chunks + storage.freed_chunks)
+            .saturating_sub(self.baseline_chunks.lock().get(&storage.node).copied().unwrap_or(0))
     }
 
     /// Removes the faults, simulated usage and accounts that an earlier run has left.
@@ -251,8 +249,9 @@ impl CellUnderTest {
     /// Fails if the cell rejects the account or the bucket.
     pub async fn create_account(&self, name: &str) -> anyhow::Result<TestAccount> {
         let id = self.create_account_with_random_id(name).await?;
-        let test_account =
-            self.set_up_test_account(id, format!("certify-{name}-{}", id.value() - AccountId::FIRST_RESERVED)).await?;
+        let test_account = self
+            .set_up_test_account(id, format!("certify-{name}-{}", id.value() - AccountId::FIRST_RESERVED_FOR_TESTING))
+            .await?;
         self.created_accounts.lock().push(test_account.clone());
         create_first_bucket(&test_account.target, &test_account.bucket).await?;
         Ok(test_account)
@@ -267,22 +266,24 @@ impl CellUnderTest {
             region: REGION.into(),
         };
 
-        let key: AccessKeyId = credentials.access_key_id.parse().context("twenty characters")?;
+        let access_key_id: AccessKeyId = credentials.access_key_id.parse().context("twenty characters")?;
         self.set_limits(id, EffectiveLimits::unlimited().into()).await?;
         let secret_key = PlaintextSecretKey { secret_access_key: credentials.secret_access_key.clone() };
-        self.call_any_node(async |admin| admin.put_key(id, &key, &secret_key).await)
+        self.call_any_node(async |admin| admin.put_key(id, &access_key_id, &secret_key).await)
             .await
             .context("giving an account its key")?;
 
         let addresses: Vec<SocketAddr> = self.nodes.iter().map(|node| node.s3_address).collect();
         let target = Arc::new(S3Target::for_nodes(&addresses, credentials)?.with_tls(self.tls.clone()));
-        Ok(TestAccount { id, access_key_id: key, target, bucket })
+        Ok(TestAccount { id, access_key_id, target, bucket })
     }
 
     async fn create_account_with_random_id(&self, name: &str) -> anyhow::Result<AccountId> {
         let mut last_error = None;
         for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-            let id = AccountId::new(secure_rng().random_range(AccountId::FIRST_RESERVED..AccountId::PROBE.value()))?;
+            let id = AccountId::new(
+                secure_rng().random_range(AccountId::FIRST_RESERVED_FOR_TESTING..AccountId::PROBE.value()),
+            )?;
             if !self.attempted_ids.lock().insert(id) {
                 continue;
             }
@@ -451,7 +452,7 @@ impl CellUnderTest {
         }
     }
 
-    /// Removes the accounts of the run with their buckets and objects.
+    /// Removes the accounts that the run has created, with their buckets and objects.
     async fn remove_test_accounts(&self) -> anyhow::Result<()> {
         let test_accounts: Vec<TestAccount> = self.created_accounts.lock().clone();
         for test_account in &test_accounts {

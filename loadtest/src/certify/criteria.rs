@@ -12,12 +12,12 @@ pub type Stats = BTreeMap<String, u64>;
 const KINDS_WITH_OBJECTIVES: [(RequestKind, &str); 3] =
     [(RequestKind::Put, "put"), (RequestKind::Get, "get"), (RequestKind::List, "list")];
 
-/// Returns the stats of one group of the workload's accounts: overall rates, and latencies for each kind of request.
+/// Returns the stats of one group of accounts in a load phase: overall rates, and latencies for each kind of request.
 pub fn stats_of_group(result: &PhaseResult, group: &str) -> Stats {
     let Some(group_result) = result.groups.get(group) else { return Stats::new() };
     let per_second = |count: u64| (count as f64 / result.seconds.max(f64::MIN_POSITIVE)).round() as u64;
     let mut stats = Stats::from([
-        // Exclude requests that were never sent because the load generator had no suitable key for them.
+        // Exclude writes that were never sent because every key of the account already had a write in progress.
         ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.skipped_no_free_key)),
         ("done_per_second".to_owned(), per_second(group_result.total.succeeded)),
         ("bytes_per_second".to_owned(), per_second(group_result.total.bytes)),
@@ -72,14 +72,14 @@ pub fn no_failures_criterion(phase: Phase, stats: &Stats) -> Criterion {
     Criterion::new(phase, "failed", stats.get("failed").copied().unwrap_or(0), Threshold::AtMost(0))
 }
 
-/// Returns the criterion that no response was wrong, meaning impossible for a correct store.
+/// Returns the criterion that there was no wrong response, that is, none that a correct S3 service could not have sent.
 pub fn no_wrong_responses_criterion(phase: Phase, count: usize) -> Criterion {
     Criterion::new(phase, "wrong_answers", count as u64, Threshold::AtMost(0))
 }
 
-/// Returns the milliseconds from the start of phase `phase_index` until the objectives were met for the rest of the
-/// phase, rounded up to whole ticks (sampling intervals). If they were never met, returns the phase's duration plus
-/// one.
+/// Returns the milliseconds from the start of phase `phase_index` until the latency objectives were met for the rest of
+/// the phase, rounded up to whole ticks (sampling intervals). If the last tick still misses them, returns the phase's
+/// duration plus one millisecond.
 pub fn recovery_time_ms(blueprint: &Blueprint, report: &LoadReport, phase_index: usize) -> u64 {
     let slo = &blueprint.slo;
     let max_p99_ms = slo.put_p99_ms.max(slo.get_p99_ms).max(slo.list_p99_ms) as f64;

@@ -22,7 +22,7 @@ use bulkhead_model::{
 use std::sync::Arc;
 
 const STAT_PREFIX: &str = "disk_loss_";
-/// The load during the repair, as a share of the declared rate.
+/// The load during the repair, as a fraction of the request rate that the blueprint declares.
 const DECLARED_RATE_FRACTION: f64 = 0.5;
 /// Repair must copy at least this percentage of the chunks that were just written to the disk. It is below 100, because
 /// retried uploads leave unreferenced chunks that need no repair.
@@ -55,14 +55,15 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
     tested_cell.wait_until_healthy().await?;
     let disks_before = node.admin_client.storage_report().await?.disks;
 
-    // A node prefers its own copy, so reading through this node checks the repaired chunks.
+    // A node reads its own copy of a chunk if it has one, so reading through this node checks the repaired chunks.
     let test_account = tested_cell.create_account("disk-loss").await?;
     let account = LoadAccount {
         target: Arc::new(test_account.target.with_address(node.s3_address)),
         bucket: test_account.bucket,
     };
     let test_data_engine =
-        LoadEngine::prepare(workloads::disk_loss_data(&tested_cell.blueprint, run.profile), vec![account], 7).await?;
+        LoadEngine::prepare(workloads::for_disk_loss_test(&tested_cell.blueprint, run.profile), vec![account], 7)
+            .await?;
     let disks_after = node.admin_client.storage_report().await?.disks;
     let (disk, new_chunks) = choose_disk(&disks_before, &disks_after).context("the node reports no disks")?;
     if lacks_spare_disk(tested_cell).await? {
@@ -99,17 +100,17 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
 }
 
 /// Whether the test would need a spare disk that the node does not have: the lost disk may hold erasure-coded shards
-/// that no other disk of the node can take. If a node has only one disk, the fault only empties that disk, so no spare
-/// is needed.
+/// that no other disk of the node can take. If a node has only one disk, the injected fault erases that disk but leaves
+/// it usable, so no spare is needed.
 async fn lacks_spare_disk(tested_cell: &CellUnderTest) -> anyhow::Result<bool> {
     let blueprint = &tested_cell.blueprint;
     if blueprint.data_disk_count() == 1 || blueprint.data_disk_count() > blueprint.disks_per_node_min() {
         return Ok(false);
     }
     let coding_stats = tested_cell.erasure_coding_stats().await?;
-    let pending_bytes =
+    let bytes_to_be_coded =
         workloads::erasure_config_if_coded_during_run(blueprint).map_or(0, |_| coding_stats.awaiting_coding_bytes);
-    Ok(pending_bytes + coding_stats.copies_and_shards_bytes + coding_stats.shards_only_bytes > 0)
+    Ok(bytes_to_be_coded + coding_stats.copies_and_shards_bytes + coding_stats.shards_only_bytes > 0)
 }
 
 fn record_repair_results(

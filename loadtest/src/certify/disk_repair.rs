@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use bulkhead_model::api::faults::Fault;
 use std::{cell::Cell, time::Duration};
 
-/// Repair has failed if it makes no copy for this long.
+/// Repair has failed if it copies no chunk for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for full redundancy.
 pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -32,21 +32,21 @@ impl DiskRepairStats {
 }
 
 impl CellUnderTest {
-    /// Fails a disk, and runs the load of `engine` at `scale` until the disk's chunks are repaired. [`Fault::ClearAll`]
-    /// brings the disk back.
+    /// Fails a disk, and runs the load of `engine`, with its rate multiplied by `scale`, until the disk's chunks are
+    /// repaired. [`Fault::ClearAll`] brings the disk back.
     ///
     /// # Errors
     /// Fails if the node rejects the fault, or the repair does not finish.
     pub async fn fail_disk_and_measure_repair(
         &self,
         node: &Node,
-        path: &str,
+        disk_path: &str,
         engine: &LoadEngine,
         scale: f64,
     ) -> anyhow::Result<DiskRepairStats> {
         let (chunks_before, bytes_before) = self.repair_totals().await?;
         let started_at = clock::now();
-        self.inject_fault(node, &Fault::LoseDisk { path: path.into() }).await?;
+        self.inject_fault(node, &Fault::LoseDisk { path: disk_path.into() }).await?;
 
         let load_phases = [LoadPhase::new("disk_loss", REPAIR_TIMEOUT, scale)];
         let is_repair_finished = Cell::new(false);
@@ -64,7 +64,7 @@ impl CellUnderTest {
         });
 
         let (elapsed, (chunks, bytes)) =
-            repair_result.with_context(|| format!("repairing disk {path} of node {}", node.id))?;
+            repair_result.with_context(|| format!("repairing disk {disk_path} of node {}", node.id))?;
         let chunks = chunks.saturating_sub(chunks_before);
         let bytes = bytes.saturating_sub(bytes_before);
         Ok(DiskRepairStats { chunks, bytes, elapsed, load_report: load_report? })
@@ -113,7 +113,7 @@ impl CellUnderTest {
         Ok(())
     }
 
-    /// Returns a node that is missing copies, or has not counted them yet.
+    /// Returns a node that is missing copies of chunks, or has not yet counted how many it is missing.
     async fn find_node_missing_copies(&self) -> anyhow::Result<Option<&Node>> {
         for node in &self.nodes {
             if node.admin_client.status().await?.missing_copies != Some(0) {

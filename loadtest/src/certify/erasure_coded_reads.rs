@@ -4,8 +4,8 @@
 //! an unknown phase. It runs last because the disk loss test must come first: once shards exist, a node without a spare
 //! disk cannot recover from a lost disk.
 //!
-//! The test does not wait the hours that it takes for the replicated copies to be freed. Nodes read from shards as soon
-//! as a blob is coded, and the number of reconstructed chunks confirms that they did.
+//! The test does not wait for a blob's replicas to be freed after coding, which takes hours. Nodes read from shards as
+//! soon as a blob is coded, and the number of reconstructed chunks confirms that they did.
 
 use super::{
     cell_under_test::Node,
@@ -13,7 +13,7 @@ use super::{
     run::CertificationRun,
     trace::PhaseTrace,
 };
-use crate::driver::WindowStats;
+use crate::closed_loop::WindowStats;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{
     Blueprint,
@@ -25,22 +25,22 @@ use futures::future::try_join_all;
 
 const RECONSTRUCTIONS_METRIC: &str = "bulkhead_chunk_reconstructions_total";
 const SAMPLE_OBJECTS_MIN: u64 = 16;
-/// The total size of the test objects (the sample) is at most what the cell transfers in this many seconds at its
-/// declared rate.
+/// The total size of the test objects (the sample) is at most what the cell transfers in this many seconds at the rate
+/// that its blueprint declares.
 const SAMPLE_TRANSFER_SECONDS_MAX: u64 = 600;
 
 /// Runs the test if the blueprint uses erasure coding, and adds stats and criteria whose names start with `coded_`.
 pub async fn run(run: &CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let tested_cell = run.tested_cell;
     let blueprint = &run.tested_cell.blueprint;
-    let Some(erasure) = blueprint.erasure() else { return Ok(()) };
+    let Some(erasure) = blueprint.erasure_config() else { return Ok(()) };
     tested_cell.wait_until_healthy().await?;
 
     let size = erasure.blob_bytes_min.max(blueprint.sizes.chunk_bytes.into());
     let usage = tested_cell.leader().await?.admin_client.status().await?.usage;
     let capacity = &blueprint.capacity;
 
-    // The sample needs capacity for both its copies and its shards.
+    // The sample needs capacity for both its replicas and its shards.
     let objects_that_fit =
         (capacity.bytes.saturating_sub(usage.bytes) / size).min(capacity.objects.saturating_sub(usage.objects));
     let count =
@@ -85,14 +85,14 @@ async fn count_reconstructions(nodes: &[Node]) -> anyhow::Result<u64> {
         .sum())
 }
 
-/// Records the read results, and requires the read rate to reach the part of the blueprint's bytes per second that GETs
-/// account for. `503 SlowDown` is allowed, because the clients saturate the cell.
+/// Records the read results, and requires a minimum read rate: the blueprint's bytes per second, multiplied by the
+/// share of GETs among its GETs and PUTs. `503 SlowDown` is allowed, because the clients saturate the cell.
 fn record_read_results(blueprint: &Blueprint, reads: &WindowStats, trace: &mut PhaseTrace) {
     let capacity = &blueprint.capacity;
     let get_share = capacity.gets_per_second as f64 / (capacity.gets_per_second + capacity.puts_per_second) as f64;
-    let declared_rate = (capacity.bytes_per_second as f64 * get_share) as u64;
+    let required_rate = (capacity.bytes_per_second as f64 * get_share) as u64;
     let rate = (reads.bytes as f64 / reads.seconds) as u64;
-    trace.add_stat_and_criterion("coded_read_bytes_per_second", rate, Threshold::AtLeast(declared_rate));
+    trace.add_stat_and_criterion("coded_read_bytes_per_second", rate, Threshold::AtLeast(required_rate));
     trace.stats.insert("coded_get_p99_us".into(), reads.latency.quantile_micros(0.99));
 
     let failed_reads =
@@ -105,7 +105,7 @@ fn record_read_results(blueprint: &Blueprint, reads: &WindowStats, trace: &mut P
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::WRONG_BYTES_ERROR;
+    use crate::closed_loop::WRONG_BYTES_ERROR;
 
     #[test]
     fn slow_failed_or_wrong_reads_of_coded_data_fail_certification() {

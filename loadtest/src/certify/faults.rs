@@ -28,7 +28,7 @@ use std::{
 
 /// The load runs this long before a node is killed, so that requests are in flight.
 const KILL_DELAY: Duration = Duration::from_millis(200);
-/// How long requests may be disturbed for each follower that is killed. The loss of the leader requires an election,
+/// How long requests may fail or be slow for each follower that is killed. The loss of the leader requires an election,
 /// and has its own limit in the blueprint.
 const DISRUPTION_PER_KILLED_FOLLOWER: Duration = Duration::from_millis(300);
 /// A slow leader hands over leadership within this time. Some requests are rejected during the handover.
@@ -38,8 +38,8 @@ const FLUSH_DELAY: Duration = Duration::from_millis(100);
 /// The longest time for a lost AZ's nodes to rejoin, in milliseconds.
 const REJOIN_MS_MAX: u64 = 60_000;
 
-/// Kills all nodes of one AZ at once. The quick profile chooses an AZ without the leader, because [`leader_loss`] tests
-/// the loss of the leader. The full profile kills the leader's AZ.
+/// Kills all nodes of one AZ at once. The quick certification profile chooses an AZ without the leader, because
+/// [`leader_loss`] tests the loss of the leader. The full profile kills the leader's AZ.
 pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.tested_cell.leader().await?;
     let kills_leader = run.profile == CertificationProfile::Full;
@@ -94,9 +94,9 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 
     let rejoin_started_at = clock::now();
     try_join_all(lost_nodes.iter().map(|node| run.tested_cell.restart_and_catch_up(node))).await?;
-    let elapsed_ms = u64::try_from((clock::now() - rejoin_started_at).as_millis()).unwrap_or(u64::MAX);
+    let rejoin_ms = u64::try_from((clock::now() - rejoin_started_at).as_millis()).unwrap_or(u64::MAX);
     run.record_event(trace, format!("AZ {} is back", node_in_lost_az.az));
-    trace.add_stat_and_criterion("rejoin_ms", elapsed_ms, Threshold::AtMost(REJOIN_MS_MAX));
+    trace.add_stat_and_criterion("rejoin_ms", rejoin_ms, Threshold::AtMost(REJOIN_MS_MAX));
     Ok(())
 }
 
@@ -155,12 +155,12 @@ async fn measure_write_gap(target: &Arc<S3Target>, bucket: &str, killed_at: Inst
     let deadline = killed_at + WRITE_PROBE_DURATION_MAX;
     let mut last_ack_at = killed_at;
     let mut longest_gap = Duration::ZERO;
-    let mut version = 0_u64;
+    let mut content_version = 0_u64;
     let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(WRITE_PROBE_TIMEOUT);
 
     loop {
-        version += 1;
-        let put = PutRequest::with_generated_content(bucket, "probe", version, 64);
+        content_version += 1;
+        let put = PutRequest::with_generated_content(bucket, "probe", content_version, 64);
         let is_acknowledged = matches!(session.put(&put).await, Outcome::Ok(_));
         let now = clock::now();
         if is_acknowledged {

@@ -1,6 +1,6 @@
-//! The isolation phase of a certification. It measures quiet (well-behaved) accounts while a noisy account sends ten
-//! times its limit. The full profile also measures them while an account without a limit sends more than the cell can
-//! serve.
+//! The isolation phase of a certification. It measures quiet (well-behaved) accounts while a noisy account sends
+//! requests at ten times its rate limit. The full profile also measures them while an account without a limit sends
+//! more than the cell can serve.
 
 use super::{
     criteria::{self, Stats},
@@ -17,8 +17,8 @@ use bulkhead_model::{
 };
 use std::time::Duration;
 
-/// A noisy account may exceed its rate by this many seconds' worth of requests. This allows for its burst allowance,
-/// and for nodes that borrow the unused part of its limit from other nodes.
+/// A noisy account may exceed its rate limit by this many seconds' worth of requests. This allows for bursts, and for
+/// nodes that borrow the unused part of the limit from other nodes.
 const BURST_SECONDS: f64 = 2.0;
 /// The share of the quiet accounts' requests that may be rejected while another account overloads the cell.
 const QUIET_REJECTED_PERCENT_MAX: f64 = 1.0;
@@ -28,11 +28,11 @@ const NOISY_GROUP: &str = "noisy";
 /// Loads the quiet accounts alone for half of the time, and then together with the noisy account. The full profile adds
 /// an account without a limit.
 pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let (workload, limit) = workloads::noisy_neighbour(&run.tested_cell.blueprint);
+    let (workload, rate_limit) = workloads::noisy_neighbour(&run.tested_cell.blueprint);
     let (engine, accounts) = prepare_engine(run.tested_cell, workload, &run.schedule, 3).await?;
     let noisy_account = accounts.last().context("the noisy one is the last")?;
     run.tested_cell
-        .set_limits(noisy_account.id, AccountLimits { write_requests: Some(limit), ..AccountLimits::default() })
+        .set_limits(noisy_account.id, AccountLimits { write_requests: Some(rate_limit), ..AccountLimits::default() })
         .await?;
 
     let duration = run.phase_duration(Phase::Isolation) / 2;
@@ -45,7 +45,7 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     let noise_started_ms = started_ms + u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     trace.events.push(super::trace::TraceEvent {
         at_ms: noise_started_ms,
-        description: format!("an account with a limit of {limit} writes/s sends ten times as many"),
+        description: format!("an account with a limit of {rate_limit} writes/s sends ten times as many"),
     });
 
     let [baseline_result, noisy_phase_result] = report.phases.as_slice() else {
@@ -59,7 +59,7 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     trace.criteria.extend(isolation_criteria(
         &run.tested_cell.blueprint,
         [&baseline, &with_noise, &noisy_stats],
-        limit,
+        rate_limit,
         seconds,
     ));
 
@@ -74,8 +74,8 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     Ok(())
 }
 
-/// Overloads the cell with an account that has no limit, so that only the fair queue protects the others. Returns the
-/// number of wrong responses.
+/// Overloads the cell with an account that has no rate limit, so that only the cell's fair queueing protects the other
+/// accounts. Returns the number of wrong responses.
 async fn overload_without_limit(
     run: &mut CertificationRun<'_>,
     trace: &mut PhaseTrace,
@@ -111,25 +111,26 @@ fn quiet_account_criteria(quiet_stats: &Stats, seconds: f64) -> [Criterion; 2] {
     [at_most("refused", maximum as u64), at_most("failed", 0)]
 }
 
-/// Returns criteria for two conditions. The quiet accounts' p99 latency must either meet the objective or exceed its
-/// baseline by no more than the blueprint allows. The noisy account must not be served above its rate limit.
+/// Returns criteria for two conditions. The quiet accounts' p99 latency must either meet the objective, or exceed their
+/// latency without the noisy account (the baseline) by no more than the blueprint allows. The noisy account must not be
+/// served above its rate limit.
 fn isolation_criteria(
     blueprint: &Blueprint,
     [baseline, with_noise, noisy]: [&Stats; 3],
-    limit: u64,
+    rate_limit: u64,
     seconds: f64,
 ) -> Vec<Criterion> {
     let slo = &blueprint.slo;
-    let percent = blueprint.certification.neighbour_latency_percent;
+    let baseline_percent_max = blueprint.certification.neighbour_latency_percent;
     let mut criteria = vec![criteria::no_failures_criterion(Phase::Isolation, with_noise)];
     for (name, objective) in [("put_p99_us", slo.put_p99_ms), ("get_p99_us", slo.get_p99_ms)] {
         let (Some(before), Some(after)) = (baseline.get(name), with_noise.get(name)) else { continue };
-        let maximum = (before * percent / 100).max(objective * 1_000);
+        let maximum = (before * baseline_percent_max / 100).max(objective * 1_000);
         criteria.push(Criterion::new(Phase::Isolation, format!("quiet_{name}"), *after, Threshold::AtMost(maximum)));
     }
 
     let done_per_second = noisy.get("done_per_second").copied().unwrap_or(0);
-    let maximum = (limit as f64 * (seconds + BURST_SECONDS) / seconds) as u64;
+    let maximum = (rate_limit as f64 * (seconds + BURST_SECONDS) / seconds) as u64;
     criteria.push(Criterion::new(
         Phase::Isolation,
         "noisy_done_per_second",
@@ -166,9 +167,9 @@ mod tests {
         let stats =
             |pairs: &[(&str, u64)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect::<Stats>();
         let baseline = stats(&[("put_p99_us", 5_000)]);
-        let failed_criteria = |with_noise: u64, noisy: u64| {
-            let with_noise = stats(&[("put_p99_us", with_noise)]);
-            let noisy = stats(&[("done_per_second", noisy)]);
+        let failed_criteria = |quiet_p99_us: u64, noisy_per_second: u64| {
+            let with_noise = stats(&[("put_p99_us", quiet_p99_us)]);
+            let noisy = stats(&[("done_per_second", noisy_per_second)]);
             let criteria = isolation_criteria(&blueprint, [&baseline, &with_noise, &noisy], 15, 2.0);
             criteria
                 .iter()

@@ -4,13 +4,13 @@ use super::cell_under_test::{CellUnderTest, Node};
 use crate::{
     client::{PayloadSigning, RawRequest, Session},
     clock,
-    driver::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
-    limits::{ACCOUNT_FILL_CONNECTIONS, AVAILABILITY_TIMEOUT, POLL_INTERVAL, RESPONSE_BYTES_MAX},
+    closed_loop::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
+    limits::{AVAILABILITY_TIMEOUT, FILL_AND_VERIFY_CONNECTIONS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
     load::LoadAccount,
     workload::ObjectContent,
 };
 use anyhow::Context as _;
-use bulkhead_model::{api::cell::CodingStats, text};
+use bulkhead_model::{api::cell::ErasureCodingStats, text};
 use futures::future::try_join_all;
 use http::Method;
 use std::{
@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// The longest wait for the objects to be coded.
+/// The longest wait for the objects to be erasure-coded.
 pub(super) const CODING_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 /// Coding has failed if it makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The error of a read that was rejected because of overload.
 pub const SLOW_DOWN_ERROR: &str = "503 SlowDown";
 
-/// Objects of equal size in an account of their own.
+/// Objects of equal size, stored in an account that is used for nothing else.
 #[derive(Clone)]
 pub struct LargeObjects {
     account: LoadAccount,
@@ -110,10 +110,11 @@ impl LargeObjects {
         Ok(())
     }
 
-    /// Reads and verifies objects through `nodes` as fast as possible, with `clients` concurrent clients.
-    pub async fn read_at_full_speed(&self, nodes: &[Node], clients: usize, window: Duration) -> WindowStats {
-        let reader = |node: &Node| Reader { objects: self.clone(), session: self.session(node) };
-        let readers = nodes.iter().cycle().take(clients).map(reader).collect();
+    /// Reads and verifies objects through `nodes` as fast as possible, with `client_count` concurrent clients, and
+    /// measures them for `window`.
+    pub async fn read_at_full_speed(&self, nodes: &[Node], client_count: usize, window: Duration) -> WindowStats {
+        let reader = |node: &Node| Reader { objects: self.clone(), session: self.new_session(node) };
+        let readers = nodes.iter().cycle().take(client_count).map(reader).collect();
         run_closed_loop(readers, RunTiming { ramp_up: window / 4, measuring_window: window }, || ()).await
     }
 
@@ -125,7 +126,7 @@ impl LargeObjects {
     /// Waits until each of `nodes` serves reads, for example after an election.
     pub async fn wait_until_readable(&self, nodes: &[Node]) -> anyhow::Result<()> {
         for node in nodes {
-            self.verify_one(&mut self.session(node), &object_key(0)).await?;
+            self.verify_one(&mut self.new_session(node), &object_key(0)).await?;
         }
         Ok(())
     }
@@ -145,9 +146,9 @@ impl LargeObjects {
     ) -> anyhow::Result<()> {
         let action = &action;
         let workers =
-            (0..u64::from(ACCOUNT_FILL_CONNECTIONS)).zip(nodes.iter().cycle()).map(|(first, node)| async move {
-                let mut session = self.session(node);
-                for number in (first..self.count).step_by(ACCOUNT_FILL_CONNECTIONS as usize) {
+            (0..u64::from(FILL_AND_VERIFY_CONNECTIONS)).zip(nodes.iter().cycle()).map(|(first, node)| async move {
+                let mut session = self.new_session(node);
+                for number in (first..self.count).step_by(FILL_AND_VERIFY_CONNECTIONS as usize) {
                     action(&mut session, &object_key(number)).await?;
                 }
                 anyhow::Ok(())
@@ -156,7 +157,7 @@ impl LargeObjects {
         try_join_all(workers).await.map(drop)
     }
 
-    fn session(&self, node: &Node) -> Session {
+    fn new_session(&self, node: &Node) -> Session {
         Session::new(Arc::new(self.account.target.with_address(node.s3_address)), PayloadSigning::Unsigned)
     }
 
@@ -190,7 +191,7 @@ impl LoadWorker for Reader {
 
 impl CellUnderTest {
     /// Returns the progress of erasure coding in the whole cell.
-    pub async fn erasure_coding_stats(&self) -> anyhow::Result<CodingStats> {
+    pub async fn erasure_coding_stats(&self) -> anyhow::Result<ErasureCodingStats> {
         self.leader()
             .await?
             .admin_client

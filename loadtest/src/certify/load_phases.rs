@@ -17,9 +17,9 @@ use bulkhead_api::certificate::Threshold;
 use bulkhead_model::certification::{CertificationProfile, Phase};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The load of the warm-up, as a share of the declared rate.
+/// The load of the warm-up, as a fraction of the declared rate, which is the request rate that the blueprint declares.
 const WARM_UP_SHARE: f64 = 0.5;
-/// The maximum number of steps in a ramp.
+/// The maximum number of steps in which the ramp phase raises the load.
 const RAMP_STEPS_MAX: u32 = 16;
 const QUICK_RAMP_STEPS_MAX: u32 = 5;
 const RAMP_STEP_FACTOR: f64 = 1.25;
@@ -30,10 +30,10 @@ const CHURN_KEYS: u32 = 200;
 /// its queue does not drain, and keeps the queue short from then on.
 const OVERLOAD_P99_US_MAX: u64 = 2_000_000;
 /// The minimum number of connections for each account in an overload. At higher rates, the number is the requests per
-/// second times [`ASSUMED_REQUEST_SECONDS`]. With fewer connections, requests would wait in the load generator and not
+/// second times [`ASSUMED_LATENCY_SECONDS`]. With fewer connections, requests would wait in the load generator and not
 /// in the cell.
 const OVERLOAD_CONNECTIONS_MIN: u16 = 128;
-const ASSUMED_REQUEST_SECONDS: f64 = 0.25;
+const ASSUMED_LATENCY_SECONDS: f64 = 0.25;
 /// The name of the workload group whose stats are evaluated.
 pub const TENANTS_GROUP: &str = "tenants";
 
@@ -41,7 +41,7 @@ fn first_phase(phases: &[PhaseResult]) -> anyhow::Result<&PhaseResult> {
     phases.first().context("a run has the stretches it was asked for")
 }
 
-/// Warms up connections and caches with a low load, and checks that the accounts were filled.
+/// Warms up connections and caches with a low load, and checks that the cell holds the test accounts' initial objects.
 pub async fn warm_up(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let report =
         run.run_main_load(trace, run.declared_rate() * WARM_UP_SHARE, run.phase_duration(Phase::WarmUp)).await?;
@@ -125,21 +125,21 @@ pub async fn steady_load(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace)
     Ok(())
 }
 
-/// Returns the number of missing and damaged chunk copies, after waiting for the last copy of recent writes to arrive.
+/// Returns the number of missing and damaged chunk copies, after waiting until recent writes have all three copies.
 /// Each AZ holds every chunk once, so an AZ with fewer chunks than the others has lost some, even if its nodes do not
 /// report them.
 async fn count_missing_copies(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
     let mut missing = 0;
     clock::wait_until(ALL_COPIES_WRITTEN_TIMEOUT, async || {
-        let Ok(nodes) = run.tested_cell.storage_reports().await else { return false };
+        let Ok(storage_reports) = run.tested_cell.storage_reports().await else { return false };
         let mut chunks_by_az = BTreeMap::new();
-        for node in &nodes {
+        for node in &storage_reports {
             *chunks_by_az.entry(&node.az).or_insert(0) += run.tested_cell.chunks_received(node);
         }
 
         let max_chunks = chunks_by_az.values().copied().max().unwrap_or(0);
         let missing_by_az_comparison = chunks_by_az.values().map(|chunks| max_chunks - chunks).sum();
-        let reported_missing = nodes.iter().map(|node| node.missing_copies + node.corrupt_chunks).sum();
+        let reported_missing = storage_reports.iter().map(|node| node.missing_copies + node.corrupt_chunks).sum();
         missing = u64::max(missing_by_az_comparison, reported_missing);
         missing == 0
     })
@@ -148,8 +148,8 @@ async fn count_missing_copies(run: &CertificationRun<'_>) -> anyhow::Result<u64>
     run.tested_cell.storage_reports().await.map(|_| missing)
 }
 
-/// Overloads the cell by the blueprint's factor, then at once lowers the load below the declared one and measures the
-/// recovery.
+/// Overloads the cell by the blueprint's `overload_percent`, then abruptly lowers the load below the declared rate, and
+/// measures how long the cell takes to recover.
 pub async fn overload(
     run: &mut CertificationRun<'_>,
     trace: &mut PhaseTrace,
@@ -164,7 +164,7 @@ pub async fn overload(
         LoadPhase::new(phase.name(), duration, run.scale_for_rate(per_second))
     };
     let offered_rate = run.max_sustained_rate.max(declared_rate) * percent(certification.overload_percent);
-    let connections = (offered_rate * ASSUMED_REQUEST_SECONDS / f64::from(workloads::ACCOUNT_COUNT)) as u16;
+    let connections = (offered_rate * ASSUMED_LATENCY_SECONDS / f64::from(workloads::ACCOUNT_COUNT)) as u16;
     let load_phases = [
         load_phase(Phase::Overload, overload_duration, offered_rate),
         load_phase(Phase::Recovery, recovery_duration, declared_rate * percent(certification.recovery_percent)),
@@ -211,9 +211,9 @@ pub async fn overload(
     require_no_wrong_responses(trace, &report);
 
     recovery_trace.stats = criteria::stats_of_group(recovery_result, TENANTS_GROUP);
-    let measured = criteria::recovery_time_ms(&run.tested_cell.blueprint, &report, 1);
+    let recovery_ms = criteria::recovery_time_ms(&run.tested_cell.blueprint, &report, 1);
     let max_recovery_ms = (certification.recovery_seconds * 1_000).min(recovery_trace.duration_ms);
-    recovery_trace.add_stat_and_criterion("recovered_after_ms", measured, Threshold::AtMost(max_recovery_ms));
+    recovery_trace.add_stat_and_criterion("recovered_after_ms", recovery_ms, Threshold::AtMost(max_recovery_ms));
     recovery_trace.criteria.push(criteria::no_failures_criterion(Phase::Recovery, &recovery_trace.stats));
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! `certify`: tests whether a cell delivers the capacity that its blueprint declares, before the cell accepts tenants.
 //!
-//! The phases run on the cell and produce stats and a trace. The stats are evaluated against criteria and go into the
-//! signed certificate. The trace is the source of the HTML report.
+//! The test consists of phases, such as steady load or the loss of an AZ. Each produces stats and a trace, which is a
+//! detailed record of its measurements and events. The stats are evaluated against criteria and go into the signed
+//! certificate. The trace is the source of the HTML report.
 //!
 //! The blueprint contains the objectives. The certificate contains the measured stats, whether or not they meet the
 //! objectives.
@@ -66,9 +67,11 @@ pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
     let total_ms: u64 = Phase::ALL.into_iter().map(|phase| schedule.duration_ms(phase)).sum();
     let repair_timeout =
         if args.profile() == CertificationProfile::Full { disk_repair::REPAIR_TIMEOUT } else { Duration::ZERO };
-    let coding_timeout = tested_cell.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
+    let coding_timeout =
+        tested_cell.blueprint.erasure_config().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
 
-    // The time limit of the fill counts three times, because its objects are written, listed and finally deleted.
+    // The time limit for filling the cell with objects counts three times, because the objects are written, listed and
+    // finally deleted.
     tested_cell
         .allow_faults(
             Duration::from_millis(total_ms * 2) + args.fill_time_limit() * 3 + repair_timeout + coding_timeout,
@@ -113,7 +116,7 @@ async fn run_phases(args: &CertifyArgs, tested_cell: &CellUnderTest) -> anyhow::
     run.fill_time_limit = args.fill_time_limit();
     run.run_phases().await?;
 
-    let mut phases = run.phases;
+    let mut phases = run.phase_traces;
     args.compare_with_reference(tested_cell, &mut phases).await?;
     Ok(phases)
 }

@@ -193,7 +193,7 @@ impl CertifyArgs {
         }
     }
 
-    /// Compares the stats with those of the reference, if one is given.
+    /// Compares the stats with those of the reference certificate and the reference cell, if they are given.
     ///
     /// # Errors
     /// Fails if the certificate cannot be read, or the reference cell cannot be measured.

@@ -1,5 +1,5 @@
 //! Fills the cell with real objects, and checks that the full cell is not slower. This runs only for the first cell
-//! with a given blueprint and build.
+//! that is certified with a given blueprint and build.
 //!
 //! [`super::capacity`] fills the cell with simulated usage to test which requests a full cell rejects. Simulated usage
 //! stores no data, so it cannot show how real objects affect performance.
@@ -10,7 +10,7 @@ use super::{
 use crate::{
     client::{ListQuery, Outcome, PayloadSigning, Session},
     clock,
-    driver::{join_tasks, spawn_for_each},
+    closed_loop::{join_tasks, spawn_for_each},
     limits::CELL_FILL_CONNECTIONS,
     load::LoadReport,
     workload::ObjectContent,
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 /// The object size. It is small enough for objects to be stored inline in the index, of which every node holds a
 /// complete copy.
 const OBJECT_BYTES: u64 = 1 << 10;
-/// The percentage of the free capacity to fill. The rest is for the loads that run in the full cell.
+/// The percentage of the free capacity to fill. The rest is left for the requests that are sent after the fill.
 const FILL_PERCENT: u64 = 99;
 /// The number of objects that are read back and compared.
 const SAMPLE_OBJECTS: u64 = 1_000;
@@ -37,8 +37,8 @@ struct FillResult {
     writes_per_second: Vec<u64>,
 }
 
-/// Writes objects until the declared capacity or the time limit is reached. Then lists them, reads a sample, and runs
-/// the declared load on the full cell.
+/// Writes objects until the blueprint's capacity or the time limit is reached. Then lists them, reads a sample, and
+/// runs the load that the blueprint declares on the full cell.
 pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let time_limit = run.fill_time_limit;
     let account = run.tested_cell.create_account("filling").await?;
@@ -130,7 +130,8 @@ impl Writer {
     }
 }
 
-/// An odd number with irregular bits. It scatters the keys, as if they came from many clients.
+/// A multiplicative hash constant. It scatters consecutive numbers over the key space, as if the keys came from many
+/// clients.
 const KEY_HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 fn key_and_content(number: u64) -> (String, ObjectContent) {

@@ -1,5 +1,5 @@
-//! Compares a cell with a reference of the same blueprint: either the stats of a certificate, or another cell that is
-//! measured alternately.
+//! Compares a cell with a reference that has the same blueprint. The reference is either an earlier certificate or
+//! another running cell.
 //!
 //! If the reference cell still exists, it is more accurate to measure the two cells alternately (tested, reference,
 //! reference, tested). Two certificates come from different times, and the state of the machine may have changed in

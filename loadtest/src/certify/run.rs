@@ -1,4 +1,5 @@
-//! Runs the phases of a certification in order, and collects their traces.
+//! Runs the phases of a certification in order, and collects their traces, which record each phase's measurements and
+//! events.
 
 use super::{
     capacity,
@@ -31,7 +32,7 @@ pub struct CertificationRun<'a> {
     pub schedule: PhaseSchedule,
     pub started_at: Instant,
     pub progress_display: ProgressDisplay,
-    pub phases: Vec<PhaseTrace>,
+    pub phase_traces: Vec<PhaseTrace>,
     /// Generates the main load, which simulates tenants. At scale 1 it equals the load that the blueprint declares.
     pub main: LoadEngine,
     /// The highest rate that met the objectives, in requests per second. It is at least the declared rate.
@@ -43,7 +44,7 @@ pub struct CertificationRun<'a> {
 }
 
 impl<'a> CertificationRun<'a> {
-    /// Creates the accounts for the declared load, and fills them with objects.
+    /// Creates the accounts for the load that the blueprint declares, and fills them with objects.
     ///
     /// # Errors
     /// Fails if the cell rejects an account or an object.
@@ -68,7 +69,7 @@ impl<'a> CertificationRun<'a> {
             schedule,
             started_at,
             progress_display,
-            phases,
+            phase_traces: phases,
             main: main_engine,
             max_sustained_rate,
             fill_time_limit,
@@ -83,7 +84,7 @@ impl<'a> CertificationRun<'a> {
     /// Fails if a node cannot be restarted or its faults cannot be cleared.
     pub async fn run_phases(&mut self) -> anyhow::Result<()> {
         for phase in Phase::ALL {
-            // The overload phase runs the recovery too.
+            // The recovery phase is run together with the overload phase, which it must follow without a pause.
             if phase == Phase::Recovery {
                 continue;
             }
@@ -141,8 +142,8 @@ impl<'a> CertificationRun<'a> {
     }
 
     fn add_phase_trace(&mut self, trace: PhaseTrace) {
-        self.phases.push(trace);
-        self.phases.sort_by_key(|trace| trace.phase);
+        self.phase_traces.push(trace);
+        self.phase_traces.sort_by_key(|trace| trace.phase);
     }
 
     fn print_summary(&self, trace: &PhaseTrace) {
@@ -229,7 +230,7 @@ impl<'a> CertificationRun<'a> {
         trace.criteria.push(criteria::no_failures_criterion(trace.phase, &trace.stats));
     }
 
-    /// Records a change to the cell in the trace.
+    /// Records in the trace that the run has changed the cell, for example by injecting a fault.
     pub fn record_event(&self, trace: &mut PhaseTrace, description: impl Into<String>) {
         trace.events.push(TraceEvent { at_ms: self.elapsed_ms(), description: description.into() });
     }
@@ -285,7 +286,7 @@ pub async fn prepare_declared_load(tested_cell: &CellUnderTest) -> anyhow::Resul
     .0)
 }
 
-/// Adds the criterion that no response was wrong.
+/// Adds the criterion that there was no wrong response, that is, none that a correct S3 service could not have sent.
 pub fn require_no_wrong_responses(trace: &mut PhaseTrace, report: &LoadReport) {
     let criterion = criteria::no_wrong_responses_criterion(trace.phase, criteria::count_wrong_responses(report));
     trace.criteria.push(criterion);

@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Reads the key, or creates it if the file does not exist. Writes the public key to `<file>.pub`, or prints it if that
-/// is impossible.
+/// file cannot be written.
 ///
 /// # Errors
 /// Fails if the file cannot be read or created, or does not contain a key.
@@ -53,12 +53,13 @@ pub(super) fn secure_rng() -> StdRng {
 ///
 /// # Errors
 /// Fails if the argument is neither a key nor a file that contains one.
-pub fn read_public_key(key: &str) -> anyhow::Result<VerifyingKey> {
-    if let Ok(key) = key.parse() {
+pub fn read_public_key(key_or_path: &str) -> anyhow::Result<VerifyingKey> {
+    if let Ok(key) = key_or_path.parse() {
         return Ok(key);
     }
-    let text = std::fs::read_to_string(key).with_context(|| format!("{key} is neither 64 hex digits nor a file"))?;
-    bulkhead_model::text::without_bom(&text).trim().parse().with_context(|| format!("the key in {key}"))
+    let text = std::fs::read_to_string(key_or_path)
+        .with_context(|| format!("{key_or_path} is neither 64 hex digits nor a file"))?;
+    bulkhead_model::text::without_bom(&text).trim().parse().with_context(|| format!("the key in {key_or_path}"))
 }
 
 fn public_key_path(file: &Path) -> PathBuf {

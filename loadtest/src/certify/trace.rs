@@ -6,7 +6,7 @@ use bulkhead_api::certificate::{Certificate, Criterion, Threshold};
 use bulkhead_model::certification::Phase;
 use serde::{Deserialize, Serialize};
 
-/// The trace of a whole run, with its certificate.
+/// The trace of a whole certification, with its certificate.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CertificationTrace {
     pub certificate: Certificate,
@@ -95,8 +95,8 @@ impl PhaseTrace {
         self.add_criterion(name, measured, threshold);
     }
 
-    /// Adds the ticks and notes of a load report that started at `started_ms`. Only load phases whose index satisfies
-    /// `includes_phase` are added.
+    /// Adds the results of each sampling interval (tick) of a load report that started at `started_ms`, and notes about
+    /// its errors. Only load phases whose index satisfies `includes_phase` are added.
     pub fn add_report(&mut self, report: &LoadReport, started_ms: u64, includes_phase: impl Fn(usize) -> bool) {
         let tick_ms = report.tick_seconds * 1_000.0;
         let per_second = |count: u64| count as f64 / report.tick_seconds.max(f64::MIN_POSITIVE);

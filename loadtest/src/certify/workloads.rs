@@ -14,31 +14,31 @@ use bulkhead_model::{
 };
 
 /// The two object sizes: small objects are stored in the index, large ones as chunks. They are mixed so that the load
-/// transfers the declared bytes per second. The large size is only 64 KiB, because a node keeps the connection open
-/// after rejecting a request of that size. With a larger body, the client would see a closed connection instead of the
-/// error response.
+/// transfers the bytes per second that the blueprint declares. The large size is only 64 KiB, because a node keeps the
+/// connection open after rejecting a request of that size. With a larger body, the client would see a closed connection
+/// instead of the error response.
 const SMALL_OBJECT_BYTES: u64 = 4 << 10;
 const LARGE_OBJECT_BYTES: u64 = 64 << 10;
 /// The number of accounts over which the declared load is spread.
 pub const ACCOUNT_COUNT: u32 = 4;
 /// The number of connections for each account, which also limits its concurrent requests.
 const CONNECTIONS_PER_ACCOUNT: u16 = 24;
-/// Connections of the noisy account.
+/// The number of connections of the noisy account, which exceeds its rate limit in the isolation phase.
 const NOISY_CONNECTIONS: u16 = 64;
-/// The share of the declared capacity that the quiet accounts use while a noisy account runs.
+/// The share of the declared capacity that the quiet (well-behaved) accounts use while a noisy account runs.
 const QUIET_LOAD_SHARE: f64 = 0.4;
-/// The noisy account's limit, as a share of the declared PUTs. It sends [`NOISY_RATE_FACTOR`] times as many.
+/// The noisy account's rate limit, as a share of the declared PUT rate. It sends [`NOISY_RATE_FACTOR`] times its limit.
 const NOISY_LIMIT_SHARE: f64 = 0.25;
 const NOISY_RATE_FACTOR: f64 = 10.0;
 /// The number of objects that the quick profile writes to each disk before the disk loss test.
-const QUICK_DISK_LOSS_OBJECTS: u64 = 16;
+const QUICK_PROFILE_OBJECTS_PER_DISK: u64 = 16;
 const DISK_LOSS_OBJECT_BYTES_MIN: u64 = 128 << 10;
 /// For the disk loss test, the full profile writes as much data to each disk as the disk transfers in this time, or
-/// `FULL_DISK_LOSS_BYTES` if its rate is not declared.
-const FULL_DISK_LOSS_TRANSFER_SECONDS: u64 = 10;
-const FULL_DISK_LOSS_BYTES: u64 = 256 << 20;
+/// `FULL_PROFILE_BYTES_PER_DISK` if the blueprint does not declare the disk's throughput.
+const FULL_PROFILE_DISK_WRITE_SECONDS: u64 = 10;
+const FULL_PROFILE_BYTES_PER_DISK: u64 = 256 << 20;
 /// The control plane stops a certification after this time.
-const RUN_SECONDS_MAX: u64 = 6 * 60 * 60;
+const CERTIFICATION_SECONDS_MAX: u64 = 6 * 60 * 60;
 
 /// Returns a workload with the request rates that the blueprint declares, spread over several accounts.
 pub fn at_declared_capacity(blueprint: &Blueprint, schedule: &PhaseSchedule) -> Workload {
@@ -90,11 +90,11 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
     workload
 }
 
-/// Returns a workload of one account that puts enough chunks on every disk to measure its repair, but uses at most a
-/// twentieth of the cell's capacity.
-pub fn disk_loss_data(blueprint: &Blueprint, profile: CertificationProfile) -> Workload {
+/// Returns a workload of one account that puts enough chunks on every disk to measure a disk's repair, but uses at most
+/// a twentieth of the cell's capacity.
+pub fn for_disk_loss_test(blueprint: &Blueprint, profile: CertificationProfile) -> Workload {
     let (size, objects_per_disk) = match profile {
-        CertificationProfile::Quick => (DISK_LOSS_OBJECT_BYTES_MIN, QUICK_DISK_LOSS_OBJECTS),
+        CertificationProfile::Quick => (DISK_LOSS_OBJECT_BYTES_MIN, QUICK_PROFILE_OBJECTS_PER_DISK),
         CertificationProfile::Full => {
             // Keep the objects too small to be erasure-coded, because coding would change the number of chunks to
             // repair.
@@ -105,7 +105,7 @@ pub fn disk_loss_data(blueprint: &Blueprint, profile: CertificationProfile) -> W
             (
                 size,
                 disk_bytes_per_second
-                    .map_or(FULL_DISK_LOSS_BYTES, |rate| rate * FULL_DISK_LOSS_TRANSFER_SECONDS)
+                    .map_or(FULL_PROFILE_BYTES_PER_DISK, |rate| rate * FULL_PROFILE_DISK_WRITE_SECONDS)
                     .div_ceil(size),
             )
         }
@@ -121,10 +121,10 @@ pub fn disk_loss_data(blueprint: &Blueprint, profile: CertificationProfile) -> W
     workload
 }
 
-/// Returns the blueprint's erasure coding settings if their delay is so short that ordinary objects may be coded during
-/// a certification run.
+/// Returns the blueprint's erasure coding settings if the delay before blobs are coded is so short that ordinary
+/// objects may be coded during a certification.
 pub fn erasure_config_if_coded_during_run(blueprint: &Blueprint) -> Option<ErasureConfig> {
-    blueprint.erasure().filter(|erasure| erasure.coding_delay_seconds < RUN_SECONDS_MAX)
+    blueprint.erasure_config().filter(|erasure| erasure.coding_delay_seconds < CERTIFICATION_SECONDS_MAX)
 }
 
 /// Returns a workload of quiet (well-behaved) accounts and a noisy one that sends ten times its limit. Also returns

@@ -103,8 +103,8 @@ fn parse_list_response(body: &[u8]) -> Outcome<ListPage> {
     }
 }
 
-/// Parses the XML event by event for speed. A page has a thousand objects, and time spent in the load test counts as
-/// latency of the service.
+/// Parses the XML with a streaming reader, for speed. A page has up to a thousand objects, and the time spent parsing
+/// it counts as latency of the service.
 fn parse_page(body: &[u8]) -> anyhow::Result<ListPage> {
     let mut reader = Reader::from_str(std::str::from_utf8(body)?);
     let mut page = ListPage::default();

@@ -7,7 +7,7 @@ use super::{
     raw::RawRequest,
     session::Session,
 };
-use crate::{limits::ERROR_BODY_BYTES_MAX, workload::ObjectContent};
+use crate::{limits::SHORT_RESPONSE_BYTES_MAX, workload::ObjectContent};
 use bytes::Bytes;
 use http::Method;
 use serde::Deserialize;
@@ -41,14 +41,14 @@ struct CompleteUploadResponse {
 }
 
 impl Session {
-    /// Starts a multipart upload. `version` is the version of the generated content, not an S3 version id. It is stored
-    /// in the object's metadata, so that a reader knows which bytes to expect.
-    pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<MultipartUpload> {
+    /// Starts a multipart upload. `content_version` is the number from which the content is generated, not an S3
+    /// version id. It is stored in the object's metadata, so that a reader knows which bytes to expect.
+    pub async fn create_upload(&mut self, bucket: &str, key: &str, content_version: u64) -> Outcome<MultipartUpload> {
         let request = RawRequest::new(Method::POST, bucket, key)
             .with_query("uploads", "")
-            .with_header("x-amz-meta-version", version.to_string());
+            .with_header("x-amz-meta-version", content_version.to_string());
         let outcome = self
-            .send_and_parse_xml::<CreateUploadResponse>("CreateMultipartUpload", request, ERROR_BODY_BYTES_MAX)
+            .send_and_parse_xml::<CreateUploadResponse>("CreateMultipartUpload", request, SHORT_RESPONSE_BYTES_MAX)
             .await;
         outcome.map(|response| MultipartUpload { bucket: bucket.into(), key: key.into(), id: response.upload_id })
     }
@@ -90,7 +90,7 @@ impl Session {
 
         // A completion may return status 200 and then report an error. Only a document with an ETag is a success.
         let outcome = self
-            .send_and_parse_xml::<CompleteUploadResponse>("CompleteMultipartUpload", request, ERROR_BODY_BYTES_MAX)
+            .send_and_parse_xml::<CompleteUploadResponse>("CompleteMultipartUpload", request, SHORT_RESPONSE_BYTES_MAX)
             .await;
         outcome.map(|response| PutResponse { etag: response.etag })
     }

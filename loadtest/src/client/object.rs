@@ -17,8 +17,9 @@ use quick_xml::escape::escape;
 use sha2::{Digest as _, Sha256};
 use std::ops::Range;
 
-/// Metadata header with the version of the content, so that a reader knows which bytes to expect.
-const VERSION_HEADER: &str = "x-amz-meta-version";
+/// The metadata header that holds the version number from which the content was generated, so that a reader knows which
+/// bytes to expect.
+const CONTENT_VERSION_HEADER: &str = "x-amz-meta-version";
 
 /// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,11 +47,12 @@ pub struct PutResponse {
     pub etag: String,
 }
 
-/// The headers of an object, and its body that is still to be read.
+/// The response to a GET or HEAD: the object's headers, and the body, which has not been read yet.
 #[derive(Debug)]
 pub struct GetResponse {
     pub etag: String,
-    /// The version of the generated content, from [`VERSION_HEADER`], if the writer set it. It is not an S3 version id.
+    /// The version of the generated content, from [`CONTENT_VERSION_HEADER`], if the writer set it. It is not an S3
+    /// version id.
     pub content_version: Option<u64>,
     /// Length of the body in bytes.
     pub length: u64,
@@ -58,7 +60,7 @@ pub struct GetResponse {
 }
 
 impl<'a> PutRequest<'a> {
-    /// An unconditional PUT of `length` bytes, generated from the key and the version.
+    /// An unconditional PUT of `length` bytes, generated from the key and `content_version`.
     pub fn with_generated_content(bucket: &'a str, key: &'a str, content_version: u64, length: u64) -> Self {
         Self {
             bucket,
@@ -85,7 +87,7 @@ impl Session {
     pub fn put<'a>(&'a mut self, put: &'a PutRequest<'_>) -> BoxFuture<'a, Outcome<PutResponse>> {
         Box::pin(async move {
             let request = RawRequest::new(Method::PUT, put.bucket, put.key)
-                .with_header(VERSION_HEADER, put.content_version.to_string())
+                .with_header(CONTENT_VERSION_HEADER, put.content_version.to_string())
                 .with_payload(Payload::from_content(put.content));
             self.send(put.condition.add_header_to(request))
                 .await
@@ -94,7 +96,7 @@ impl Session {
         })
     }
 
-    /// Writes an object unless it already exists, to prepare a run.
+    /// Writes an object unless it already exists. It is used to create the objects that a load test starts with.
     ///
     /// Retries while the service is overloaded, the outcome is unknown, or an earlier attempt is still running (`409`).
     /// The PUT uses `If-None-Match: *`, so an attempt that the server executes late cannot overwrite a newer version.
@@ -167,7 +169,7 @@ impl Session {
         Box::pin(async move { self.send(RawRequest::new(Method::DELETE, bucket, key)).await.map(|_| ()) })
     }
 
-    /// Deletes up to 1,000 objects, as many as a page of a listing has. Returns how many could not be deleted.
+    /// Deletes up to 1,000 objects in one request. Returns how many could not be deleted.
     pub async fn delete_objects(&mut self, bucket: &str, keys: &[String]) -> Outcome<usize> {
         let objects = keys.iter().map(|key| format!("<Object><Key>{}</Key></Object>", escape(key)));
         let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.collect::<String>());
@@ -235,7 +237,7 @@ fn parse_get_response(response: RawResponse) -> Outcome<GetResponse> {
     };
     Outcome::Ok(GetResponse {
         etag: etag.to_owned(),
-        content_version: numeric_header(VERSION_HEADER),
+        content_version: numeric_header(CONTENT_VERSION_HEADER),
         length,
         response,
     })

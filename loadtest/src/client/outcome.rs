@@ -22,7 +22,8 @@ pub struct Rejection {
     pub message: String,
     /// Seconds after which the client should retry (`Retry-After`).
     pub retry_after_seconds: Option<u64>,
-    /// Whether Bulkhead's response header guarantees that the request was not executed and never will be.
+    /// Whether the response has the Bulkhead-specific header that guarantees that the request was not executed and
+    /// never will be.
     pub not_executed: bool,
 }
 
@@ -92,7 +93,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// Continues after a success.
+    /// Calls `next` with the value of a success, and passes any other outcome through.
     pub async fn and_then<U>(self, next: impl AsyncFnOnce(T) -> Outcome<U>) -> Outcome<U> {
         match self {
             Self::Ok(value) => next(value).await,

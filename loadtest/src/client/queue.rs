@@ -1,4 +1,5 @@
-//! SQS queues in the JSON protocol, and bucket notifications that send to them.
+//! Client calls for SQS queues, using the JSON protocol, and for configuring bucket notifications that send to those
+//! queues.
 
 use super::{
     body::Payload,
@@ -85,7 +86,7 @@ impl Session {
         self.send(request).await.map(drop)
     }
 
-    /// Sends a full batch of messages with the same body. Returns how many were accepted.
+    /// Sends a batch of [`MESSAGE_BATCH_SIZE`] messages with the same body. Returns how many were accepted.
     pub async fn send_messages(&mut self, queue_url: &str, body: &str) -> Outcome<usize> {
         self.send_batch("SendMessageBatch", queue_url, "MessageBody", vec![body; MESSAGE_BATCH_SIZE]).await
     }

@@ -9,7 +9,7 @@ use super::{
     transport::{CustomNetwork, Transport},
 };
 use crate::{
-    limits::{ERROR_BODY_BYTES_MAX, REQUEST_TIMEOUT},
+    limits::{REQUEST_TIMEOUT, SHORT_RESPONSE_BYTES_MAX},
     tls::TlsClient,
 };
 use bulkhead_model::headers;
@@ -51,7 +51,7 @@ pub struct S3Target {
     credentials: Credentials,
     /// The source address of connections; `None` lets the kernel choose.
     source_ip: Option<IpAddr>,
-    /// The TLS client for connecting directly to nodes that require mutual TLS from routers.
+    /// The TLS client for connecting directly to nodes whose S3 listener is meant for routers and requires mutual TLS.
     tls: Option<TlsClient>,
 }
 
@@ -92,7 +92,7 @@ impl S3Target {
     }
 
     /// Returns the same target over TLS, if `tls` is given. It is needed to connect directly to nodes that require
-    /// mutual TLS from routers.
+    /// mutual TLS.
     pub fn with_tls(self, tls: Option<TlsClient>) -> Self {
         Self { tls, ..self }
     }
@@ -201,8 +201,8 @@ impl Session {
         &self.target
     }
 
-    /// Returns the request line and headers of a signed request, including the final blank line. Tests of misbehaving
-    /// clients write this text to a socket themselves. `declared_len` is the Content-Length, if any.
+    /// Returns the request line and headers of a signed request, including the final blank line. Tests that simulate
+    /// misbehaving clients write this text to a socket themselves. `declared_len` is the Content-Length, if any.
     pub fn format_request_head(&mut self, raw_request: RawRequest<'_>, declared_len: Option<u64>) -> String {
         let request = self.build_request(raw_request);
         let mut text = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri());
@@ -347,7 +347,7 @@ async fn parse_rejection(response: RawResponse) -> Outcome<RawResponse> {
     }
 
     response
-        .read_body(ERROR_BODY_BYTES_MAX)
+        .read_body(SHORT_RESPONSE_BYTES_MAX)
         .await
         .and_then(async |body| {
             let text = String::from_utf8_lossy(&body);

@@ -125,7 +125,7 @@ mod tests {
     use crate::client::Payload;
     use http::Method;
 
-    /// From Amazon's documentation, "Authenticating Requests: Using the Authorization Header", GET object lists.
+    /// Uses the example "GET Bucket (List Objects)" from Amazon's documentation of the `Authorization` header.
     #[test]
     fn signature_matches_aws_listing_example() {
         let credentials = Credentials {

@@ -128,10 +128,10 @@ async fn put_sends_length_version_and_condition() {
     assert_eq!(response.etag, "\"e\"");
 
     let request = server.received_requests().await.remove(0);
-    for part in
+    for expected_text in
         ["PUT /b/a%20key HTTP/1.1\r\n", "content-length: 1000\r\n", "x-amz-meta-version: 7\r\n", "if-none-match: *\r\n"]
     {
-        assert!(request.contains(part), "{part:?} is not in {request}");
+        assert!(request.contains(expected_text), "{expected_text:?} is not in {request}");
     }
 
     assert!(request.contains("SignedHeaders=host;x-amz-content-sha256;x-amz-date;x-amz-meta-version,"), "{request}");

@@ -22,7 +22,7 @@ pub trait CustomNetwork: Send + Sync {
     /// Fails if no connection can be made. In that case nothing was sent.
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
-    /// The time for signatures.
+    /// Returns the current time, with which requests are signed.
     fn wall_time(&self) -> time::OffsetDateTime;
 }
 
@@ -69,7 +69,7 @@ impl Transport {
         }
     }
 
-    /// The time for signatures.
+    /// Returns the current time, with which requests are signed.
     pub fn wall_time(&self) -> time::OffsetDateTime {
         match self {
             Self::Real => clock::wall_time(),

@@ -4,7 +4,7 @@
 use super::{case::BenchmarkCase, service::ComparedService};
 use crate::{
     client::{ListQuery, Outcome, PayloadSigning, PutRequest, Session},
-    driver::{LoadWorker, OperationResult},
+    closed_loop::{LoadWorker, OperationResult},
     workload::{ObjectContent, content::ContentMismatch},
 };
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const READ_BYTES_MAX: u64 = 256 << 20;
 const WRITE_KEYS_MAX: u64 = 1_000;
 const WRITE_BYTES_MAX: u64 = 64 << 20;
 const KEYS_MIN: u64 = 4;
-/// Keys per common prefix in a listed bucket.
+/// The number of keys under each common prefix in the listing benchmark.
 const KEYS_PER_PREFIX: u64 = 100;
 
 /// Returns the number of distinct objects that are read when their size is `bytes`.
@@ -30,12 +30,12 @@ pub fn key_to_read(bytes: u64, number: u64) -> String {
     format!("read/{bytes}/{number:04}")
 }
 
-/// Returns the key with this number in the listing case that has `key_count` keys.
+/// Returns the key with this number in the listing benchmark that has `key_count` keys.
 pub fn listed_key(key_count: u64, number: u64) -> String {
     format!("list-{key_count}/{:05}/{number:08}", number / KEYS_PER_PREFIX)
 }
 
-/// Returns the key of an object for the delete case.
+/// Returns the key of an object for the DELETE benchmark.
 pub fn key_to_delete(number: u64) -> String {
     format!("doomed/{number:06}")
 }
@@ -43,8 +43,8 @@ pub fn key_to_delete(number: u64) -> String {
 /// The outcome of a request: the amount transferred, or the first mismatch of a read.
 type VerifiedOutcome = Outcome<Result<u64, ContentMismatch>>;
 
-/// A client of one of the two services. `client_or_key_number` is the number of the client, or in the delete case the
-/// number of the key that it deletes next.
+/// A client of one of the two services. `client_or_key_number` is the number of the client, or in the DELETE benchmark
+/// the number of the key that it deletes next.
 pub struct Client {
     session: Session,
     bucket: String,
@@ -111,10 +111,14 @@ impl Client {
         }
     }
 
-    async fn list(&mut self, key_count: u64, delimiter: bool) -> Outcome<u64> {
+    async fn list(&mut self, key_count: u64, uses_delimiter: bool) -> Outcome<u64> {
         let prefix = format!("list-{key_count}/");
-        let query =
-            ListQuery { bucket: &self.bucket, prefix: &prefix, delimiter: delimiter.then_some("/"), max_keys: None };
+        let query = ListQuery {
+            bucket: &self.bucket,
+            prefix: &prefix,
+            delimiter: uses_delimiter.then_some("/"),
+            max_keys: None,
+        };
         let token = self.continuation_token.take();
         let page = self.session.list_page(&query, token.as_deref()).await;
         page.map(|page| {
@@ -132,9 +136,7 @@ impl LoadWorker for Client {
             BenchmarkCase::Get { bytes, .. } => self.get(bytes).await,
             BenchmarkCase::Head { bytes, .. } => self.head(bytes).await,
             BenchmarkCase::Mixed { bytes, .. } => self.send_mixed_request(bytes).await,
-            BenchmarkCase::List { key_count, uses_delimiter: delimiter } => {
-                self.list(key_count, delimiter).await.map(Ok)
-            }
+            BenchmarkCase::List { key_count, uses_delimiter } => self.list(key_count, uses_delimiter).await.map(Ok),
             BenchmarkCase::Delete { .. } => self.delete(&key_to_delete(self.client_or_key_number)).await,
         };
 

@@ -18,13 +18,13 @@ pub use stats::RateRatio;
 
 use std::time::Duration;
 
-/// Parameters of the measuring windows.
+/// The parameters of the measurement windows. In each window, one service is loaded and measured.
 #[derive(Debug, Clone, Copy)]
 pub struct WindowOptions {
     pub duration: Duration,
     /// The number of rounds. Each round measures four windows, on the services A, B, B and A.
     pub rounds: u32,
     pub pause: Duration,
-    /// Keys deleted per window.
+    /// The number of keys that each window of the DELETE benchmark deletes.
     pub deletes_per_window: u64,
 }

@@ -10,15 +10,15 @@ use super::{
 };
 use crate::{
     clock,
-    driver::{LoadWorker as _, WindowStats, join_tasks, spawn_for_each},
-    meter::ResourceMeter,
+    closed_loop::{LoadWorker as _, WindowStats, join_tasks, spawn_for_each},
     report::ResourceCost,
+    resource_meter::ResourceMeter,
 };
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
-/// The result of one window.
+/// The results of one time window, in which one service was measured.
 #[derive(Debug, Clone, Serialize)]
 pub struct WindowResult {
     /// The rate of requests, keys or prefixes, depending on [`BenchmarkCase::unit`].
@@ -84,9 +84,9 @@ async fn prepare(case: BenchmarkCase, service: &ComparedService) -> anyhow::Resu
             }
             Ok(())
         }
-        BenchmarkCase::List { key_count: keys, .. } => {
-            if !service.has_object(&client::listed_key(keys, keys - 1)).await {
-                service.fill(keys, move |number| client::listed_key(keys, number), 0).await?;
+        BenchmarkCase::List { key_count, .. } => {
+            if !service.has_object(&client::listed_key(key_count, key_count - 1)).await {
+                service.fill(key_count, move |number| client::listed_key(key_count, number), 0).await?;
             }
             Ok(())
         }

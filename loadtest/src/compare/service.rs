@@ -7,7 +7,7 @@ use crate::{
 };
 use std::{path::PathBuf, sync::Arc};
 
-/// A service with a bucket and the processes to measure.
+/// An S3 service, with the bucket to use and the server processes whose resource usage is measured.
 #[derive(Debug)]
 pub struct ComparedService {
     pub name: String,
@@ -15,7 +15,7 @@ pub struct ComparedService {
     pub bucket: String,
     /// The ids of the service's server processes on this machine.
     pub server_pids: Vec<u32>,
-    /// The service's data directory. Flushes of its device are counted.
+    /// The service's data directory. The flushes of the block device that holds it are counted.
     pub data_dir: Option<PathBuf>,
 }
 

@@ -27,8 +27,8 @@ pub struct RateRatio {
     pub low: f64,
     pub high: f64,
     pub pairs: usize,
-    /// The relative difference between the later and the earlier half of a service's windows, for the service whose
-    /// rate changed more.
+    /// The relative change of the mean rate from the earlier to the later half of the measurement windows. It is
+    /// computed for each service, and the larger value is kept.
     pub drift: f64,
 }
 
@@ -55,7 +55,7 @@ impl RateRatio {
         })
     }
 
-    /// Whether the machine changed too much for a reliable result.
+    /// Whether the machine's speed changed too much for a reliable result.
     pub fn has_drifted(&self) -> bool {
         self.drift > DRIFT_MAX
     }

@@ -84,12 +84,12 @@ impl ProcessInfo {
         data.map(PathBuf::from).with_context(|| format!("{} has no data directory configured", self.name))
     }
 
-    /// Returns the TLS client for the process's listeners, with the process's own certificate, or `None` if it does not
-    /// use mutual TLS.
+    /// Returns a TLS client for connecting to the process's listeners. It authenticates with the process's own
+    /// certificate. Returns `None` if the process does not use mutual TLS.
     ///
     /// # Errors
     /// Fails if the configuration or a certificate file cannot be read.
-    pub fn tls(&self) -> anyhow::Result<Option<TlsClient>> {
+    pub fn tls_client(&self) -> anyhow::Result<Option<TlsClient>> {
         self.tls_files()?.as_ref().map(TlsClient::load).transpose()
     }
 
@@ -106,10 +106,10 @@ impl ProcessInfo {
     /// # Errors
     /// Fails if the process has no such listener, or its configuration cannot be read.
     pub fn listener(&self, name: &str) -> anyhow::Result<Listener> {
-        // Tenants have no certificates: the listeners that serve them never use mutual TLS.
+        // The listeners that serve tenants never use mutual TLS, because tenants have no client certificates.
         let is_public =
             matches!((self.role, name), (ProcessRole::Router, "s3" | "console") | (ProcessRole::Cell, "endpoint"));
-        let tls = if is_public { None } else { self.tls()? };
+        let tls = if is_public { None } else { self.tls_client()? };
         Ok(Listener { address: self.address(name)?, tls })
     }
 
@@ -219,7 +219,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Creates an account without quotas for bytes and objects. Returns it with its first key.
+    /// Creates an account without quotas for bytes and objects. Returns it with its first access key.
     ///
     /// # Errors
     /// Fails if the command fails or its output cannot be parsed.

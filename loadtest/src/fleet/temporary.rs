@@ -1,4 +1,4 @@
-//! A fleet for one run, started on free ports, and stopped and deleted at the end.
+//! A fleet that exists for one test run. It is started on free ports, and is stopped and deleted at the end.
 
 use super::cluster::LocalCluster;
 use crate::{
@@ -41,8 +41,8 @@ impl TemporaryFleet {
         Ok(blueprint)
     }
 
-    /// Creates a data directory on the same disk as the programs in `binaries`. The system's temporary directory may be
-    /// in memory, where an fsync costs nothing.
+    /// Creates a data directory on the same disk as the programs in `binaries`. The system's temporary directory is not
+    /// used, because it may be in memory, where an fsync costs nothing.
     ///
     /// # Errors
     /// Fails if a program is missing, or less than `needed_bytes` are free.

@@ -1,4 +1,4 @@
-//! Pure functions for the page layout: head, style and tables.
+//! Pure functions for the layout of an HTML report: its head, style sheet and tables.
 
 use super::plot::{COLOURS, PLOT_STYLE, escape};
 
@@ -20,7 +20,7 @@ const STYLE: &str = "*{box-sizing:border-box}body{margin:0;background:var(--pape
     0;padding-left:22px;color:var(--soft);font-size:13px;columns:2}";
 const PRINT_STYLE: &str = "@media print{main{padding:0}h2{break-after:avoid}figure,table{break-inside:avoid}}";
 
-/// A whole page around `body`.
+/// Wraps `body` in a complete HTML document.
 pub fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     format!(
@@ -29,7 +29,7 @@ pub fn page(title: &str, body: &str) -> String {
     )
 }
 
-/// A table. Columns whose name begins with `#` hold numbers.
+/// Renders a table. Columns whose name begins with `#` hold numbers.
 pub fn table(column_names: &[&str], rows: &[Vec<String>], row_css_class: impl Fn(&[String]) -> &'static str) -> String {
     let mut text = String::from("<table><thead><tr>");
     for name in column_names {

@@ -76,13 +76,13 @@ impl AxisMapping {
     }
 
     fn y_to_pixels(&self, value: f64) -> f64 {
-        let share = if self.logarithmic {
+        let height_fraction = if self.logarithmic {
             (value.max(self.y_range.0).ln() - self.y_range.0.ln())
                 / (self.y_range.1.ln() - self.y_range.0.ln()).max(f64::MIN_POSITIVE)
         } else {
             (value - self.y_range.0) / (self.y_range.1 - self.y_range.0).max(f64::MIN_POSITIVE)
         };
-        self.height - MARGIN_BOTTOM - share.clamp(0.0, 1.0) * (self.height - MARGIN_TOP - MARGIN_BOTTOM)
+        self.height - MARGIN_BOTTOM - height_fraction.clamp(0.0, 1.0) * (self.height - MARGIN_TOP - MARGIN_BOTTOM)
     }
 }
 
@@ -108,7 +108,7 @@ impl Plot<'_> {
             return None;
         }
 
-        let scale = self.scale();
+        let axis_mapping = self.axis_mapping();
         let mut svg = format!(
             "<svg{attributes} viewBox=\"0 0 {WIDTH} {h}\" role=\"img\" aria-label=\"{title}\">\n{prelude}<text \
              x=\"{MARGIN_LEFT}\" y=\"16\" class=\"title\">{title}</text>\n",
@@ -116,24 +116,24 @@ impl Plot<'_> {
             title = escape(self.title)
         );
 
-        self.draw_bands(&mut svg, &scale);
-        self.draw_axes(&mut svg, &scale);
-        self.draw_limit(&mut svg, &scale);
+        self.draw_bands(&mut svg, &axis_mapping);
+        self.draw_axes(&mut svg, &axis_mapping);
+        self.draw_limit(&mut svg, &axis_mapping);
         for series in &self.series {
-            draw_series(&mut svg, &scale, series);
+            draw_series(&mut svg, &axis_mapping, series);
         }
 
-        self.draw_markers(&mut svg, &scale);
+        self.draw_markers(&mut svg, &axis_mapping);
         self.draw_legend(&mut svg);
         svg.push_str("</svg>\n");
         Some(svg)
     }
 
-    fn scale(&self) -> AxisMapping {
+    fn axis_mapping(&self) -> AxisMapping {
         let points = || self.series.iter().flat_map(|series| series.points.iter());
         let min_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::INFINITY, f64::min);
         let max_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::NEG_INFINITY, f64::max);
-        let limit = self.limit_line.as_ref().map_or(f64::NEG_INFINITY, |(position, _)| *position);
+        let limit = self.limit_line.as_ref().map_or(f64::NEG_INFINITY, |(limit, _)| *limit);
         let (from, to) = self
             .bands
             .iter()
@@ -152,10 +152,10 @@ impl Plot<'_> {
         AxisMapping { x_range: x, y_range: y, height: self.height, logarithmic: self.is_logarithmic }
     }
 
-    fn draw_bands(&self, svg: &mut String, scale: &AxisMapping) {
+    fn draw_bands(&self, svg: &mut String, axis_mapping: &AxisMapping) {
         for (number, band) in self.bands.iter().enumerate() {
-            let from = scale.x_to_pixels(band.from);
-            let to = scale.x_to_pixels(band.to);
+            let from = axis_mapping.x_to_pixels(band.from);
+            let to = axis_mapping.x_to_pixels(band.to);
             let class = if number % 2 == 0 { "band" } else { "band odd" };
             append(
                 svg,
@@ -171,8 +171,8 @@ impl Plot<'_> {
 
         // Names are drawn after all bands, so that no band covers them, and only where they fit.
         for band in &self.bands {
-            let from = scale.x_to_pixels(band.from);
-            let to = scale.x_to_pixels(band.to);
+            let from = axis_mapping.x_to_pixels(band.from);
+            let to = axis_mapping.x_to_pixels(band.to);
             if to - from > 6.2 * band.name.len() as f64 {
                 let x = (from + to) / 2.0;
                 let name = escape(&band.name);
@@ -184,9 +184,9 @@ impl Plot<'_> {
         }
     }
 
-    fn draw_axes(&self, svg: &mut String, scale: &AxisMapping) {
-        for value in ticks(scale.y_range, self.is_logarithmic) {
-            let y = scale.y_to_pixels(value);
+    fn draw_axes(&self, svg: &mut String, axis_mapping: &AxisMapping) {
+        for value in ticks(axis_mapping.y_range, self.is_logarithmic) {
+            let y = axis_mapping.y_to_pixels(value);
             append(
                 svg,
                 format_args!(
@@ -201,8 +201,8 @@ impl Plot<'_> {
         }
 
         let bottom = self.height - MARGIN_BOTTOM;
-        for value in ticks(scale.x_range, false) {
-            let x = scale.x_to_pixels(value);
+        for value in ticks(axis_mapping.x_range, false) {
+            let x = axis_mapping.x_to_pixels(value);
             append(
                 svg,
                 format_args!(
@@ -228,9 +228,9 @@ impl Plot<'_> {
         );
     }
 
-    fn draw_limit(&self, svg: &mut String, scale: &AxisMapping) {
-        let Some((position, name)) = &self.limit_line else { return };
-        let y = scale.y_to_pixels(*position);
+    fn draw_limit(&self, svg: &mut String, axis_mapping: &AxisMapping) {
+        let Some((limit, label)) = &self.limit_line else { return };
+        let y = axis_mapping.y_to_pixels(*limit);
         append(
             svg,
             format_args!(
@@ -239,15 +239,15 @@ impl Plot<'_> {
                 WIDTH - MARGIN_RIGHT,
                 WIDTH - MARGIN_RIGHT - 4.0,
                 y - 4.0,
-                escape(name)
+                escape(label)
             ),
         );
     }
 
-    fn draw_markers(&self, svg: &mut String, scale: &AxisMapping) {
+    fn draw_markers(&self, svg: &mut String, axis_mapping: &AxisMapping) {
         let bottom = self.height - MARGIN_BOTTOM;
         for (number, marker) in self.markers.iter().enumerate() {
-            let x = scale.x_to_pixels(marker.position);
+            let x = axis_mapping.x_to_pixels(marker.position);
             append(
                 svg,
                 format_args!(
@@ -283,10 +283,11 @@ impl Plot<'_> {
     }
 }
 
-fn draw_series(svg: &mut String, scale: &AxisMapping, series: &Series<'_>) {
+fn draw_series(svg: &mut String, axis_mapping: &AxisMapping, series: &Series<'_>) {
     let step = series.points.len().div_ceil(PLOT_POINTS_MAX).max(1);
     let sampled: Vec<(f64, f64)> = series.points.iter().step_by(step).copied().collect();
-    let points: Vec<(f64, f64)> = sampled.iter().map(|(x, y)| (scale.x_to_pixels(*x), scale.y_to_pixels(*y))).collect();
+    let points: Vec<(f64, f64)> =
+        sampled.iter().map(|(x, y)| (axis_mapping.x_to_pixels(*x), axis_mapping.y_to_pixels(*y))).collect();
     let mut path = String::new();
     for (number, (x, y)) in points.iter().enumerate() {
         let is_connected =

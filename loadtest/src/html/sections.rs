@@ -1,5 +1,6 @@
-//! Pure functions that render the content of an HTML report: the overall result and test setup, the criteria, the
-//! timeline, the ramp, and each phase. The report calls the highest load that meets the objectives the "knee".
+//! Pure functions that render the content of an HTML report of a certification or load run: the overall result and test
+//! setup, the criteria, the timeline, the ramp (the phase that raises the load step by step), and each phase. The
+//! report calls the highest load that meets the objectives the "knee".
 
 use super::{
     page::{page, table},
@@ -112,19 +113,19 @@ fn format_timestamp(timestamp: Timestamp) -> String {
     datetime.ok().and_then(|datetime| datetime.format(format).ok()).unwrap_or_else(|| timestamp.0.to_string())
 }
 
-/// One row for each phase.
+/// Renders a table with one row for each phase.
 fn overview(phases: &[PhaseTrace]) -> String {
     let row = |phase: &PhaseTrace| {
         let stat = |name: &str| phase.stats.get(name).copied();
-        let rate = |name: &str| stat(name).map(|value| value.to_string()).unwrap_or_default();
+        let stat_text = |name: &str| stat(name).map(|value| value.to_string()).unwrap_or_default();
         let millis = |name: &str| stat(name).map(|us| format!("{:.1}", us as f64 / 1_000.0)).unwrap_or_default();
         let all_criteria_passed = phase.criteria.iter().all(|criterion| criterion.passed);
         vec![
             phase.phase.name().replace('_', " "),
             format!("{:.1}", phase.duration_ms as f64 / 1_000.0),
-            rate("offered_per_second"),
-            rate("done_per_second"),
-            rate("refused"),
+            stat_text("offered_per_second"),
+            stat_text("done_per_second"),
+            stat_text("refused"),
             millis("put_p99_us"),
             millis("get_p99_us"),
             millis("list_p99_us"),
@@ -139,7 +140,7 @@ fn overview(phases: &[PhaseTrace]) -> String {
     table(&column_names, &rows, |row| if row.last().is_some_and(|verdict| verdict == "not met") { "bad" } else { "" })
 }
 
-/// The main result of a phase, besides rates and latencies.
+/// Describes the most important result of a phase other than its rates and latencies.
 fn main_result(phase: &PhaseTrace) -> String {
     let stat = |name: &str| phase.stats.get(name).copied().unwrap_or(0);
     let seconds = |name: &str| stat(name) as f64 / 1_000.0;
@@ -233,7 +234,7 @@ fn format_value(value: u64, unit: &str) -> String {
     }
 }
 
-/// The whole run over time.
+/// Renders plots of the whole run over time, and the list of its events.
 fn timeline(phases: &[PhaseTrace]) -> String {
     let bands = phases.iter().map(|phase| Band {
         from: phase.started_ms as f64 / 1_000.0,

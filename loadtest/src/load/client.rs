@@ -3,7 +3,7 @@
 
 use super::{
     engine::AccountState,
-    keys::{ExpectedKeyState, KeyStatus, KeyTracker, PendingWrite, WriteOutcome},
+    keys::{ExpectedKeyState, InFlightWrite, KeyStatus, KeyTracker, WriteOutcome},
     recorder::{Recorder, RequestResult},
     scheduler::RequestQueue,
     workload::{KeyPopularity, RequestKind},
@@ -22,7 +22,7 @@ use rand_distr::{Distribution as _, Zipf};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// Parts of a multipart object.
+/// The number of parts in each multipart upload.
 const MULTIPART_PARTS: u64 = 3;
 
 /// A client that sends one account's requests over one connection.
@@ -65,7 +65,7 @@ impl Client {
             RequestKind::Delete => self.delete(key_number).await,
             RequestKind::List => self.list(key_number, None).await,
             RequestKind::ListPrefixes => self.list(key_number, Some("/")).await,
-            RequestKind::Multipart => self.multipart(key_number).await,
+            RequestKind::Multipart => self.upload_multipart(key_number).await,
         }
     }
 
@@ -88,7 +88,7 @@ impl Client {
     }
 
     async fn put(&mut self, preferred_key_number: u32, condition: WriteCondition) -> RequestResult {
-        let Some(PendingWrite { key_number, version, previous_status: previous }) =
+        let Some(InFlightWrite { key_number, version, previous_status }) =
             self.account.keys.begin_write(preferred_key_number)
         else {
             return RequestResult::NoFreeKey;
@@ -110,17 +110,17 @@ impl Client {
         }
 
         let violated_condition =
-            requires_absent && matches!((&outcome, previous), (Outcome::Ok(_), Some(KeyStatus::Version(_))));
+            requires_absent && matches!((&outcome, previous_status), (Outcome::Ok(_), Some(KeyStatus::Version(_))));
         let result = self.finish_write(key_number, new_status, outcome.map(|_| content.len()));
         if violated_condition {
-            RequestResult::WrongResponse(format!("{key_name}: If-None-Match: * wrote over {previous:?}"))
+            RequestResult::WrongResponse(format!("{key_name}: If-None-Match: * wrote over {previous_status:?}"))
         } else {
             result
         }
     }
 
     async fn delete(&mut self, preferred_key_number: u32) -> RequestResult {
-        let Some(PendingWrite { key_number, .. }) = self.account.keys.begin_write(preferred_key_number) else {
+        let Some(InFlightWrite { key_number, .. }) = self.account.keys.begin_write(preferred_key_number) else {
             return RequestResult::NoFreeKey;
         };
         let outcome = self.session.delete(&self.account.bucket, &KeyTracker::key_name(key_number)).await;
@@ -129,7 +129,7 @@ impl Client {
 
     /// Uploads a multipart object. It uses a separate key prefix, because its size differs from the size that readers
     /// expect for ordinary keys.
-    async fn multipart(&mut self, key_number: u32) -> RequestResult {
+    async fn upload_multipart(&mut self, key_number: u32) -> RequestResult {
         let key_name = format!("multipart/{}", KeyTracker::key_name(key_number));
         let bucket = self.account.bucket.clone();
         let content = ObjectContent::new(&key_name, 1, MULTIPART_PARTS * MULTIPART_PART_BYTES);
@@ -183,7 +183,7 @@ impl Client {
                     other => to_request_result(other.map(|_| 0)),
                 }
             }
-            other => self.handle_no_object(key_number, &expected, other),
+            other => self.check_read_without_object(key_number, &expected, other),
         }
     }
 
@@ -214,7 +214,7 @@ impl Client {
             {
                 RequestResult::Success { bytes: 0 }
             }
-            other => self.handle_no_object(key_number, &expected, other),
+            other => self.check_read_without_object(key_number, &expected, other),
         }
     }
 
@@ -231,12 +231,12 @@ impl Client {
                 }
                 self.check_read(key_number, &expected, KeyStatus::Version(version), 0)
             }
-            other => self.handle_no_object(key_number, &expected, other),
+            other => self.check_read_without_object(key_number, &expected, other),
         }
     }
 
     /// Evaluates a read that did not return an object.
-    fn handle_no_object(
+    fn check_read_without_object(
         &self,
         key_number: u32,
         expected: &ExpectedKeyState,

@@ -1,4 +1,5 @@
-//! Runs a workload: fills the accounts, opens their connections, starts the scheduler thread and collects the results.
+//! Runs a workload: writes each account's initial objects, opens its connections, starts the thread that schedules
+//! requests, and collects the results.
 
 use super::{
     client::Client,
@@ -31,7 +32,7 @@ pub struct LoadPhase {
     pub duration: Duration,
     /// Factor for the workload's rate. Zero sends nothing.
     pub scale: f64,
-    /// If set, only this group sends requests.
+    /// If set, only this group of accounts sends requests.
     pub only_group: Option<String>,
 }
 
@@ -46,7 +47,7 @@ impl LoadPhase {
         Self { only_group: Some(group.into()), ..self }
     }
 
-    /// Factor for the rate of a group.
+    /// Returns the factor by which this phase multiplies the request rate of a group.
     pub fn scale_for(&self, group: &str) -> f64 {
         match &self.only_group {
             Some(only_group) if only_group != group => 0.0,
@@ -93,7 +94,7 @@ impl LoadEngine {
         let group_per_account = groups
             .iter()
             .enumerate()
-            .flat_map(|(number, group)| (0..group.account_count).map(move |_| (number, group)));
+            .flat_map(|(group_index, group)| (0..group.account_count).map(move |_| (group_index, group)));
         let expected_accounts: usize = groups.iter().map(|group| group.account_count as usize).sum();
         anyhow::ensure!(
             accounts.len() == expected_accounts,
@@ -103,10 +104,10 @@ impl LoadEngine {
 
         let account_states: Vec<Arc<AccountState>> = group_per_account
             .zip(accounts)
-            .map(|((number, group), LoadAccount { target, bucket })| {
+            .map(|((group_index, group), LoadAccount { target, bucket })| {
                 Arc::new(AccountState {
                     group: group.clone(),
-                    group_index: number,
+                    group_index,
                     target,
                     bucket,
                     keys: KeyTracker::new(group.keys_per_account),
@@ -147,7 +148,7 @@ impl LoadEngine {
         Self { tick_duration: tick, ..self }
     }
 
-    /// Requests per second at scale 1, over all groups.
+    /// Returns the workload's requests per second over all groups, before a phase's `scale` is applied.
     pub fn rate(&self) -> f64 {
         self.workload.groups.iter().map(|group| group.rate * f64::from(group.account_count)).sum()
     }
@@ -172,7 +173,7 @@ impl LoadEngine {
     }
 
     /// Like [`Self::run`], with at least `min_connections` for each account, so that the requests of an overload reach
-    /// the service instead of waiting here.
+    /// the service instead of waiting in the load generator.
     ///
     /// # Errors
     /// Fails if a client panics.
@@ -206,8 +207,8 @@ impl LoadEngine {
                 schedule_stats = &mut scheduler => break schedule_stats?,
                 _ = tick_timer.tick() => {
                     let elapsed = started_at.elapsed();
-                    let tick = self.tick_duration;
-                    on_tick(&Progress { phases, recorders: &recorders, elapsed, tick_duration: tick, stop: &stop_guard.0 });
+                    let tick_duration = self.tick_duration;
+                    on_tick(&Progress { phases, recorders: &recorders, elapsed, tick_duration, stop: &stop_guard.0 });
                 }
             }
         };
@@ -236,8 +237,8 @@ impl LoadEngine {
             timeout(REQUEST_TIMEOUT * 2, join_clients(&mut clients)).await.context("requests do not end")??;
         }
 
-        for (due_time, group, kind) in &schedule_stats.dropped_by_full_queue {
-            recorders[*group].record(*due_time, *kind, RequestResult::Unsent, Duration::ZERO);
+        for (schedule_position, group_index, kind) in &schedule_stats.dropped_by_full_queue {
+            recorders[*group_index].record(*schedule_position, *kind, RequestResult::Unsent, Duration::ZERO);
         }
 
         let phases = if stop_guard.0.load(Ordering::Relaxed) { &truncate_phases(phases, elapsed) } else { phases };
@@ -257,9 +258,9 @@ impl LoadEngine {
         let accounts: Vec<_> =
             self.accounts.iter().zip(queues).map(|(account, queue)| (account.group_index, queue.clone())).collect();
         let seed = self.seed;
-        let tick = self.tick_duration;
+        let tick_duration = self.tick_duration;
         tokio::task::spawn_blocking(move || {
-            Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick).run(started_at, &stop)
+            Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick_duration).run(started_at, &stop)
         })
     }
 
@@ -274,7 +275,7 @@ impl LoadEngine {
         let results: Vec<PhaseResult> = phases
             .iter()
             .enumerate()
-            .map(|(number, phase)| PhaseResult {
+            .map(|(phase_index, phase)| PhaseResult {
                 name: phase.name.clone(),
                 seconds: phase.duration.as_secs_f64(),
                 scale: phase.scale,
@@ -282,8 +283,15 @@ impl LoadEngine {
                     .clone()
                     .zip(recorders)
                     .enumerate()
-                    .map(|(group, (name, recorder))| {
-                        (name, recorder.phase_result(number, phase.duration, schedule_stats.offered[number][group]))
+                    .map(|(group_index, (name, recorder))| {
+                        (
+                            name,
+                            recorder.phase_result(
+                                phase_index,
+                                phase.duration,
+                                schedule_stats.offered[phase_index][group_index],
+                            ),
+                        )
                     })
                     .collect(),
             })

@@ -2,19 +2,19 @@
 
 use super::{
     engine::AccountState,
-    keys::{KeyStatus, KeyTracker, PendingWrite, WriteOutcome},
+    keys::{InFlightWrite, KeyStatus, KeyTracker, WriteOutcome},
 };
 use crate::{
     client::{PayloadSigning, Session},
-    driver::{join_tasks, spawn_for_each},
-    limits::ACCOUNT_FILL_CONNECTIONS,
+    closed_loop::{join_tasks, spawn_for_each},
+    limits::FILL_AND_VERIFY_CONNECTIONS,
 };
 use std::sync::Arc;
 
 /// Writes all keys of one account. Failed writes are retried, since nothing is measured yet.
 pub async fn fill(account: &Arc<AccountState>) -> anyhow::Result<()> {
     let key_count = account.keys.count();
-    let writers: Vec<(Arc<AccountState>, Session)> = (0..ACCOUNT_FILL_CONNECTIONS.min(key_count))
+    let writers: Vec<(Arc<AccountState>, Session)> = (0..FILL_AND_VERIFY_CONNECTIONS.min(key_count))
         .map(|_| (account.clone(), Session::new(account.target.clone(), PayloadSigning::Unsigned)))
         .collect();
 
@@ -25,7 +25,7 @@ pub async fn fill(account: &Arc<AccountState>) -> anyhow::Result<()> {
 }
 
 async fn write(account: &AccountState, session: &mut Session, preferred_key_number: u32) -> anyhow::Result<()> {
-    let PendingWrite { key_number, version, .. } =
+    let InFlightWrite { key_number, version, .. } =
         account.keys.begin_write(preferred_key_number).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
     let key_name = KeyTracker::key_name(key_number);
     let content = account.group.sizes.content_for(&key_name, version);

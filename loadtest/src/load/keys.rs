@@ -1,8 +1,9 @@
-//! The expected state of an account's keys, against which every read is checked. This module does no I/O.
+//! The expected state of an account's keys, against which the load generator checks every read. This module does no
+//! I/O.
 //!
 //! Each key has one write at a time, so a read that overlaps no write must return exactly the last version. A write
 //! with an unknown outcome may take effect at any later time. After such a write, a read may return either the version
-//! of that write or the last acknowledged version, and no other. The report includes the number of keys with such
+//! of that write or the last acknowledged version, and no other. The load report includes the number of keys with such
 //! writes.
 
 use crate::limits::UNKNOWN_WRITES_PER_KEY_MAX;
@@ -21,7 +22,7 @@ struct KeyState {
     /// The number of writes started so far, which is also the version of the last one.
     writes_started: u64,
     is_writing: bool,
-    /// The results of writes of unknown outcome, which may take effect at any time.
+    /// The states that writes of unknown outcome would leave. Such a write may take effect at any time.
     unknown_writes: Vec<KeyStatus>,
     /// Set if more than [`UNKNOWN_WRITES_PER_KEY_MAX`] writes had an unknown outcome. Any state is then accepted.
     is_untracked: bool,
@@ -35,7 +36,7 @@ impl KeyState {
 
 /// A write in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PendingWrite {
+pub struct InFlightWrite {
     pub key_number: u32,
     pub version: u64,
     /// The state before the write, if it is known for certain.
@@ -104,7 +105,7 @@ impl KeyTracker {
 
     /// Starts a write to the key `preferred_key_number`, or to the next key without a write in progress. Returns `None`
     /// if there is no such key.
-    pub fn begin_write(&self, preferred_key_number: u32) -> Option<PendingWrite> {
+    pub fn begin_write(&self, preferred_key_number: u32) -> Option<InFlightWrite> {
         (0..self.count()).find_map(|step| {
             let key_number = (preferred_key_number + step) % self.count();
             let mut state = self.states[key_number as usize].lock();
@@ -114,7 +115,7 @@ impl KeyTracker {
 
             state.is_writing = true;
             state.writes_started += 1;
-            Some(PendingWrite {
+            Some(InFlightWrite {
                 key_number,
                 version: state.writes_started,
                 previous_status: (!state.is_uncertain()).then_some(state.status),
@@ -144,7 +145,7 @@ impl KeyTracker {
         }
     }
 
-    /// Keys with a write of unknown outcome.
+    /// Returns the number of keys that have had a write of unknown outcome.
     pub fn uncertain_count(&self) -> u64 {
         self.states.iter().filter(|state| state.lock().is_uncertain()).count() as u64
     }
@@ -181,7 +182,7 @@ mod tests {
     #[test]
     fn read_without_concurrent_write_must_see_last_write() {
         let keys = KeyTracker::new(2);
-        let PendingWrite { key_number, version, previous_status: previous } =
+        let InFlightWrite { key_number, version, previous_status: previous } =
             keys.begin_write(0).expect("the key has no write in progress");
         assert_eq!(previous, Some(KeyStatus::Absent));
 
@@ -207,8 +208,7 @@ mod tests {
     fn key_has_one_writer_and_unknown_write_allows_either_version() {
         let keys = KeyTracker::new(2);
         let start_write = |preferred_key_number| {
-            keys.begin_write(preferred_key_number)
-                .map(|pending_write| (pending_write.key_number, pending_write.version))
+            keys.begin_write(preferred_key_number).map(|write| (write.key_number, write.version))
         };
         assert_eq!(start_write(1), Some((1, 1)));
         assert_eq!(start_write(1), Some((0, 1)), "the next free key is used");
@@ -216,7 +216,7 @@ mod tests {
         keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
         keys.end_write(0, WriteOutcome::NotApplied);
         assert_eq!(keys.uncertain_count(), 1);
-        assert_eq!(keys.begin_write(1), Some(PendingWrite { key_number: 1, version: 2, previous_status: None }));
+        assert_eq!(keys.begin_write(1), Some(InFlightWrite { key_number: 1, version: 2, previous_status: None }));
         keys.end_write(1, WriteOutcome::Applied(KeyStatus::Version(2)));
 
         let expected = keys.begin_read(1);

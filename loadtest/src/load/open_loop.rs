@@ -1,5 +1,6 @@
-//! The pacing and queueing that all open-loop loads share. Requests are paced by a dedicated thread, because tokio's
-//! timers are a millisecond late, and more under load.
+//! The pacing and queueing that all open-loop loads share. In an open loop, requests are sent on a schedule, whether or
+//! not earlier ones have completed. Requests are paced by a dedicated thread, because tokio's timers fire a millisecond
+//! late, and later under load.
 
 use crate::{
     clock,
@@ -59,7 +60,7 @@ impl Drop for StopOnDrop {
 pub struct Queue<R> {
     requests: Mutex<VecDeque<R>>,
     queued_permits: Semaphore,
-    /// Connections that wait for requests.
+    /// The number of connections that are waiting for a request to send.
     idle_connections: AtomicU64,
 }
 

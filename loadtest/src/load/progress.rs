@@ -4,7 +4,7 @@ use super::engine::Progress;
 use serde::Serialize;
 use std::io::{IsTerminal as _, Write as _};
 
-/// Seconds between plain lines.
+/// The interval between progress lines in the plain style, in seconds.
 const PLAIN_INTERVAL_SECONDS: f64 = 5.0;
 
 /// How progress is shown.
@@ -21,7 +21,7 @@ pub enum ProgressMode {
     Silent,
 }
 
-/// Shows a run on standard error.
+/// Shows the progress of a load run on standard error.
 pub struct ProgressDisplay {
     style: Style,
     last_shown_seconds: Option<f64>,
@@ -35,7 +35,7 @@ enum Style {
     Silent,
 }
 
-/// The progress in JSON.
+/// One line of progress in the JSON style. `shed` counts requests that were rejected with `503 SlowDown`.
 #[derive(Serialize)]
 struct ProgressLine<'a> {
     at_seconds: f64,

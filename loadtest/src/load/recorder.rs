@@ -20,10 +20,10 @@ pub enum RequestResult {
     Failed(String),
     /// Never sent, because all connections were busy for too long.
     Unsent,
-    /// Never sent, because every key of the account had a write in progress. With two writes to a key, reads could not
-    /// be checked.
+    /// Never sent, because every key of the account had a write in progress. With two concurrent writes to a key, reads
+    /// could not be checked.
     NoFreeKey,
-    /// A response that is impossible for a correct store.
+    /// A response that a correct S3 service could not have sent.
     WrongResponse(String),
 }
 
@@ -33,7 +33,7 @@ pub struct SchedulePosition {
     pub phase: usize,
     /// Time since the beginning of the run.
     pub offset: Duration,
-    /// The interval in which requests are counted together; by default a second.
+    /// The length of a tick, which is one second by default.
     pub tick_duration: Duration,
 }
 

@@ -18,7 +18,7 @@ pub struct LoadReport {
     pub ticks: Vec<TickResult>,
     #[serde(rename = "client")]
     pub client_stats: ClientStats,
-    /// The first few responses that are impossible for a correct store.
+    /// The first few responses that a correct S3 service could not have sent.
     #[serde(rename = "wrong")]
     pub wrong_responses: Vec<String>,
     /// Keys with a write of unknown outcome. Reads of these may have returned one of several versions.
@@ -111,7 +111,7 @@ pub struct ClientStats {
     /// Share of requests that found all connections of their account busy.
     #[serde(rename = "waited")]
     pub connection_wait_share: f64,
-    /// Share of requests that were not sent because a write was under way to every key of their account.
+    /// The share of requests that were not sent because every key of their account had a write in progress.
     #[serde(default)]
     #[serde(rename = "without_key")]
     pub no_free_key_share: f64,
@@ -121,8 +121,8 @@ pub struct ClientStats {
 const SCHEDULING_DELAY_MS_MAX: f64 = 5.0;
 /// Above this share of the machine's CPU, the load test was the bottleneck.
 const CPU_SHARE_MAX: f64 = 0.85;
-/// If a larger share of requests than this was not sent for lack of a free key, the load test was the bottleneck. A
-/// smaller share does not change the load noticeably.
+/// If more than this share of requests was not sent because every key had a write in progress, the load test was the
+/// bottleneck. A smaller share does not change the load noticeably.
 const NO_FREE_KEY_SHARE_MAX: f64 = 0.01;
 
 impl LatencyQuantiles {
@@ -157,8 +157,8 @@ impl ClientStats {
         self.bottleneck_reason_with_delay_limit(SCHEDULING_DELAY_MS_MAX)
     }
 
-    /// Like [`Self::bottleneck_reason`], but allows a p99 scheduling delay of `delay_ms_max`. This is for measurements
-    /// of longer latencies.
+    /// Like [`Self::bottleneck_reason`], but allows a p99 scheduling delay of `delay_ms_max`. This is for tests whose
+    /// measured latencies are so long that a larger delay does not distort them.
     pub fn bottleneck_reason_with_delay_limit(&self, delay_ms_max: f64) -> Option<String> {
         if self.scheduling_delay_p99_ms > delay_ms_max {
             return Some(format!(

@@ -34,16 +34,16 @@ pub struct ScheduleStats {
     pub scheduling_delay: LatencyHistogram,
     /// Requests that found no connection idle.
     pub requests_without_idle_connection: u64,
-    /// Requests due, by phase and group.
+    /// The number of requests that were scheduled, indexed by phase and then by group of accounts.
     pub offered: Vec<Vec<u64>>,
     /// The schedule position, group index and kind of each request that found its queue full.
     pub dropped_by_full_queue: Vec<(SchedulePosition, usize, RequestKind)>,
 }
 
-/// The group index and the queue of an account, and a request of that account.
+/// A scheduled request, preceded by the group index and the queue of its account.
 type Arrival = (usize, Arc<RequestQueue>, ScheduledRequest);
 
-/// One account's arrivals.
+/// The state from which one account's request arrivals are generated.
 struct ArrivalStream {
     group_index: usize,
     queue: Arc<RequestQueue>,

@@ -57,7 +57,8 @@ impl SizeDistribution {
         }
     }
 
-    /// The content of one version of an object. Its length is derived from key and version, so a reader can compute it.
+    /// Returns the generated content of one version of an object. Its length is derived from the key and the version,
+    /// so that a reader can compute it too.
     pub fn content_for(&self, key: &str, version: u64) -> ObjectContent {
         let mut random = [0; 8];
         ObjectContent::new(key, version, 0).fill(0, &mut random);

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     client::{Outcome, PayloadSigning, Rejection, Session},
     clock,
-    limits::{ACCOUNT_FILL_CONNECTIONS, AVAILABILITY_TIMEOUT, POLL_INTERVAL, REPORTED_VIOLATIONS_MAX},
+    limits::{AVAILABILITY_TIMEOUT, FILL_AND_VERIFY_CONNECTIONS, POLL_INTERVAL, REPORTED_VIOLATIONS_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -22,14 +22,14 @@ use tokio::task::JoinSet;
 pub struct VerifyReport {
     pub keys: u64,
     pub bytes: u64,
-    /// Keys without an object, as expected.
+    /// The number of keys that had no object and were not expected to have one.
     pub absent: u64,
     /// Keys with a write of unknown outcome, for which several states are correct.
     #[serde(rename = "doubtful")]
     pub with_unknown_writes: u64,
     /// Keys that could not be read within [`AVAILABILITY_TIMEOUT`].
     pub unreadable: u64,
-    /// Keys with a wrong object, or without one that must exist.
+    /// The number of keys whose object had the wrong content or version, or was missing although it must exist.
     pub wrong: u64,
     /// Descriptions of the first unreadable and wrong keys.
     #[serde(rename = "examples")]
@@ -46,7 +46,7 @@ impl LoadEngine {
         for account in self.accounts() {
             let next_key_number = Arc::new(AtomicU32::new(0));
             let mut readers = JoinSet::new();
-            for _ in 0..ACCOUNT_FILL_CONNECTIONS {
+            for _ in 0..FILL_AND_VERIFY_CONNECTIONS {
                 readers.spawn(read_all(account.clone(), next_key_number.clone(), report.clone()));
             }
             while let Some(join_result) = readers.join_next().await {

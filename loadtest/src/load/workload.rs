@@ -7,7 +7,7 @@ use std::fmt;
 /// The largest useful Zipf exponent. With a larger one nearly all requests go to one key.
 const ZIPF_EXPONENT_MAX: f64 = 5.0;
 
-/// The load of a run, as in a file of `loadtest/workloads`.
+/// The load of a run, as described by one of the files in `loadtest/workloads`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
@@ -46,7 +46,7 @@ pub struct AccountGroup {
     pub operations: Vec<WeightedOperation>,
 }
 
-/// A kind of request, and its share.
+/// A kind of request, and how often it is sent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WeightedOperation {

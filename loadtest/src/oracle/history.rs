@@ -2,8 +2,9 @@
 //!
 //! A history is linearizable if its operations can be ordered, each between its start and its end, so that a single
 //! register would have given the observed responses. A write with an unknown outcome may be placed anywhere after its
-//! start, or nowhere. The search is Wing and Gong's, with Lowe's memoization of visited states. Equivalent writes with
-//! unknown outcomes are tried only in the order in which they started, since a failing store leaves dozens of them.
+//! start, or nowhere. The search uses Wing and Gong's algorithm, with Lowe's memoization of visited states. Equivalent
+//! writes with unknown outcomes are tried only in the order in which they started, because an outage leaves dozens of
+//! them, and trying every order would take too long.
 
 use std::collections::{HashMap, HashSet};
 
@@ -133,14 +134,14 @@ fn equivalence_classes(operations: &[Operation]) -> Vec<Option<usize>> {
 }
 
 impl Search {
-    /// Whether the remaining operations can be placed after the current ones when the key holds `value`. Restores
-    /// `placed` if not.
+    /// Whether the remaining operations can be placed after those already placed, when the key holds `value`. If they
+    /// cannot, `placed` is left as it was before the call.
     fn can_linearize_remaining(&mut self, value: Value, placed_count: usize) -> bool {
         let placed_before = self.placed.clone();
         let mut placed_count = placed_count;
         // Reads and rejections that match the current value are placed immediately. They do not change the value, so
         // placing them early never rules out a valid order.
-        while let Some(index) = self.next_read_only(value) {
+        while let Some(index) = self.next_matching_read_only(value) {
             self.place(index);
             placed_count += 1;
         }
@@ -207,7 +208,7 @@ impl Search {
     }
 
     /// Returns a read or rejected write that may come next and is consistent with `value`.
-    fn next_read_only(&self, value: Value) -> Option<usize> {
+    fn next_matching_read_only(&self, value: Value) -> Option<usize> {
         self.candidates().find(|index| self.is_matching_read_only(*index, value))
     }
 

@@ -1,4 +1,4 @@
-//! Decides whether a store's responses are correct, given the history of all requests. It is independent of HTTP.
+//! Decides whether an S3 service's responses are correct, given the history of all requests. It is independent of HTTP.
 
 pub mod history;
 

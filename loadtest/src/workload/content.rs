@@ -1,5 +1,6 @@
-//! Object content derived from key and version. It is generated while it is sent and checked while it is received, so
-//! it is never held in memory.
+//! Object content that is generated from the object's key and a version number, which the test chooses and which is not
+//! an S3 version id. The content is generated while it is sent and checked while it is received, so it is never held in
+//! memory.
 //!
 //! Every 8 bytes depend on the key, the version and their offset, so bytes of another object, version or position are
 //! always recognised as wrong.
@@ -56,8 +57,8 @@ impl ObjectContent {
             index += 1;
         }
 
-        let length = tail.len();
-        tail.copy_from_slice(&self.word(index)[..length]);
+        let tail_len = tail.len();
+        tail.copy_from_slice(&self.word(index)[..tail_len]);
     }
 
     /// Compares `received`, which starts at `offset`, with the expected bytes.

@@ -55,8 +55,8 @@ impl AcmeAccountKeys {
         })
     }
 
-    /// Returns the HTTP routes that respond to HTTP-01 challenges. A response depends only on the token and the account
-    /// key, so any Bulkhead router can respond on behalf of the one that placed the order.
+    /// Returns the HTTP routes that respond to HTTP-01 challenges. A response depends only on the challenge's token and
+    /// the ACME account key, so any Bulkhead router can respond on behalf of the one that ordered the certificate.
     pub fn challenge_routes(&self) -> axum::Router {
         let thumbprint = URL_SAFE_NO_PAD.encode(Sha256::digest(&self.jwk));
         let handler = async move |Path(token): Path<String>| {
@@ -67,7 +67,8 @@ impl AcmeAccountKeys {
     }
 
     /// Adds the external account binding (RFC 8555, section 7.3.4), if there is one, to a `newAccount` request and
-    /// signs the request again. `instant-acme` can bind only keys that it generates itself.
+    /// signs the request again. This is done here because the `instant-acme` crate can bind only keys that it generates
+    /// itself.
     pub fn add_external_binding(&self, url: &str, request: &[u8]) -> anyhow::Result<Vec<u8>> {
         let Some((id, key)) = &self.external_account else { return Ok(request.to_vec()) };
         let header = serde_json::to_vec(&BTreeMap::from([("alg", "HS256"), ("kid", id.as_str()), ("url", url)]))?;

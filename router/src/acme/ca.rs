@@ -30,7 +30,8 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::Der;
 use std::sync::Arc;
 
-/// A client for one short sequence of requests to the CA, such as an order. Clones share their connections.
+/// A client for one short sequence of requests to the CA, such as those of one certificate order. Clones share their
+/// connections.
 #[derive(Clone)]
 pub struct CaClient {
     config: Arc<AcmeConfig>,
@@ -64,7 +65,7 @@ impl CaClient {
         let adapter = HttpAdapter {
             ca: self.clone(),
             keys: Arc::clone(keys),
-            new_account_url: self.fetch_directory().await?.new_account,
+            new_account_url: self.fetch_acme_directory().await?.new_account,
         };
 
         let key = (Key::from_pkcs8_der(keys.pkcs8.clone_key())?, keys.pkcs8.clone_key().into());
@@ -78,7 +79,7 @@ impl CaClient {
         }
     }
 
-    /// Orders a certificate for a new key.
+    /// Generates a private key, and orders a certificate for it.
     pub async fn order(
         &self,
         account: &Account,
@@ -127,7 +128,8 @@ impl CaClient {
             match account.new_order(&NewOrder::new(&names).replaces(id)).await {
                 Err(Error::Unsupported(_)) => {}
                 // The CA may reject the replacement because an interrupted order has already replaced the certificate,
-                // or because another account owns it. Fall back to an ordinary order, unless the CA asked for a delay.
+                // or because another ACME account owns it. Fall back to an ordinary order, unless the CA sent
+                // `Retry-After`.
                 Err(error) if self.retry_at().is_none() => {
                     tracing::warn!(%error, "the CA did not accept the order as a replacement; placing an ordinary \
                         order");
@@ -139,7 +141,8 @@ impl CaClient {
         Ok(account.new_order(&NewOrder::new(&names)).await?)
     }
 
-    /// Returns the renewal time that the CA suggests, if the CA supports ARI, and the time of the next query.
+    /// Returns the renewal time that the CA suggests, if the CA supports ARI, and the time at which to ask the CA
+    /// again.
     pub async fn renewal_suggestion(
         &self,
         certificate: &IssuedCertificate,
@@ -147,7 +150,7 @@ impl CaClient {
         let now = self.env.clock.machine_time();
         let soonest = now.plus(ACME_RENEWAL_INFO_INTERVAL_MIN);
         let latest = now.plus(ACME_RENEWAL_INFO_INTERVAL_MAX);
-        let Some((url, id)) = self.fetch_directory().await?.renewal_info.zip(ari_identifier(certificate)) else {
+        let Some((url, id)) = self.fetch_acme_directory().await?.renewal_info.zip(ari_identifier(certificate)) else {
             return Ok((None, latest));
         };
         let response = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
@@ -156,7 +159,7 @@ impl CaClient {
         Ok((Some(suggested_renewal_time(response.body(), &id.serial)?), next_query_at))
     }
 
-    async fn fetch_directory(&self) -> anyhow::Result<AcmeDirectory> {
+    async fn fetch_acme_directory(&self) -> anyhow::Result<AcmeDirectory> {
         let url = &self.config.directory;
         serde_json::from_slice(self.get(url).await?.body()).with_context(|| format!("{url} is not an ACME directory"))
     }

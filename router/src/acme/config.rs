@@ -1,6 +1,6 @@
 //! The `[s3_tls.acme]` table of the configuration.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,4 +1,5 @@
-//! The router's local copy of the ACME state, which lets it start while the control plane is down.
+//! The router's local copy of the ACME state (the certificate, and the back-off between orders), which lets it start
+//! while the control plane is down.
 //!
 //! `acme.json` holds the state. `acme.pem` holds the certificate that is served, in the format that older builds also
 //! read and write.
@@ -22,7 +23,7 @@ use std::{
 pub struct LocalStore {
     pub pem_file: PathBuf,
     json_file: PathBuf,
-    /// Identifies the account key, CA and host names. A saved state with a different id belongs to another
+    /// Identifies the ACME account key, CA and host names. A saved state with a different id belongs to another
     /// configuration and is ignored.
     config_id: String,
     /// The fixed text at the start of the first line of `acme.pem`. The rest of that line is the renewal time, or 0 for

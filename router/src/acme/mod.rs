@@ -1,16 +1,16 @@
-//! Obtains the certificate for S3 clients from an ACME CA, such as Let's Encrypt.
+//! Obtains the TLS certificate of the S3 listener from an ACME certificate authority (CA), such as Let's Encrypt.
 //!
-//! CAs limit duplicate certificates and failed validations, so all routers share one certificate and one back-off
-//! through the control plane. Each router polls the [`shared`] state and keeps a copy in its [`local_store`], whose
-//! certificate file [`bulkhead_service::tls::public`] watches. When an order is due, the router that first records an
-//! attempt in the shared state places the order.
+//! CAs limit duplicate certificates and failed validations, so all routers share one certificate, and one back-off
+//! between orders, through the control plane. Each router polls this state in the [`shared_store`] and keeps a copy in
+//! its [`local_store`]. [`bulkhead_service::tls::public`] reloads the local certificate file when it changes. When an
+//! order is due, the router that first records an attempt in the shared state places the order.
 
 mod account;
 mod ca;
 mod config;
 mod local_store;
 pub(crate) mod responses;
-mod shared;
+mod shared_store;
 mod state;
 
 pub use config::{AcmeConfig, ExternalAccount};
@@ -28,7 +28,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, client::FailoverClient, tls::TlsFiles};
 use ca::CaClient;
 use local_store::LocalStore;
-use shared::SharedStore;
+use shared_store::SharedStore;
 use state::{Backoff, CertificateState};
 use std::{path::Path, sync::Arc};
 
@@ -47,7 +47,7 @@ pub struct CertificateManager {
     logged_backoff: Backoff,
 }
 
-/// The renewal time that the CA suggests for a certificate, which is identified by its `obtained_at`.
+/// The renewal time that the CA suggests for a certificate. `obtained_at` identifies that certificate.
 #[derive(Default)]
 struct RenewalSuggestion {
     obtained_at: Timestamp,
@@ -217,7 +217,7 @@ impl CertificateManager {
             account => account,
         };
 
-        if !self.start_order().await? {
+        if !self.try_start_order().await? {
             return Ok(());
         }
 
@@ -240,8 +240,8 @@ impl CertificateManager {
         save_result
     }
 
-    /// Records an attempt durably. Returns whether this router should place the order.
-    async fn start_order(&mut self) -> anyhow::Result<bool> {
+    /// Durably records that an order is being attempted. Returns whether this router should place the order.
+    async fn try_start_order(&mut self) -> anyhow::Result<bool> {
         let try_start = |state: &mut CertificateState| {
             let now = self.env.clock.machine_time();
             state

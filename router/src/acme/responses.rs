@@ -1,4 +1,4 @@
-//! Parses the responses of the CA that `instant-acme` does not expose.
+//! Parses the responses of an ACME certificate authority that the `instant-acme` crate does not expose.
 
 use crate::limits::ACME_RETRY_AFTER_MAX;
 use anyhow::{Context as _, ensure};
@@ -28,8 +28,8 @@ struct Window {
     end: String,
 }
 
-/// Picks a time in the window of an ARI response. The serial number supplies the randomness, so that all routers pick
-/// the same time.
+/// Picks a time in the renewal window that an ACME Renewal Information (ARI) response suggests. The choice is derived
+/// from the certificate's serial number, so that all routers pick the same time.
 pub fn suggested_renewal_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
     let info: RenewalInfo = serde_json::from_slice(body).context("the renewal information is malformed")?;
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).map(|time| Timestamp::from(SystemTime::from(time)));

@@ -22,13 +22,13 @@ pub struct CertificateState {
     pub backoff: Backoff,
 }
 
-/// A certificate from the CA. A newer one compares as greater.
+/// A TLS certificate from the certificate authority. A newer one compares as greater.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IssuedCertificate {
     pub obtained_at: Timestamp,
     pub renew_at: Timestamp,
     pub expires_at: Timestamp,
-    /// The chain and the private key.
+    /// The certificate chain and the private key.
     pub pem: String,
 }
 
@@ -72,8 +72,9 @@ impl CertificateState {
         self.backoff = std::mem::take(&mut self.backoff).max(other.backoff);
     }
 
-    /// Whether to order a certificate now. The time that the CA suggests can only make a renewal earlier, because a
-    /// later renewal would trigger the warnings about an expiring certificate.
+    /// Whether to order a certificate now. `suggested_renew_at`, the renewal time that the certificate authority
+    /// suggests, can only make a renewal earlier, because a later one would trigger Bulkhead's warnings about an
+    /// expiring certificate.
     pub fn is_order_due(&self, suggested_renew_at: Option<Timestamp>, now: Timestamp) -> bool {
         // Ignore a back-off that ends implausibly far in the future. It can only come from a router with a wrong clock,
         // and obeying it could let the certificate expire.

@@ -1,6 +1,6 @@
 //! The `[console]` table of the router's configuration.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::origin::Origin;
 use bulkhead_model::IpNetwork;

@@ -54,7 +54,7 @@ pub struct S3Ports {
     pub https: Option<u16>,
 }
 
-/// Starts the console if it is configured. It has the same limits and trusted proxies as the S3 listeners.
+/// Starts the console if it is configured. It has the same connection limits and trusted proxies as the S3 listeners.
 pub(crate) async fn start(
     router: Arc<Router>,
     config: &Config,

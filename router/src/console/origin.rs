@@ -7,7 +7,7 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-/// A scheme, host and port. The text form is safe to use in a content security policy.
+/// A scheme, host and port. Its text form is safe to insert into a `Content-Security-Policy` header.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Origin {

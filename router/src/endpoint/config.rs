@@ -1,6 +1,6 @@
-//! The `[endpoint]` table of a node's configuration.
+//! The `[endpoint]` table of a node's configuration, which sets up the node's listeners of the cell endpoint.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     config::{check_connections_per_source, check_domains, default_connections_per_source},
@@ -74,10 +74,11 @@ impl EndpointConfig {
         }
     }
 
-    /// Checks the table against the node's S3 `domains` and the `used_addresses` of its other listeners.
+    /// Validates the settings. They must not conflict with the node's S3 `domains`, or with `used_addresses`, the
+    /// addresses of its other listeners.
     ///
     /// # Errors
-    /// Reports the first invalid key.
+    /// Reports the first invalid setting.
     pub fn validate(&self, domains: &[String], used_addresses: &[(&str, SocketAddr)]) -> Result<(), String> {
         let mut used_addresses = used_addresses.to_vec();
         let tls = self.tls.as_ref().map(|tls| ("endpoint.tls.listen", tls.listen));
@@ -116,10 +117,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_key_is_reported() {
-        let check = |extra_keys: &str| {
+    fn invalid_setting_is_reported() {
+        let check = |extra_settings: &str| {
             let config: EndpointConfig =
-                toml::from_str(&format!("listen = '0.0.0.0:9005'\n{extra_keys}")).expect("TOML");
+                toml::from_str(&format!("listen = '0.0.0.0:9005'\n{extra_settings}")).expect("TOML");
             config.validate(&["s3.test".into()], &[("s3", ([10, 0, 0, 1], 9010).into())])
         };
 

@@ -32,19 +32,20 @@ pub trait LocalAccountLookup: Send + Sync {
     /// because the caller then takes it from there.
     fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId>;
 
-    /// Returns a future that resolves once the node has checked that the account is still routed to this cell, or
-    /// `None` if no check is needed. The caller must await it before it calls [`Self::epoch`]. The wait is bounded. The
-    /// account id comes from the client and may not exist.
+    /// Returns a future that resolves once the node has confirmed that routers still route the account to this cell, or
+    /// `None` if no check is needed. The caller must await it before it calls [`Self::epoch_if_served_directly`]. The
+    /// wait is bounded. The account id comes from the client and may not exist.
     fn wait_for_route_check(&self, account: AccountId) -> Option<BoxFuture<'_, ()>>;
 
-    /// The account's epoch, if the account may be served without a router.
-    fn epoch(&self, account: AccountId) -> Option<Epoch>;
+    /// Returns the account's epoch if this cell may serve the account directly, or `None` if its requests must be
+    /// relayed to a router.
+    fn epoch_if_served_directly(&self, account: AccountId) -> Option<Epoch>;
 
     /// Whether this node can serve requests. If not, the other nodes of the cell are tried first.
     fn is_ready(&self) -> bool;
 }
 
-/// The cell that an endpoint runs in. An endpoint uses it to route requests, instead of a routing table.
+/// The cell in which a cell endpoint runs. The endpoint routes requests with it, because it has no routing table.
 pub(crate) struct LocalCell {
     pub cell: CellId,
     pub node: NodeRoute,
@@ -54,11 +55,11 @@ pub(crate) struct LocalCell {
 
 impl LocalCell {
     /// Returns where to send a request if this cell may directly serve all accounts involved: the bucket's owner, the
-    /// signer and the owner of the copy source. Otherwise returns `None`.
+    /// account that signed the request, and the owner of the source bucket of a copy. Otherwise returns `None`.
     pub async fn locate(&self, identity: &RequestIdentity, headers: &HeaderMap) -> Option<Destination> {
         let signer = match &identity.access_key {
             ClaimedKey::Id(key) if key.as_str() == probe::ACCESS_KEY_ID => return self.locate_probe(identity),
-            ClaimedKey::Id(key) => Some(self.local_accounts.key_owner(key).or_else(|| key.account())?),
+            ClaimedKey::Id(key) => Some(self.local_accounts.key_owner(key).or_else(|| key.embedded_account_id())?),
             ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
         };
 
@@ -83,10 +84,10 @@ impl LocalCell {
     }
 
     async fn epoch_after_route_check(&self, account: AccountId) -> Option<Epoch> {
-        if let Some(wait_for_route_check) = self.local_accounts.wait_for_route_check(account) {
-            wait_for_route_check.await;
+        if let Some(route_check) = self.local_accounts.wait_for_route_check(account) {
+            route_check.await;
         }
-        self.local_accounts.epoch(account)
+        self.local_accounts.epoch_if_served_directly(account)
     }
 
     fn locate_probe(&self, identity: &RequestIdentity) -> Option<Destination> {

@@ -16,7 +16,7 @@ use crate::{
     Domains, Router, StartError, admin,
     listeners::{self, HttpsConfig},
     relay::RelayRouters,
-    upstream::{Upstreams, body::AttemptBody, local::LocalNode},
+    upstream::{Upstreams, body::AttemptBody, local_node::LocalNode},
 };
 use bulkhead_model::{CellId, RoutingTable, routing::NodeRoute};
 use bulkhead_service::{
@@ -80,13 +80,14 @@ impl Endpoint {
         let local_cell =
             Arc::new(LocalCell { cell, node, local_accounts, routers: RelayRouters::new(&env, &transport, &token) });
 
-        // The S3 service normalises its domains in the same way. Both must find the same bucket in a host name.
+        // The S3 service normalises its domains in the same way, because it and the endpoint must extract the same
+        // bucket from a host name.
         let s3_domains = domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
         let domains = Domains { s3: s3_domains, websites: config.website_domains.clone() };
         let router = Router::build(env, domains, RoutingTable::default(), upstreams, settings);
         let router = Arc::new(Router { local_cell: Some(Arc::clone(&local_cell)), ..router });
         let endpoint = Self { router, local_cell, public_tls: Arc::default() };
-        endpoint.set_nodes(&[]);
+        endpoint.set_cell_nodes(&[]);
         endpoint
     }
 
@@ -96,7 +97,7 @@ impl Endpoint {
     }
 
     /// Replaces the nodes of the cell. This node is always included.
-    pub fn set_nodes(&self, nodes: &[NodeRoute]) {
+    pub fn set_cell_nodes(&self, nodes: &[NodeRoute]) {
         let others = nodes.iter().filter(|other| other.node != self.local_cell.node.node);
         let mut nodes: Vec<NodeRoute> = others.chain([&self.local_cell.node]).cloned().collect();
         nodes.sort_by_key(|route| route.node);

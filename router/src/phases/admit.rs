@@ -1,7 +1,8 @@
 //! Admission control: checks the method, the size of the body, the account's throttle and the cell's circuit breaker.
 //!
-//! A request in flight holds one of the router's permits and one of the cell's. It takes them only once its body is
-//! buffered, has started to arrive, or waits for `100 Continue`. A client that sends nothing therefore holds no permit.
+//! A request in flight holds two concurrency permits: one from the router's total, and one from the router's limit for
+//! the cell. It takes them only once its body is buffered or has started to arrive, or its client waits for
+//! `100 Continue`. A client that sends nothing therefore holds no permit.
 //!
 //! The router verifies no signatures. A connection counts as verified for an account once a cell has accepted a request
 //! from it that the account signed.
@@ -43,8 +44,8 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCo
         return Err(RouterError::BodyTooLarge);
     }
 
-    // A relayed request is throttled by the router that receives it.
-    if cx.role == HandlerRole::Relay {
+    // A request that this cell endpoint relays is throttled by the router that receives it.
+    if cx.role == HandlerRole::RelayingEndpoint {
         return Ok(());
     }
 
@@ -54,8 +55,8 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCo
     if is_available { Ok(()) } else { Err(RouterError::CellUnavailable) }
 }
 
-/// Returns the party whose quota a request uses: the signing account if the client's connection is verified for that
-/// account, otherwise the source address.
+/// Returns the party against whose share of the permits and buffers a request counts: the signing account if the
+/// client's connection is verified for that account, otherwise the source address.
 fn choose_quota_owner(router: &Router, cx: &RequestContext) -> QuotaOwner {
     let signer = cx.destination.as_ref().and_then(|destination| destination.signer);
     let is_connection_verified = |signer: &AccountId| {
@@ -74,8 +75,8 @@ fn throttle(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError>
     let cell = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?;
     let destination = cx.destination.as_ref().ok_or(RouterError::UnknownCell)?;
 
-    // A key that is not in the routing table is invalid or new. There is no account to throttle, so the request is
-    // forwarded.
+    // An access key that is not in the routing table is invalid or new. There is no account to throttle, so the request
+    // is forwarded.
     let Some(signer) = destination.signer else { return Ok(()) };
     if !router.settings.is_on(&ACCOUNT_THROTTLING, Some(&cell.id), Some(signer)) {
         return Ok(());
@@ -162,7 +163,7 @@ pub fn acquire_request_permits(router: &Router, cx: &mut RequestContext) -> Resu
     // Take the cell's permit first, so that requests to a full cell use no router permits that other cells need.
     let (cell_permit_result, router_permits) = if cx.identity.is_long_poll() {
         (cell.acquire_long_poll_permit(cx.quota_owner), &router.long_poll_permits)
-    } else if cx.role == HandlerRole::Relay {
+    } else if cx.role == HandlerRole::RelayingEndpoint {
         (cell.acquire_permit_ignoring_breaker(cx.quota_owner), &router.request_permits)
     } else {
         (cell.acquire_permit(cx.quota_owner, router.env.clock.now()), &router.request_permits)

@@ -1,5 +1,5 @@
-//! Makes the attempts of one request: retries after failures, and a hedged request when the first attempt's node is
-//! slow to respond.
+//! Makes the attempts of one request. An attempt sends the request to one node. Failed attempts are retried, and if the
+//! node is slow to respond, a second, concurrent attempt (a hedged request) goes to another node.
 //!
 //! Every attempt after the first is charged to the cell's retry budget. There are at most [`limits::ATTEMPTS_MAX`], and
 //! none starts while the cell's circuit breaker is open. After [`limits::LOST_CONNECTIONS_MAX`] lost connections there
@@ -8,7 +8,7 @@
 use super::{
     RequestContext,
     forward::client_body_error,
-    moved::{self, MoveWait},
+    move_wait::{self, MoveWait},
 };
 use crate::{
     Router,
@@ -21,14 +21,15 @@ use crate::{
         balance::NodePreference,
         body::{BodyGate, StreamedBody},
         breaker::TripReason,
-        comparison, header_filter,
+        header_filter,
         node::InFlightAttempt,
+        node_comparison,
         retry::{self, AttemptFailure, BodyState},
     },
 };
 use bulkhead_model::{
     NodeId, headers,
-    settings::{COMPARE_NODE_PERFORMANCE, HEDGED_REQUESTS, RETRY_PERCENT},
+    settings::{COMPARE_NODE_PERFORMANCE, HEDGED_REQUESTS, ROUTER_RETRY_PERCENT},
 };
 use futures::future::{Either, select};
 use http::{HeaderValue, Method, StatusCode};
@@ -38,8 +39,8 @@ use tokio::time::{Instant, timeout};
 /// The state of all attempts of one request.
 pub(super) struct RequestAttempts {
     prefers_leader: bool,
-    /// Set for a copy or a request of `bulkhead archive`, which may keep a node busy for a long time before it
-    /// responds.
+    /// Set for a server-side copy or a request of `bulkhead archive`, which may keep a node busy for a long time before
+    /// it responds.
     is_long_running: bool,
     /// Whether the node must read the body before it can execute the request. If so, an attempt whose body was never
     /// requested cannot have been executed.
@@ -55,7 +56,8 @@ pub(super) struct RequestAttempts {
     may_have_executed: bool,
     /// The number of attempts that lost their connection.
     lost_connections: u32,
-    /// Set once a cell has reported that it does not serve the account.
+    /// The state of waiting for the account's move to finish. It is set once a cell has reported that it does not serve
+    /// the account.
     move_wait: Option<MoveWait>,
     /// Whether the request has been retried in the old cell after the routing table showed the account in another cell.
     /// That retry finds out whether an earlier attempt was executed.
@@ -152,7 +154,7 @@ impl RequestAttempts {
     /// that each request earns.
     fn prepare(&mut self, router: &Router, template: &mut RequestTemplate, cx: &mut RequestContext) {
         let Some(cell) = &cx.cell else { return };
-        cell.retry_budget().credit_request(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
+        cell.retry_budget().credit_request(router.settings.number(&ROUTER_RETRY_PERCENT, Some(&cell.id)));
         let account = cx.destination.as_ref().map(|destination| destination.account);
         cx.hedging_mode = router.settings.selected_option(&HEDGED_REQUESTS, Some(&cell.id), account);
         if let Some(local_cell) = &router.local_cell {
@@ -162,7 +164,7 @@ impl RequestAttempts {
         if !cx.identity.is_long_poll() {
             self.picks_random_node = router.settings.is_on(&COMPARE_NODE_PERFORMANCE, Some(&cell.id), None);
             template.node_comparison_kind =
-                self.picks_random_node.then(|| comparison::request_kind(&template.method, cx.identity.operation));
+                self.picks_random_node.then(|| node_comparison::request_kind(&template.method, cx.identity.operation));
         }
     }
 
@@ -202,10 +204,10 @@ impl RequestAttempts {
         let node = Arc::clone(in_flight.node());
         let outcome = template.attempt(&router.upstreams, cell, in_flight, limits::ATTEMPT_TIMEOUT).await;
 
-        // If the client's body fails, an attempt over the network loses its connection, but an in-process attempt gets
-        // an error response.
+        // Check for a failure of the client's body after an error response too. Such a failure makes an attempt over
+        // the network lose its connection, but gives an attempt on the node in this process an error response.
         let is_success = outcome.as_ref().is_ok_and(|response| response.response.status().is_success());
-        if let Some(error) = streamed_body.take_failure().filter(|_| !is_success) {
+        if let Some(error) = streamed_body.take_error().filter(|_| !is_success) {
             return Err(client_body_error(&error));
         }
         if let Err(failed_attempt) = &outcome {
@@ -214,8 +216,8 @@ impl RequestAttempts {
         Ok(outcome)
     }
 
-    /// Makes one attempt of a long poll. Its duration is not recorded as node latency. It is never hedged, because any
-    /// messages that the losing attempt received would not reach the client.
+    /// Makes one attempt of a long poll, which waits for queue messages. Its duration is not recorded as node latency.
+    /// It is never hedged, because any messages that the slower attempt received would not reach the client.
     async fn attempt_long_poll(
         &mut self,
         router: &Router,
@@ -251,7 +253,8 @@ impl RequestAttempts {
         let in_flight = self.start_attempt(router, cell, !self.is_long_running, cx).ok_or(RouterError::UnknownCell)?;
         let node = Arc::clone(in_flight.node());
         let started_at = router.env.clock.now();
-        let attempt_timeout = if self.is_long_running { limits::COPY_TIMEOUT } else { limits::ATTEMPT_TIMEOUT };
+        let attempt_timeout =
+            if self.is_long_running { limits::LONG_RUNNING_ATTEMPT_TIMEOUT } else { limits::ATTEMPT_TIMEOUT };
         let hedge_delay = if self.is_long_running { attempt_timeout } else { node.latency.hedge_delay() };
         let mut first_attempt = pin!(template.attempt(&router.upstreams, cell, in_flight, attempt_timeout));
         if let Ok(outcome) = timeout(hedge_delay, first_attempt.as_mut()).await {
@@ -347,7 +350,7 @@ impl RequestAttempts {
         Some(in_flight)
     }
 
-    /// Starts a hedged request to another node while the first attempt has no response, if the budget allows it.
+    /// Starts a hedged request to another node while the first attempt has no response, if the retry budget allows it.
     fn start_hedge(
         &self,
         router: &Router,
@@ -364,9 +367,9 @@ impl RequestAttempts {
             && cell.breaker_admits(now);
         let account = cx.destination.as_ref()?.account;
         let is_read = self.is_read;
-        let hedging_variant = cx.hedging_mode;
-        let should_hedge = can_hedge && retry::should_hedge(hedging_variant, is_read);
-        if !should_hedge || !cell.retry_budget().try_spend_on_hedge(now) {
+        let hedging_mode = cx.hedging_mode;
+        let should_hedge = can_hedge && retry::should_hedge(hedging_mode, is_read);
+        if !should_hedge || !cell.retry_budget().try_spend_above_reserve(now) {
             return None;
         }
 
@@ -375,7 +378,7 @@ impl RequestAttempts {
         let preference = NodePreference { prefers_leader: self.prefers_leader, ..NodePreference::default() };
         let hedge = router.upstreams.choose(cell, account, &tried_nodes, preference)?;
         cx.attempt_count += 1;
-        metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => hedging_variant).increment(1);
+        metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => hedging_mode).increment(1);
         Some(hedge)
     }
 
@@ -497,7 +500,7 @@ impl RequestAttempts {
             .is_some_and(|destination| router.upstreams.has_untried_node(cell, destination.account, &self.tried_nodes))
     }
 
-    /// Waits until the account is served again, and directs the request there.
+    /// Waits for the account's move to finish, and directs the request to the cell that then serves the account.
     async fn follow_move(
         &mut self,
         router: &Router,
@@ -516,7 +519,7 @@ impl RequestAttempts {
         }
 
         self.has_rechecked_old_cell = false;
-        moved::redirect_to_new_cell(router, &template.headers, cx, destination)?;
+        move_wait::redirect_to_new_cell(router, &template.headers, cx, destination)?;
         let destination = cx.destination.as_ref().ok_or(RouterError::UnknownCell)?;
         header_filter::add_cell_headers(&mut template.headers, cx.request_id, cx.client_info(), destination);
         Ok(())

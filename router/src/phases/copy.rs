@@ -1,5 +1,5 @@
-//! Copies from a bucket that another cell serves. Cells have no connections to each other, so the router fetches the
-//! object from the source cell and sends it as the request body to the target cell.
+//! Handles CopyObject and UploadPartCopy when another cell serves the source bucket. Cells have no connections to each
+//! other, so the router fetches the object from the source cell and sends it as the request body to the target cell.
 
 use super::{RequestContext, admit, attempts::RequestAttempts, forward, identify::RequestIdentity, locate, voucher};
 use crate::{
@@ -23,7 +23,7 @@ pub struct CopySource {
     _guards: (AttemptGuard, Box<RequestContext>),
 }
 
-/// The request body for the target cell.
+/// The result of preparing the request body for the target cell.
 pub enum CopyBody {
     Ready(RequestBody),
     /// The source cell rejected the request, and its response goes to the client.
@@ -53,12 +53,12 @@ async fn open_source(
 ) -> Result<CopyBody, RouterError> {
     let mut source_cx =
         RequestContext::new(router, Method::GET, head.uri.clone(), (cx.client_address, cx.tls_version), None);
-    let key = cx.identity.access_key.clone();
+    let access_key = cx.identity.access_key.clone();
     let operation = Some(Call::GetObject);
     let host_includes_account = cx.identity.host_includes_account;
     source_cx.identity = RequestIdentity {
         bucket: Some(bucket),
-        access_key: key,
+        access_key,
         operation,
         host_includes_account,
         ..RequestIdentity::default()

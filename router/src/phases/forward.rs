@@ -36,9 +36,10 @@ pub async fn run(
     body: RequestBody,
     cx: &mut RequestContext,
 ) -> Result<NodeResponse, RouterError> {
-    // If the source object comes from another cell, the target cell receives it like an upload.
-    let is_copy = head.headers.contains_key("x-amz-copy-source") && cx.copy_source.is_none();
-    let prefers_leader = !is_copy && !cx.identity.is_archive_request && is_small_write(&head.method, &body);
+    // A copy whose source object is in another cell does not count as a copy here, because the target cell receives it
+    // like an upload.
+    let is_copy_within_cell = head.headers.contains_key("x-amz-copy-source") && cx.copy_source.is_none();
+    let prefers_leader = !is_copy_within_cell && !cx.identity.is_archive_request && is_small_write(&head.method, &body);
     let expects_continue = head.headers.contains_key(header::EXPECT);
     let (payload, _reservation) = read_body(router, body, expects_continue, cx).await?;
     let form_body: &[u8] = if let Payload::Buffered(bytes) = &payload { bytes } else { &[] };
@@ -47,7 +48,7 @@ pub async fn run(
     }
 
     let path_and_query = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
-    if let Some(local_cell) = router.local_cell.as_ref().filter(|_| cx.role == HandlerRole::Relay) {
+    if let Some(local_cell) = router.local_cell.as_ref().filter(|_| cx.role == HandlerRole::RelayingEndpoint) {
         let template = RequestTemplate {
             method: head.method,
             path_and_query,
@@ -59,7 +60,8 @@ pub async fn run(
     }
 
     admit::acquire_request_permits(router, cx)?;
-    let is_long_running = is_copy || (cx.identity.is_archive_request && matches!(payload, Payload::Buffered(_)));
+    let is_long_running =
+        is_copy_within_cell || (cx.identity.is_archive_request && matches!(payload, Payload::Buffered(_)));
     let attempts = RequestAttempts::new(cx, prefers_leader, is_long_running);
     let mut headers = prepare_headers(head.headers, cx)?;
 
@@ -77,7 +79,7 @@ pub async fn run(
     attempts.run(router, template, cx).await
 }
 
-/// Whether the signature may cover a header. Hardly any client signs `Expect`.
+/// Whether the request's signature may cover the header `name`. It is used for `Expect`, which hardly any client signs.
 fn may_be_signed(name: &HeaderName, headers: &HeaderMap, path_and_query: &PathAndQuery) -> bool {
     let mentions_header = |text: &str| text.to_ascii_lowercase().contains(name.as_str());
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -117,7 +119,8 @@ async fn read_body(
     Ok((Payload::Streamed(streamed_body), None))
 }
 
-/// Memory reserved for a body, from both the cell's share and the router's. It is held until the response starts.
+/// Memory reserved for a body, against both the router's limit for the cell and its total limit. It is held until the
+/// response starts.
 type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
 
 fn reserve_buffer(router: &Router, cx: &RequestContext, bytes: u64) -> Option<BufferReservation> {
@@ -141,7 +144,7 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
     );
 
     if cx.identity.host_includes_account {
-        headers.insert(headers::ACCOUNT_HOST, HeaderValue::from_static("1"));
+        headers.insert(headers::VIA_ACCOUNT_DNS_NAME, HeaderValue::from_static("1"));
     }
 
     if let Some(bucket) = cx.identity.bucket.as_ref().filter(|_| cx.identity.is_for_website) {
@@ -151,7 +154,7 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
     }
 
     if cx.streamed_body.is_some() && cx.is_via_endpoint() {
-        headers.insert(headers::VIA_ENDPOINT, HeaderValue::from_static("1"));
+        headers.insert(headers::VIA_CELL_ENDPOINT, HeaderValue::from_static("1"));
     }
     if cx.maybe_executed_in().is_some() {
         headers.insert(headers::RETRY_OF_UNKNOWN_OUTCOME, HeaderValue::from_static("1"));

@@ -1,6 +1,6 @@
 //! Finds the bucket and the access key of a request. This module does no I/O and verifies nothing.
 //!
-//! The cell checks the signature. The result may only be used to choose a cell.
+//! Only the cell checks the signature, so the result is unauthenticated and may only be used to choose a cell.
 
 use super::RequestContext;
 use crate::{Domains, Router, error::RouterError};
@@ -24,7 +24,8 @@ pub struct RequestIdentity {
     pub operation: Option<Call>,
     /// The request is for a page of the bucket's website.
     pub is_for_website: bool,
-    /// Whether the host name has the form `BUCKET.ACCOUNT.zone`, which only cell endpoints serve.
+    /// Whether the host name has the form `BUCKET.ACCOUNT.zone`, where `zone` is the DNS zone of the cell endpoints.
+    /// Only cell endpoints serve such names.
     pub host_includes_account: bool,
     /// The request is in the JSON protocol of SQS.
     pub is_sqs_json: bool,
@@ -33,7 +34,8 @@ pub struct RequestIdentity {
 }
 
 impl RequestIdentity {
-    /// Whether this is CreateBucket, the only call on a bucket that does not go to the bucket's cell.
+    /// Whether this is CreateBucket, the only call on a bucket that is routed by the signing account rather than by the
+    /// bucket.
     pub fn creates_bucket(&self) -> bool {
         self.operation == Some(Call::CreateBucket)
     }
@@ -57,7 +59,8 @@ impl RequestIdentity {
 /// The access key that a request names. The router does not verify that the client holds it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ClaimedKey {
-    /// The headers and query contain no key. A form upload has its key in its body.
+    /// The headers and query contain no access key. A POST form upload also counts as anonymous here, because its
+    /// access key is in its body.
     #[default]
     Anonymous,
     Id(AccessKeyId),
@@ -107,13 +110,13 @@ pub fn identify(
 
     let query = Query::parse(uri.query().unwrap_or_default());
     if let Some(call) = messaging::find_call(method, uri, headers, &query) {
-        let key = access_key_from_request(headers, &query);
-        let topic = messaging::topic_to_confirm(&query).filter(|_| key == ClaimedKey::Anonymous);
+        let access_key = access_key_from_request(headers, &query);
+        let topic = messaging::topic_to_confirm(&query).filter(|_| access_key == ClaimedKey::Anonymous);
         let is_sqs_json = call == Call::Sqs && messaging::json_action(headers).is_some();
         let account = topic.and_then(messaging::account_id_from_arn);
         return Ok(RequestIdentity {
             operation: Some(call),
-            access_key: key,
+            access_key,
             role_or_topic_owner: account,
             is_sqs_json,
             ..RequestIdentity::default()

@@ -9,8 +9,8 @@ use crate::{Router, endpoint::LocalCell, error::RouterError, limits, routing::De
 use bulkhead_model::{AccountId, RoutingTable, probe, routing::AccountRoute};
 use http::HeaderMap;
 
-/// Locates the request. An unknown key, bucket or account may be new, so the request waits briefly for an update of the
-/// routing table.
+/// Finds the request's account and cell. An unknown access key, bucket or account may be new, so the request waits
+/// briefly for an update of the routing table.
 ///
 /// # Errors
 /// Fails in the same cases as [`locate`]. Also returns [`RouterError::StaleTable`] if the table may be outdated, and
@@ -35,15 +35,15 @@ pub async fn run(router: &Router, cx: &mut RequestContext) -> Result<(), RouterE
         result => result?,
     };
 
-    // If the relaying node may already have executed the request in some cell, only that cell knows the outcome, so try
-    // it first.
+    // If the node that relayed the request may already have executed it in some cell, only that cell knows the outcome,
+    // so try it first.
     if let Some(route) = cx.maybe_executed_in() {
         destination.route = route.clone();
     }
     set_destination(router, cx, destination)
 }
 
-/// Locates a request to a cell endpoint, which goes either to the node's own cell or to a router.
+/// Decides whether a request that arrived at a cell endpoint goes to the node's own cell or is relayed to a router.
 ///
 /// # Errors
 /// Returns [`RouterError::MissingCredentials`] if the request specifies no account at all, like the health check of a
@@ -86,11 +86,11 @@ fn may_appear_in_newer_table(identity: &RequestIdentity) -> bool {
 
 /// Decides where a request goes.
 ///
-/// A request for an unknown bucket goes to the signer's cell, because a new bucket exists there before it appears in
-/// the routing table.
+/// A request for an unknown bucket goes to the cell of the account that signed it, because a new bucket exists there
+/// before it appears in the routing table.
 ///
 /// # Errors
-/// Fails if neither the bucket nor the key belongs to a known account, or if the account has no cell.
+/// Fails if neither the bucket nor the access key belongs to a known account, or if the account has no cell.
 pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destination, RouterError> {
     if matches!(&identity.access_key, ClaimedKey::Id(key) if key.as_str() == probe::ACCESS_KEY_ID) {
         let cell =
@@ -100,10 +100,12 @@ pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destin
     }
 
     let signer = match &identity.access_key {
-        // Users' keys are created in the cell and are not in the table. They are routed by the account in their id.
-        ClaimedKey::Id(key) => {
-            table.keys.get(key).or_else(|| key.account().filter(|account| table.accounts.get(account).is_some()))
-        }
+        // The access keys of IAM users are created in the cell and are not in the table. They are routed by the account
+        // id that is embedded in the key id.
+        ClaimedKey::Id(key) => table
+            .keys
+            .get(key)
+            .or_else(|| key.embedded_account_id().filter(|account| table.accounts.get(account).is_some())),
         ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
     };
 
@@ -153,7 +155,7 @@ mod tests {
             if let Some(cell) = cell {
                 table
                     .accounts
-                    .insert(account(id), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(3) });
+                    .insert(account(id), AccountRoute { cell: cell.parse().expect("a valid name"), epoch: Epoch(3) });
             }
         }
 
@@ -215,7 +217,7 @@ mod tests {
     #[test]
     fn probe_goes_to_named_cell_and_never_to_tenant_bucket() {
         let mut table = table();
-        table.cells.insert("c2".parse().expect("a label"), Vec::new());
+        table.cells.insert("c2".parse().expect("a valid name"), Vec::new());
         for (bucket, expected) in [("sthree-probe-c2", Some("c2")), ("sthree-probe-c9", None), ("owned", None)] {
             let identity = RequestIdentity {
                 bucket: Some(bucket.into()),

@@ -6,7 +6,7 @@ pub mod copy;
 pub mod forward;
 pub mod identify;
 pub mod locate;
-mod moved;
+mod move_wait;
 pub mod record;
 pub mod response;
 mod unsigned_sts;
@@ -38,8 +38,9 @@ use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 use verified_connections::Connection;
 
-/// Serves one request in these phases: identify, locate, admit, fetch a voucher (an attestation of the access key from
-/// the signer's cell), fetch a copy source, forward, and record.
+/// Serves one request in these phases: identify its bucket and access key, locate its cell, apply admission control,
+/// fetch a voucher (an attestation of the access key from the signing account's cell), fetch the source object of a
+/// copy from another cell, forward the request, and record it in logs and metrics.
 pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<ResponseBody> {
     let extensions = request.extensions();
     // Every listener sets the peer address.
@@ -97,11 +98,11 @@ pub enum HandlerRole {
     /// The cell endpoint in this node.
     Endpoint(NodeId),
     /// A cell endpoint that passes the request to a router.
-    Relay,
+    RelayingEndpoint,
 }
 
-/// The context of a request. The request is recorded when the context is dropped at the end of its response, whatever
-/// the outcome.
+/// The context of a request. The request is recorded in logs and metrics when the context is dropped at the end of its
+/// response, whatever the outcome.
 #[derive(Debug)]
 pub struct RequestContext {
     pub request_id: RequestId,
@@ -120,14 +121,14 @@ pub struct RequestContext {
     pub client_address: SocketAddr,
     /// Set if the client speaks TLS.
     pub tls_version: Option<TlsVersion>,
-    /// The party that is charged for the request.
+    /// The account or source address against whose share of the router's permits and buffers the request counts.
     pub quota_owner: QuotaOwner,
     /// A statement from the signer's cell that attests the access key. It is needed if a different cell serves the
     /// bucket.
     pub voucher: Option<HeaderValue>,
     /// The source object of a copy, if it is in another cell.
     pub copy_source: Option<CopySource>,
-    /// Whether the account's throttle has counted the request.
+    /// Whether the request has been added to the count of recent requests that is used to throttle its account.
     pub throttle_count_status: CountStatus,
     pub permits: Option<RequestPermits>,
     /// Bytes of the body that were buffered.
@@ -136,8 +137,8 @@ pub struct RequestContext {
     pub streamed_body: Option<Arc<StreamedBody>>,
     pub node_id: Option<NodeId>,
     pub attempt_count: u32,
-    /// The value of the setting `router.second-tries`, which selects the requests that are hedged. It is also a metric
-    /// label, and is `-` until the cell is known.
+    /// The value of the setting `router.second-tries`, which selects the requests that are hedged (sent to a second
+    /// node if the first is slow). It is also a metric label, and is `-` until the cell is known.
     pub hedging_mode: &'static str,
     pub outcome: record::RequestOutcome,
     clock: bulkhead_service::env::Clock,
@@ -196,8 +197,8 @@ impl RequestContext {
 
     /// Directs a cell endpoint's request to the routers.
     pub(crate) fn relay_to(&mut self, routers: &RelayRouters) {
-        self.role = HandlerRole::Relay;
-        self.cell = Some(routers.as_pseudo_cell());
+        self.role = HandlerRole::RelayingEndpoint;
+        self.cell = Some(routers.pseudo_cell());
         self.node_id = None;
     }
 
@@ -231,11 +232,11 @@ impl RequestContext {
         matches!(self.method, Method::GET | Method::HEAD) && !self.identity.is_messaging()
     }
 
-    /// Takes a retry from the cell's budget. Hundreds of long polls fail together when their node fails, so, like
-    /// hedged requests, they may use only half of the budget.
+    /// Takes one retry from the cell's retry budget. Hundreds of long polls fail together when their node fails, so,
+    /// like hedged requests, they may use only half of the budget.
     fn try_spend_retry(&self, cell: &UpstreamCell, now: Instant) -> bool {
         if self.identity.is_long_poll() {
-            cell.retry_budget().try_spend_on_hedge(now)
+            cell.retry_budget().try_spend_above_reserve(now)
         } else {
             cell.retry_budget().try_spend_on_retry(now)
         }

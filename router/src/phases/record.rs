@@ -1,7 +1,7 @@
-//! Records every request once, when its response has finished or its client has disconnected. All requests are counted.
-//! Of those that succeeded or got a `503`, only a sample is logged at level info.
+//! Records every request once in metrics and the log, when its response has finished or its client has disconnected.
+//! All requests are counted. Of those that succeeded or got a `503`, only a sample is logged at level info.
 //!
-//! Logs contain only ids, durations and sizes: no secrets, no object data, no keys.
+//! Logs contain only ids, durations and sizes: no secrets, no object data, no object keys.
 
 use super::{HandlerRole, RequestContext, response::ResponseBody};
 use crate::{
@@ -117,7 +117,7 @@ impl Drop for RequestContext {
             }
             (HandlerRole::Endpoint(_), Some(_)) => count_at_endpoint("peer", status, outcome, latency),
             (HandlerRole::Endpoint(_), None) => count_at_endpoint("none", status, outcome, None),
-            (HandlerRole::Relay, _) => count_at_endpoint("relay", status, outcome, None),
+            (HandlerRole::RelayingEndpoint, _) => count_at_endpoint("relay", status, outcome, None),
         }
 
         let _entered = self.span.enter();
@@ -146,7 +146,8 @@ impl Drop for RequestContext {
             };
         }
 
-        // A cell endpoint leaves the log line to the node or the router that produced the response.
+        // A cell endpoint logs a forwarded request only at level debug, because the node or router that produced the
+        // response logs it too.
         let is_logged_elsewhere = self.role != HandlerRole::Router && self.outcome.router_error.is_none();
         let is_sampled = self.request_id.0.is_multiple_of(limits::REQUESTS_PER_LOG_SAMPLE);
         match is_logged_elsewhere || (self.outcome.is_complete_success_or_503() && !is_sampled) {
@@ -177,15 +178,15 @@ fn count_at_endpoint(served_by: &'static str, status: u16, outcome: &'static str
 
 fn count_at_router(
     cell: &str,
-    hedging_variant: &'static str,
+    hedging_mode: &'static str,
     status: u16,
     outcome: &'static str,
     latency: Option<Duration>,
 ) {
     let status_class = status_class(status);
-    metrics::counter!("bulkhead_router_requests_total", "cell" => cell.to_owned(), "second_tries" => hedging_variant, "status" => status_class, "outcome" => outcome)
+    metrics::counter!("bulkhead_router_requests_total", "cell" => cell.to_owned(), "second_tries" => hedging_mode, "status" => status_class, "outcome" => outcome)
         .increment(1);
     let Some(latency) = latency else { return };
-    metrics::histogram!("bulkhead_router_answer_seconds", "cell" => cell.to_owned(), "second_tries" => hedging_variant)
+    metrics::histogram!("bulkhead_router_answer_seconds", "cell" => cell.to_owned(), "second_tries" => hedging_mode)
         .record(latency.as_secs_f64());
 }

@@ -4,7 +4,7 @@ use super::RequestContext;
 use crate::{
     Router,
     limits::STREAM_STALL_TIMEOUT,
-    upstream::{attempt::AttemptGuard, body::BoxError, local::NodeBody},
+    upstream::{attempt::AttemptGuard, body::BoxError, local_node::NodeBody},
 };
 use bulkhead_s3::Call;
 use bytes::Bytes;
@@ -16,15 +16,15 @@ use std::{
 };
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The last line that an event stream sends at shutdown. It is deliberately not JSON, so that clients report an error.
-/// If the stream simply ended, they would reconnect silently and miss events.
+/// The last line that an event stream (a ListenBucketNotification response) sends at shutdown. It is deliberately not
+/// JSON, so that clients report an error. If the stream simply ended, they would reconnect silently and miss events.
 const SHUTDOWN_LINE: &[u8] = b"The stream of events has ended. ServiceUnavailable: The server is shutting down.\n";
 
 /// The body of the response to the client.
 #[derive(Debug)]
 pub struct ResponseBody {
     content: Content,
-    /// The request is recorded when this context is dropped, at the end of the response.
+    /// The request is logged and counted when this context is dropped, at the end of the response.
     cx: Box<RequestContext>,
     /// Resolves at shutdown. It is set only for an event stream, which would otherwise never end.
     shutdown: Option<Shared<BoxFuture<'static, ()>>>,
@@ -133,8 +133,8 @@ impl Body for ResponseBody {
             Some(Err(_)) => {
                 outcome.is_truncated_by_cell = true;
                 outcome.is_complete = false;
-                // A cell may disconnect a client that does not read. The error therefore counts as a node failure only
-                // if the router was waiting for the cell.
+                // A cell closes the connection if the response is not being read, which happens when the client is
+                // slow. The error therefore counts as a node failure only if the router was waiting for the cell.
                 if let (true, Content::Forwarded { guard, .. }, Some(cell)) =
                     (was_waiting_for_cell, &this.content, &this.cx.cell)
                 {

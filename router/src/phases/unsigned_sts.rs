@@ -34,8 +34,8 @@ pub async fn run(router: &Router, body: RequestBody, cx: &mut RequestContext) ->
     Ok(RequestBody::from_http_body(Full::new(bytes), STREAM_STALL_TIMEOUT, router.env.clock.clone()))
 }
 
-/// Returns the account that an unsigned action specifies in the URL or the form. Returns `None` for actions that
-/// require a signature, which are rejected as unsigned.
+/// Returns the account that an unsigned STS action specifies in the URL or the form. Returns `None` for an action that
+/// requires a signature; such a request is rejected later for having no credentials.
 fn account_from_request(query: &str, form: &str) -> Result<Option<AccountId>, RouterError> {
     let fields = Query::with_form(query, form.as_bytes());
     let action = fields.get("Action").and_then(Action::find).filter(|action| !action.needs_signature());
@@ -71,8 +71,9 @@ mod tests {
             account_from_request("RoleArn=reader", "Action=AssumeRoleWithWebIdentity"),
             Err(RouterError::UnknownRole)
         );
-        let listing_account = account_from_request(role, "Action=ListRolesForWebIdentity&AccountId=100000000001");
-        assert_eq!(listing_account.ok().flatten().map(AccountId::value), Some(100_000_000_001));
+        let account_from_id_parameter =
+            account_from_request(role, "Action=ListRolesForWebIdentity&AccountId=100000000001");
+        assert_eq!(account_from_id_parameter.ok().flatten().map(AccountId::value), Some(100_000_000_001));
         for form in ["Action=AssumeRole", "Action=CreateRocket", ""] {
             assert_eq!(account_from_request(role, form), Ok(None), "{form}");
         }

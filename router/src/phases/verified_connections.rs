@@ -1,8 +1,9 @@
-//! Remembers which client connections are known to hold an account's access key. A connection counts as verified once a
-//! cell has accepted a request from it, which the cell does only if the signature is valid.
+//! Remembers the connections whose client is known to hold an account's secret access key. A connection counts as
+//! verified once a cell has accepted a request from it, which the cell does only if the signature is valid.
 //!
-//! The router verifies no signatures, and a key's id is not secret. Only requests from verified connections therefore
-//! count towards an account's quota. All others count towards the quota of their source address.
+//! The router verifies no signatures, and an access key id is not secret. Only requests from verified connections
+//! therefore count towards an account's quota of concurrent requests and buffer memory. All others count towards the
+//! quota of their source address.
 
 use crate::limits::{VERIFIED_CONNECTION_TTL, VERIFIED_CONNECTIONS_MAX};
 use bulkhead_model::AccountId;
@@ -45,7 +46,8 @@ impl VerifiedConnections {
         connections.insert(connection, (account, now));
     }
 
-    /// Forgets a connection after a cell denied a request from it, because several clients may share the connection.
+    /// Forgets a connection after a cell denied a request from it. Several clients may share the connection, so an
+    /// earlier verification may have been of another client.
     pub fn forget(&self, connection: Connection) {
         self.0.lock().remove(&connection);
     }

@@ -1,8 +1,8 @@
-//! Fetches vouchers for requests that go to a different cell than that of the signer's account.
+//! Fetches vouchers for requests whose bucket is in a different cell than the account that signed them (the signer).
 //!
-//! The bucket's cell does not know the signer's key. The signer's cell therefore issues a voucher, which attests the
-//! key and which only cells can read, and the router sends it with the request. Vouchers are cached for a minute, and
-//! longer while the signer's cell does not respond.
+//! The bucket's cell does not know the signer's access key. The signer's cell therefore issues a voucher, which attests
+//! the key and which only cells can read, and the router sends it with the request. Vouchers are cached for a minute,
+//! and longer while the signer's cell does not respond.
 
 use super::{
     RequestContext, admit,
@@ -28,14 +28,14 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, fmt};
 use tokio::time::Instant;
 
-/// The credentials that a voucher is for: a credential scope, and the session token if they are temporary.
+/// The credentials that a voucher is for: a SigV4 credential scope, and the session token if they are temporary.
 type Credentials = (String, Option<String>);
 
 /// A router's cache of vouchers.
 #[derive(Default)]
 pub struct VoucherCache(Mutex<HashMap<Credentials, (Instant, HeaderValue)>>);
 
-// Session tokens must not appear in logs.
+// This is not derived, because the cache keys contain session tokens, which must not appear in logs.
 impl fmt::Debug for VoucherCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Vouchers({})", self.0.lock().len())
@@ -51,8 +51,8 @@ impl VoucherCache {
         Some((voucher.clone(), now < *fetched_at + VOUCHER_REFRESH_AFTER))
     }
 
-    /// Caches a voucher. If the cache is full, stale vouchers are evicted. If it is still full, the voucher is not
-    /// cached.
+    /// Caches a voucher. If the cache is full, vouchers that are due for a refresh are evicted. If it is still full,
+    /// the voucher is not cached.
     fn insert(&self, credentials: Credentials, voucher: HeaderValue, now: Instant) {
         let mut vouchers = self.0.lock();
         if vouchers.len() >= VOUCHERS_CACHED_MAX {

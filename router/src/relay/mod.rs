@@ -24,13 +24,13 @@ use std::{net::SocketAddr, str::FromStr};
 const RELAY_PATH: &str = "/relay";
 
 /// The header that carries the machine token, because `Authorization` already holds the client's signature.
-const TOKEN_HEADER: &str = "x-bulkhead-relay-token";
+const MACHINE_TOKEN_HEADER: &str = "x-bulkhead-relay-token";
 const PATH_AND_QUERY_HEADER: &str = "x-bulkhead-relay-target";
 const CLIENT_HEADER: &str = "x-bulkhead-relay-client";
 const MAYBE_EXECUTED_IN_HEADER: &str = "x-bulkhead-relay-unsettled-at";
 /// Tells the router to serve the request even if its routing table may be outdated. A node sends it when it has no
-/// better router. Without this header, a router that has lost contact with the control plane rejects the request with
-/// [`STALE_TABLE_STATUS`], because it may have missed a failover.
+/// other router with a current table. Without this header, a router that has lost contact with the control plane
+/// rejects the request with [`STALE_TABLE_STATUS`], because it may have missed a failover.
 const ACCEPTS_STALE_HEADER: &str = "x-bulkhead-relay-accepts-stale";
 const STALE_TABLE_STATUS: StatusCode = StatusCode::CONFLICT;
 /// Indicates that the body is only padding, which the router discards.
@@ -39,7 +39,8 @@ const PADDED_HEADER: &str = "x-bulkhead-relay-padded";
 /// value. The router restores them, because the client may have signed them.
 static HEADERS_SAVED_WHEN_PADDED: [(HeaderName, &str); 2] =
     [(header::CONTENT_LENGTH, "x-bulkhead-relay-content-length"), (header::EXPECT, "x-bulkhead-relay-expect")];
-/// Marks a response as the result of the client's request. Without this header, the router has executed nothing.
+/// Marks a response as the result of the client's request. A response without this header is the router's rejection of
+/// the relay itself, and nothing was executed.
 const RELAYED_HEADER: &str = "x-bulkhead-relayed";
 
 /// The metadata of a relayed request that its own headers do not contain.

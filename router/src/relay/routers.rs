@@ -20,10 +20,11 @@ use tokio::time::Instant;
 pub(crate) struct RelayRouters {
     env: Env,
     pseudo_cell_id: CellId,
-    /// The routers that have reported that their table may be outdated, each with the time until which it is avoided.
+    /// The routers that have reported that their routing table may be outdated, each with the time until which it is
+    /// avoided.
     stale_until: Mutex<HashMap<SocketAddr, Instant>>,
     pub(super) upstreams: Arc<Upstreams>,
-    pub(super) token: HeaderValue,
+    pub(super) machine_token_header: HeaderValue,
 }
 
 impl RelayRouters {
@@ -35,7 +36,7 @@ impl RelayRouters {
             pseudo_cell_id: "routers".parse().expect("a valid label"),
             stale_until: Mutex::default(),
             upstreams,
-            token: token.authorization_header(),
+            machine_token_header: token.authorization_header(),
         };
 
         routers.set_addresses(&[]);
@@ -52,13 +53,14 @@ impl RelayRouters {
         self.upstreams.set_only_cell(self.pseudo_cell_id.clone(), addresses.iter().zip(1..).map(route).collect());
     }
 
-    pub fn as_pseudo_cell(&self) -> Arc<UpstreamCell> {
+    pub fn pseudo_cell(&self) -> Arc<UpstreamCell> {
         self.upstreams.cell(&self.pseudo_cell_id).expect("`set_addresses` always keeps the cell")
     }
 
-    /// Chooses a router that is not in `failed_routers`, preferring a healthy, nearby one with a current routing table.
-    /// A router with an open breaker is the last choice, but is still tried, so that relaying resumes as soon as it
-    /// recovers.
+    /// Chooses a router that is not in `failed_routers`, preferring a healthy, nearby one that has a current routing
+    /// table and is not in `disconnected_routers`, which lists those to which this request has lost a connection. A
+    /// router with an open circuit breaker is the last choice, but is still tried, so that relaying resumes as soon as
+    /// it recovers.
     pub(super) fn choose(
         &self,
         pseudo_cell: &Arc<UpstreamCell>,

@@ -3,10 +3,12 @@
 //! The router retries a request and enforces its timeouts, so the node waits for as long as the router is alive. A
 //! write that a router has accepted is never sent to another router: if the account moved in between, the new cell
 //! would execute the write again.
+//!
+//! `endpoint` is the [`Router`] value that implements the cell endpoint inside the node.
 
 use super::{
-    ACCEPTS_STALE_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope, RelayRouters, STALE_TABLE_STATUS, TOKEN_HEADER,
-    save_headers_for_padding,
+    ACCEPTS_STALE_HEADER, MACHINE_TOKEN_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope, RelayRouters,
+    STALE_TABLE_STATUS, save_headers_for_padding,
 };
 use crate::{
     Router,
@@ -36,7 +38,7 @@ use tokio::time::sleep;
 /// # Errors
 /// Fails if no router responds. Returns [`RouterError::OutcomeUnknown`] if the request may have been executed.
 pub(crate) async fn send(
-    local_router: &Router,
+    endpoint: &Router,
     routers: &RelayRouters,
     mut template: RequestTemplate,
     maybe_executed_in: Option<AccountRoute>,
@@ -53,10 +55,10 @@ pub(crate) async fn send(
         maybe_executed_in,
     }
     .write(&mut template.headers);
-    template.headers.insert(TOKEN_HEADER, routers.token.clone());
+    template.headers.insert(MACHINE_TOKEN_HEADER, routers.machine_token_header.clone());
     cx.relay_to(routers);
 
-    match RelayAttempts::new(local_router, routers, template, cx).run(may_have_executed_locally, cx).await {
+    match RelayAttempts::new(endpoint, routers, template, cx).run(may_have_executed_locally, cx).await {
         Ok(response) if may_have_executed_locally && attempts::is_rejected_before_execution(&response) => {
             Err(RouterError::OutcomeUnknown)
         }
@@ -67,7 +69,7 @@ pub(crate) async fn send(
 
 /// The state that the attempts of one relayed request share.
 struct RelayAttempts<'a> {
-    local_router: &'a Router,
+    endpoint: &'a Router,
     routers: &'a RelayRouters,
     pseudo_cell: Arc<UpstreamCell>,
     template: RequestTemplate,
@@ -81,7 +83,7 @@ struct RelayAttempts<'a> {
 
 impl<'a> RelayAttempts<'a> {
     fn new(
-        local_router: &'a Router,
+        endpoint: &'a Router,
         routers: &'a RelayRouters,
         mut template: RequestTemplate,
         cx: &RequestContext,
@@ -100,9 +102,9 @@ impl<'a> RelayAttempts<'a> {
         };
 
         Self {
-            local_router,
+            endpoint,
             routers,
-            pseudo_cell: routers.as_pseudo_cell(),
+            pseudo_cell: routers.pseudo_cell(),
             template,
             buffered_body,
             is_write,
@@ -115,8 +117,8 @@ impl<'a> RelayAttempts<'a> {
         may_have_executed_locally: bool,
         cx: &mut RequestContext,
     ) -> Result<NodeResponse, RouterError> {
-        admit::acquire_request_permits(self.local_router, cx)?;
-        let env = &self.local_router.env;
+        admit::acquire_request_permits(self.endpoint, cx)?;
+        let env = &self.endpoint.env;
         let started_at = env.clock.now();
         let mut failed_routers = Vec::new();
         let mut disconnected_routers = Vec::new();
@@ -133,7 +135,7 @@ impl<'a> RelayAttempts<'a> {
             let outcome = tokio::select! {
                 biased;
                 outcome = self.attempt(in_flight, is_last_router) => outcome,
-                () = attempts::wait_for_shutdown(self.local_router), if cx.identity.is_long_poll() => return Err(RouterError::ShuttingDown),
+                () = attempts::wait_for_shutdown(self.endpoint), if cx.identity.is_long_poll() => return Err(RouterError::ShuttingDown),
             };
 
             let elapsed = env.clock.now().saturating_duration_since(started_at);
@@ -177,15 +179,15 @@ impl<'a> RelayAttempts<'a> {
     /// Gives the next attempt an unread copy of the buffered body.
     fn reset_body(&mut self) {
         if let Some(bytes) = self.buffered_body.clone() {
-            let clock = self.local_router.env.clock.clone();
+            let clock = self.endpoint.env.clock.clone();
             let body = RequestBody::from_http_body(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
             self.template.payload = Payload::Streamed(StreamedBody::new(PrefetchedBody::unread(body)));
         }
     }
 
     /// Makes one attempt. After a failure, the attempt can no longer read the body, so the caller can safely check
-    /// whether the body is still unread. Here [`AttemptFailure::AccountMoved`] means that the router's table may be
-    /// outdated.
+    /// whether the body is still unread. Here [`AttemptFailure::AccountMoved`] means that the router's routing table
+    /// may be outdated.
     async fn attempt(&self, in_flight: InFlightAttempt, is_last_router: bool) -> Result<NodeResponse, AttemptFailure> {
         let upstreams = &self.routers.upstreams;
         let (mut request, gate) = self.template.build_request(upstreams, &in_flight, limits::ATTEMPT_TIMEOUT);
@@ -208,7 +210,8 @@ impl<'a> RelayAttempts<'a> {
                 self.routers.record_stale_table(&in_flight);
                 return Err(AttemptFailure::AccountMoved);
             }
-            // The router is at capacity, has no table, has a different token, or runs a build without the relay.
+            // The router is at capacity, has no routing table, has a different machine token, or runs a build without
+            // the relay.
             Ok(response) => (AttemptFailure::NotExecuted, Some(response.status().to_string())),
             Err(error) => error,
         };
@@ -217,7 +220,7 @@ impl<'a> RelayAttempts<'a> {
             return Err(failure);
         }
 
-        let now = self.local_router.env.clock.now();
+        let now = self.endpoint.env.clock.now();
         if failure == AttemptFailure::Unreachable {
             self.pseudo_cell.trip_node_breaker(&in_flight, TripReason::Unreachable, now);
         } else {
@@ -261,7 +264,7 @@ impl<'a> RelayAttempts<'a> {
 
     /// Returns the error for the client if a failed attempt must not be retried.
     fn check_may_retry(&self, failure: AttemptFailure) -> Result<(), RouterError> {
-        if let Some(error) = self.streamed_body().and_then(StreamedBody::take_failure) {
+        if let Some(error) = self.streamed_body().and_then(StreamedBody::take_error) {
             return Err(client_body_error(&error));
         }
         if failure.may_have_executed() && self.may_have_executed() {

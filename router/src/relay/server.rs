@@ -4,8 +4,8 @@
 //! checks and metrics stay reachable.
 
 use super::{
-    ACCEPTS_STALE_HEADER, PADDED_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope, STALE_TABLE_STATUS, TOKEN_HEADER,
-    restore_saved_headers,
+    ACCEPTS_STALE_HEADER, MACHINE_TOKEN_HEADER, PADDED_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope,
+    STALE_TABLE_STATUS, restore_saved_headers,
 };
 use crate::{Router, limits, phases};
 use axum::{body::Body, response::IntoResponse as _};
@@ -57,7 +57,7 @@ pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -
     let relay_permits = Arc::new(Semaphore::new(limits::RELAYED_IN_FLIGHT_MAX));
     let server = Arc::new(Server {
         router,
-        token: token.authorization_header(),
+        machine_token_header: token.authorization_header(),
         relay_permits,
         idle_connections: IdleConnections::default(),
     });
@@ -72,7 +72,7 @@ pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -
 
 struct Server {
     router: Arc<Router>,
-    token: HeaderValue,
+    machine_token_header: HeaderValue,
     relay_permits: Arc<Semaphore>,
     idle_connections: IdleConnections,
 }
@@ -81,7 +81,7 @@ impl Server {
     async fn serve(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let close_header = [(header::CONNECTION, HeaderValue::from_static("close"))];
         let (node_address, request) = match self.extract_client_request(request).await {
-            Ok(unwrapped) => unwrapped,
+            Ok(address_and_request) => address_and_request,
             Err(status) => return (status, close_header).into_response(),
         };
 
@@ -102,8 +102,8 @@ impl Server {
         let (mut head, mut body) = request.into_parts();
         if !head
             .headers
-            .remove(TOKEN_HEADER)
-            .is_some_and(|token| auth::constant_time_eq(token.as_bytes(), self.token.as_bytes()))
+            .remove(MACHINE_TOKEN_HEADER)
+            .is_some_and(|token| auth::constant_time_eq(token.as_bytes(), self.machine_token_header.as_bytes()))
         {
             return Err(StatusCode::UNAUTHORIZED);
         }
@@ -135,7 +135,7 @@ impl Server {
         head.uri = original_path_and_query.into();
         // The connection's address and TLS version belong to the node, so they are replaced with the client's.
         let ClientAddress(node_address) =
-            head.extensions.insert(ClientAddress(client)).expect("every listener sets the peer");
+            head.extensions.insert(ClientAddress(client)).expect("every listener sets the client address");
         match tls {
             Some(tls) => head.extensions.insert(tls),
             None => head.extensions.remove::<TlsVersion>(),

@@ -1,9 +1,10 @@
-//! Keeps the routing table up to date: follows the control plane's feed of routing changes, compares digests regularly,
-//! and fetches the whole table if they differ.
+//! Keeps the routing table up to date. The router follows the control plane's feed of routing changes. It also
+//! regularly compares a hash (digest) of its table with the control plane's, and fetches the whole table if they
+//! differ.
 //!
 //! While the control plane is down, the table in memory stays in use.
 
-use super::{FleetMembership, FleetMembershipError, OlderTableError, SharedRoutingTable, saved};
+use super::{FleetMembership, FleetMembershipError, OlderTableError, SharedRoutingTable, saved_table};
 use crate::limits;
 use bulkhead_model::{
     RoutingTable,
@@ -13,7 +14,7 @@ use bulkhead_model::{
 use bulkhead_service::{
     Env,
     client::{self, ClientError, FailoverClient},
-    env::BlockingError,
+    env::UnfinishedTaskError,
     limits::RESPONSE_BYTES_MAX,
 };
 use http::{Method, StatusCode, header};
@@ -21,7 +22,8 @@ use http_body_util::BodyExt as _;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// The feed is a long poll that returns when there is a change. The extra seconds allow for network delays.
+/// The timeout of a request to the feed, which is a long poll that returns when there is a change. The extra seconds
+/// allow for network delays.
 const FEED_TIMEOUT: Duration = Duration::from_secs(ROUTING_LONG_POLL_SECONDS + 5);
 
 /// The reason why a synchronisation step failed. The task backs off after each failure.
@@ -30,13 +32,13 @@ enum SyncError {
     #[error("the control plane did not answer: {0}")]
     Call(#[from] ClientError),
     #[error("rejected the control plane's routing table: {0}")]
-    Older(#[from] OlderTableError),
+    OlderTable(#[from] OlderTableError),
     #[error("the control plane's routing table cannot be read: {0}")]
     Malformed(#[from] MalformedTable),
     #[error("ignoring the control plane: {0}")]
     Fleet(#[from] FleetMembershipError),
     #[error("cannot compute the digest of the routing table: {0}")]
-    Digest(#[from] BlockingError),
+    Digest(#[from] UnfinishedTaskError),
 }
 
 /// The task that keeps the routing table synchronised and saved.
@@ -72,8 +74,9 @@ impl TableSync {
             match sync_result {
                 Ok(_) => failures = 0,
                 Err(error) => {
-                    // Clear the flag so that the next call omits the `partial` parameter. That call may reach a
-                    // control-plane node whose build does not support it.
+                    // Clear `is_partial`, which records that the control plane's table may lack accounts, so that the
+                    // next call omits the `partial` parameter. That call may reach a control-plane node whose build
+                    // does not support it.
                     self.table.set_partial(false);
                     failures += 1;
                     metrics::counter!("bulkhead_router_table_sync_failures_total").increment(1);
@@ -96,9 +99,9 @@ impl TableSync {
         if now >= *digest_check_at {
             let table = tokio::time::timeout(limits::TABLE_FETCH_TIMEOUT, self.latest_table()).await;
             let table = table.map_err(|_| ClientError::TimedOut(limits::TABLE_FETCH_TIMEOUT))??;
-            // Schedule the next check even if the table is rejected as older, so that the next call polls for changes.
-            // Only that poll tells a recovered control plane which version this router has, and thus which version to
-            // continue from.
+            // Schedule the next digest check even if the table is rejected as older, so that the next call polls for
+            // changes. Only that poll reports this router's table version to a recovered control plane, which needs it
+            // to know which version to continue from.
             *digest_check_at = now + limits::DIGEST_CHECK_INTERVAL;
             self.table.replace(table)?;
             return Ok(true);
@@ -108,8 +111,8 @@ impl TableSync {
         let path = format!("/v1/routing/changes?after={}{partial_parameter}", self.table.snapshot().version);
         let changes_poll = self.control_plane.call_json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
 
-        // Leave a minimum interval since the last check, so that all the requests that are waiting for a move trigger
-        // only one check.
+        // Leave a minimum interval since the last digest check, so that all the requests that are waiting for an
+        // account's move trigger only one check.
         let earliest_digest_check_at =
             *digest_check_at - (limits::DIGEST_CHECK_INTERVAL - limits::MOVE_DIGEST_CHECK_DELAY);
         let digest_check_requested = async {
@@ -135,8 +138,8 @@ impl TableSync {
         Ok(false)
     }
 
-    /// Returns the control plane's current table. It is downloaded only if it cannot be reconstructed from the local
-    /// table and the control plane's digest.
+    /// Returns the control plane's current table. It is downloaded only if the local table, after applying the changes
+    /// that are sent with the control plane's digest, does not match that digest.
     async fn latest_table(&self) -> Result<RoutingTable, SyncError> {
         let local_table = self.table.snapshot();
         if !local_table.is_empty()
@@ -215,7 +218,7 @@ impl TableSync {
     async fn save_now(&self) {
         let table = self.table.snapshot();
         let data_dir = self.data_dir.clone();
-        match self.env.tasks.run_blocking_work(move || saved::save(&data_dir, &table)).await {
+        match self.env.tasks.run_blocking_work(move || saved_table::save(&data_dir, &table)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the routing table was not saved"),
             Err(error) => tracing::error!(%error, "saving the routing table panicked or was cancelled"),

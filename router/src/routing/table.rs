@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 /// The account and cell to which a request is routed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
-    /// The account whose cell serves the request: the bucket's owner, or the signer.
+    /// The account whose cell serves the request: the bucket's owner, or the account that signed the request.
     pub account: AccountId,
     /// The account of the access key, if the table knows the key.
     pub signer: Option<AccountId>,
@@ -36,7 +36,7 @@ pub struct OlderTableError {
     pub offered: u64,
 }
 
-/// Called with every table before requests see it.
+/// A callback that is called with every new table before requests see it.
 pub type OnPublish = Box<dyn Fn(&RoutingTable) + Send + Sync>;
 
 /// The routing table that all requests of a router share.
@@ -48,7 +48,8 @@ pub struct SharedRoutingTable {
     is_up_to_date: AtomicBool,
     /// Whether the control plane reported that its own table may be missing some accounts.
     is_partial: AtomicBool,
-    /// Requests a comparison of the table's digest with the control plane's before the next one is due.
+    /// Notified to have the table's hash (digest) compared with the control plane's before the next regular comparison
+    /// is due.
     digest_check_request: Notify,
     on_publish: OnPublish,
 }
@@ -97,7 +98,8 @@ impl SharedRoutingTable {
         self.publish(table);
     }
 
-    /// Records whether the control plane responded. Until it has, a saved table may be outdated.
+    /// Records whether the last call to the control plane succeeded. Until one has, a table that was loaded from disk
+    /// may be outdated.
     pub fn set_up_to_date(&self, is_up_to_date: bool) {
         self.is_up_to_date.store(is_up_to_date, Ordering::Release);
     }
@@ -114,7 +116,7 @@ impl SharedRoutingTable {
         self.is_up_to_date.load(Ordering::Acquire)
     }
 
-    /// Whether absence from the table proves that a key or bucket does not exist.
+    /// Whether absence from the table proves that an access key or bucket does not exist.
     pub fn is_authoritative(&self) -> bool {
         self.is_up_to_date() && !self.is_partial()
     }

@@ -1,11 +1,11 @@
-//! One attempt: sends a request to one node and waits until the response starts.
+//! Makes one attempt of a request: sends it to one node and waits until the response starts.
 
 use super::{
     body::{AttemptBody, BodyGate, StreamedBody},
     cell::UpstreamCell,
-    comparison::AttemptMeasurement,
-    local::NodeBody,
+    local_node::NodeBody,
     node::InFlightAttempt,
+    node_comparison::AttemptMeasurement,
     pool::Upstreams,
     retry::{AttemptFailure, BodyState},
 };
@@ -62,7 +62,7 @@ pub struct FailedAttempt {
     /// The cell's response, if there was one.
     pub response: Option<Box<NodeResponse>>,
     pub detail: Option<String>,
-    /// Whether a retry has already been deducted from the retry budget.
+    /// Whether the retry of this attempt has already been deducted from the cell's retry budget.
     pub is_retry_charged: bool,
 }
 
@@ -105,10 +105,10 @@ impl RequestTemplate {
             Payload::Streamed(streamed_body) => {
                 let started_at = upstreams.uptime();
                 // Abandon the attempt only if the node has responded to nothing since the attempt started, and the
-                // budget allows a retry. A node that responds to other requests is merely busy.
+                // cell's retry budget allows a retry. A node that responds to other requests is merely busy.
                 let may_abandon = || {
                     is_retry_charged = !in_flight.has_responded_since(started_at)
-                        && cell.retry_budget().try_spend_on_hedge(upstreams.env.clock.now());
+                        && cell.retry_budget().try_spend_above_reserve(upstreams.env.clock.now());
                     is_retry_charged
                 };
 
@@ -184,8 +184,8 @@ impl RequestTemplate {
         *request.version_mut() = Version::HTTP_11;
         *request.headers_mut() = self.headers.clone();
 
-        // A streamed body may take any amount of time, so the node's deadline limits only the time without progress.
-        // That time is first counted from the arrival of the request's head.
+        // A streamed body may take any amount of time, so the deadline that is sent to the node limits only the time
+        // without progress. The node starts counting that time when the request's head arrives.
         let timeout = if gate.is_some() { limits::STREAM_STALL_TIMEOUT } else { timeout };
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         request.headers_mut().insert(headers::DEADLINE_MS, HeaderValue::from(milliseconds));
@@ -212,16 +212,17 @@ impl RequestTemplate {
         (request, gate)
     }
 
-    /// Returns the path and query to send to the node. They get a prefix if the client used a host name of the form
-    /// `BUCKET.ACCOUNT.zone`.
+    /// Returns the path and query to send to the node. If the client used a cell endpoint's host name of the form
+    /// `BUCKET.ACCOUNT.zone`, they are prefixed with `ACCOUNT_DNS_NAME_PATH_PREFIX`.
     fn node_path_and_query(&self) -> PathAndQuery {
-        if !self.headers.contains_key(headers::ACCOUNT_HOST) {
+        if !self.headers.contains_key(headers::VIA_ACCOUNT_DNS_NAME) {
             return self.path_and_query.clone();
         }
         // Parsing can only fail if the result is too long. The prefix alone is then sent, which a node rejects as an
         // invalid URI.
-        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PATH_PREFIX, self.path_and_query));
-        prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PATH_PREFIX))
+        let prefixed =
+            PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_DNS_NAME_PATH_PREFIX, self.path_and_query));
+        prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_DNS_NAME_PATH_PREFIX))
     }
 
     /// Stops the attempt's body and reports whether the body is still available for another attempt.
@@ -237,8 +238,8 @@ impl RequestTemplate {
 }
 
 /// Waits for the response while the body makes progress. The code that reads the body enforces the timeout for a slow
-/// client. If the node does not ask for the body and `may_abandon` returns true, the attempt is abandoned, and the node
-/// has received only the request head.
+/// client. If the node does not ask for the body in time and `may_abandon` returns true, the attempt is abandoned. The
+/// node has then received only the request head.
 async fn await_with_progress(
     streamed_body: &StreamedBody,
     response_future: impl Future<Output = Result<Response<NodeBody>, client::PoolError>>,

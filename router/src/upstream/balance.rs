@@ -7,7 +7,7 @@
 pub struct Candidate {
     /// The node is healthy enough to receive requests.
     pub is_usable: bool,
-    /// The node's breaker is not open. The node may respond even if it is not usable.
+    /// The node's circuit breaker is closed or half-open. Such a node may still respond even if it is not usable.
     pub is_breaker_not_open: bool,
     /// The node is in the account's shuffle shard, the subset of nodes that serves the account.
     pub is_in_shuffle_shard: bool,
@@ -36,14 +36,15 @@ pub struct NodePreference {
     /// Whether the request may serve as a trial for a node whose circuit breaker is half-open. It must be safe to retry
     /// and have a representative latency.
     pub allows_breaker_trial: bool,
-    /// Whether to pick a usable node at random, so that the latency estimates of all nodes stay current.
+    /// Whether to pick a usable node at random, regardless of its load, so that all nodes receive requests and their
+    /// latency estimates stay current.
     pub picks_at_random: bool,
 }
 
 impl Candidate {
     /// The expected latency with one more request. Nodes without latency samples appear fast, so they get requests and
-    /// are sampled.
-    fn cost(&self) -> f64 {
+    /// their latency is measured.
+    fn expected_latency(&self) -> f64 {
         (self.latency_seconds + 1e-6) * (self.in_flight as f64 + 1.0)
     }
 
@@ -65,8 +66,8 @@ impl Candidate {
 /// Prefers the nodes of the account's shuffle shard, then other nodes, then unhealthy nodes, and last those with an
 /// open breaker. Among equals it prefers those that have not been tried.
 pub fn choose(candidates: &[Candidate], preference: NodePreference, random: impl Fn(u64) -> u64) -> Option<usize> {
-    // Check half-open nodes first. If the choice were based only on cost, a node that was once slow would never be
-    // tried again.
+    // Check nodes with a half-open breaker first. If the choice were based only on expected latency, a node that was
+    // once slow would never be tried again.
     let find_half_open = || {
         candidates.iter().position(|c| c.admits_breaker_trial && c.is_usable && !c.was_tried && c.is_in_shuffle_shard)
     };
@@ -100,7 +101,7 @@ pub fn choose(candidates: &[Candidate], preference: NodePreference, random: impl
     };
     let first = *best_ranked.get(first)?;
     let second = *best_ranked.get(second)?;
-    Some(if candidates[second].cost() < candidates[first].cost() { second } else { first })
+    Some(if candidates[second].expected_latency() < candidates[first].expected_latency() { second } else { first })
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Request bodies as they are sent to a cell, possibly in several attempts.
+//! Request bodies as they are sent to a cell, possibly in several attempts on different nodes.
 //!
 //! A large body is not read from the client until a cell asks for it (`100 Continue`, which every cell sends before it
 //! reads). An attempt that is rejected after its headers, or whose node does not respond, can therefore be retried
-//! elsewhere. Taking the body and abandoning an attempt use the same lock, so an abandoned attempt never reads from the
-//! client.
+//! elsewhere. Starting to read the body and abandoning an attempt use the same lock, so an abandoned attempt never
+//! reads from the client.
 //!
-//! A cell gets a request only when its body has started to arrive, so slow clients are cut off by the router and use no
-//! resources of a cell. The exception is clients that wait for `100 Continue`, which has to come from the cell.
+//! A cell gets a request only when the first bytes of its body have been prefetched, so slow clients are cut off by the
+//! router and use no resources of a cell. The exception is clients that wait for `100 Continue`, which has to come from
+//! the cell.
 
 use crate::limits;
 use bulkhead_service::http::{BodyError, RequestBody};
@@ -118,7 +119,7 @@ impl StreamedBody {
     }
 
     /// Takes the error with which the client's body ended early, if any.
-    pub fn take_failure(&self) -> Option<BodyError> {
+    pub fn take_error(&self) -> Option<BodyError> {
         self.error.lock().take()
     }
 }
@@ -219,7 +220,7 @@ impl GatedBody {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         match ready!(body.poll_frame(cx)) {
             Some(Ok(frame)) => {
-                // Trailers of the transfer coding are hop-by-hop, so they are not forwarded.
+                // HTTP trailers of the chunked transfer coding are hop-by-hop, so they are not forwarded.
                 let Ok(data) = frame.into_data() else { return Poll::Ready(None) };
                 self.streamed_body.bytes_sent.fetch_add(data.len() as u64, Ordering::Relaxed);
                 Poll::Ready(Some(Ok(Frame::data(data))))

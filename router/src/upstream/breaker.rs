@@ -1,9 +1,9 @@
 //! A circuit breaker, which decides whether a node or a cell gets requests and how traffic returns to it. It is a pure
 //! state machine: the caller passes the time.
 //!
-//! Closed becomes Open after enough consecutive failures, or when the target is unreachable, unresponsive or slow. Open
-//! lets nothing through, and each failed probe lengthens its pause. Open becomes HalfOpen when a probe succeeds after
-//! the pause, or when an earlier request gets a response.
+//! Closed becomes Open after enough consecutive failures, or when the node or cell is unreachable, unresponsive or
+//! slow. Open lets no request through. It pauses before each probe, and each failed probe lengthens the pause. Open
+//! becomes HalfOpen when a probe succeeds, or when an earlier request gets a response.
 //!
 //! HalfOpen lets a limited number of concurrent trial requests through. This trial limit rises with every response and
 //! with time, so that a recovering node or cell is not flooded. A failed trial returns to Open with a longer pause.
@@ -143,7 +143,8 @@ impl CircuitState {
             (Self::Open { reason, since, pause, .. }, Event::Probed { responded: false }) => {
                 Self::open(reason, since, now, double_pause(pause, config))
             }
-            // Requests that were sent before the breaker opened carry no new information.
+            // These events come from requests that were sent before the breaker opened, so they carry no new
+            // information.
             (
                 Self::Open { .. },
                 Event::Failed | Event::Tripped(_) | Event::TrialStarted | Event::TrialFinished { .. },
@@ -174,8 +175,8 @@ impl CircuitState {
         }
     }
 
-    /// Raises the trial limit. Closes the breaker if the limit has reached its maximum and the ramp duration has
-    /// passed.
+    /// Raises the trial limit. Closes the breaker if the limit has reached its maximum and the breaker has been
+    /// half-open for `ramp_duration`.
     fn raise_trial_limit(self, new_trial_limit: u32, config: &BreakerConfig, now: Instant) -> Self {
         match self {
             Self::HalfOpen { reason, since, pause, in_flight, .. } => {

@@ -26,7 +26,7 @@ use tokio::{
     time::Instant,
 };
 
-/// Means that the leader is unknown. No node has this id.
+/// The value of `leader_id` while the leader is unknown. No node has this id.
 const NO_LEADER: u64 = u64::MAX;
 
 /// A cell to which the router forwards requests.
@@ -37,9 +37,9 @@ pub struct UpstreamCell {
     /// The nodes and their AZs, from which each account's shuffle shard (the subset of nodes that serves it) is chosen.
     /// Empty if each AZ has one node, so that all nodes serve every account.
     shuffle_shard_candidates: Vec<(Az, NodeId)>,
-    shared: Arc<SharedCellState>,
-    /// Whether the breakers' metrics are exported. False in a cell endpoint, where their `cell` and `node` labels would
-    /// override those of the node that it runs in.
+    state: Arc<SharedCellState>,
+    /// Whether the circuit breakers' metrics are exported. False in a cell endpoint, where their `cell` and `node`
+    /// labels would override the labels that identify the node in which the endpoint runs.
     pub(super) exports_breaker_metrics: bool,
 }
 
@@ -53,8 +53,8 @@ pub(super) struct SharedCellState {
     request_permits: Arc<Semaphore>,
     long_poll_permits: Arc<Semaphore>,
     buffer_byte_permits: Arc<Semaphore>,
-    /// Each quota owner's usage of these permits and buffers. An owner is an account, or the source address of
-    /// unverified requests.
+    /// Each quota owner's usage of these permits and buffers. An owner is an account, or the source address of requests
+    /// whose connection has not yet had a signature verified by a cell.
     request_quotas: OwnerQuotas,
     long_poll_quotas: OwnerQuotas,
     buffer_quotas: OwnerQuotas,
@@ -125,7 +125,7 @@ impl UpstreamCell {
         let uses_shuffle_shards = azs.len() < nodes.len();
         let shuffle_shard_candidates =
             nodes.iter().filter(|_| uses_shuffle_shards).map(|node| (node.route.az.clone(), node.route.node)).collect();
-        Self { id, nodes, shuffle_shard_candidates, shared, exports_breaker_metrics: true }
+        Self { id, nodes, shuffle_shard_candidates, state: shared, exports_breaker_metrics: true }
     }
 
     /// The account's shuffle shard: one node in each AZ. `None` if all nodes serve it.
@@ -134,18 +134,18 @@ impl UpstreamCell {
             .then(|| shuffle_sharding::nodes_for_account(account, &self.shuffle_shard_candidates))
     }
 
-    pub(super) fn shared(&self) -> Arc<SharedCellState> {
-        Arc::clone(&self.shared)
+    pub(super) fn state(&self) -> Arc<SharedCellState> {
+        Arc::clone(&self.state)
     }
 
     /// The cell's retry budget.
     pub fn retry_budget(&self) -> &RetryBudget {
-        &self.shared.retry_budget
+        &self.state.retry_budget
     }
 
-    /// The throttle for accounts whose requests the cell rejects.
+    /// Returns the throttle that limits the accounts whose requests the cell has recently rejected.
     pub fn throttle(&self) -> &Throttle {
-        &self.shared.throttle
+        &self.state.throttle
     }
 
     /// Takes a permit of the cell for one request.
@@ -154,9 +154,9 @@ impl UpstreamCell {
     /// Fails if no permit is free or the breaker rejects the request. The request is never queued.
     pub fn acquire_permit(&self, quota_owner: QuotaOwner, now: Instant) -> Result<CellPermit, CellRejection> {
         let mut permit = self.acquire_permit_ignoring_breaker(quota_owner)?;
-        permit.breaker_trial = match self.shared.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
+        permit.breaker_trial = match self.state.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
             BreakerPermit::Unrestricted => None,
-            breaker_permit @ BreakerPermit::Trial(_) => Some((self.shared(), breaker_permit)),
+            breaker_permit @ BreakerPermit::Trial(_) => Some((self.state(), breaker_permit)),
         };
         Ok(permit)
     }
@@ -166,21 +166,20 @@ impl UpstreamCell {
     /// # Errors
     /// Returns [`CellRejection::ConcurrencyLimit`] if no permit is free.
     pub fn acquire_permit_ignoring_breaker(&self, quota_owner: QuotaOwner) -> Result<CellPermit, CellRejection> {
-        let quota = self.shared.request_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
-        let semaphore_permit = Arc::clone(&self.shared.request_permits)
-            .try_acquire_owned()
-            .map_err(|_| CellRejection::ConcurrencyLimit)?;
+        let quota = self.state.request_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
+        let semaphore_permit =
+            Arc::clone(&self.state.request_permits).try_acquire_owned().map_err(|_| CellRejection::ConcurrencyLimit)?;
         Ok(CellPermit { _permit: semaphore_permit, quota, breaker_trial: None })
     }
 
-    /// Takes one of the separate permits for long polls. This bypasses the breaker, because long polls take too long to
-    /// serve as its trial requests.
+    /// Takes one of the separate permits for long polls, which wait for queue messages. This bypasses the breaker,
+    /// because long polls take too long to serve as its trial requests.
     ///
     /// # Errors
     /// Returns [`CellRejection::ConcurrencyLimit`] if no permit is free.
     pub fn acquire_long_poll_permit(&self, quota_owner: QuotaOwner) -> Result<CellPermit, CellRejection> {
-        let quota = self.shared.long_poll_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
-        let semaphore_permit = Arc::clone(&self.shared.long_poll_permits)
+        let quota = self.state.long_poll_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
+        let semaphore_permit = Arc::clone(&self.state.long_poll_permits)
             .try_acquire_owned()
             .map_err(|_| CellRejection::ConcurrencyLimit)?;
         Ok(CellPermit { _permit: semaphore_permit, quota, breaker_trial: None })
@@ -188,27 +187,27 @@ impl UpstreamCell {
 
     /// Reserves memory for a body, if it fits in both the cell's share and the quota of `quota_owner`.
     pub fn reserve_buffer(&self, quota_owner: QuotaOwner, bytes: u64) -> Option<BufferPermit> {
-        let quota = self.shared.buffer_quotas.try_acquire(quota_owner, bytes)?;
+        let quota = self.state.buffer_quotas.try_acquire(quota_owner, bytes)?;
         let permits = u32::try_from(bytes).ok()?;
-        let memory_permit = Arc::clone(&self.shared.buffer_byte_permits).try_acquire_many_owned(permits).ok()?;
+        let memory_permit = Arc::clone(&self.state.buffer_byte_permits).try_acquire_many_owned(permits).ok()?;
         Some(BufferPermit { _bytes: memory_permit, _quota: quota })
     }
 
     /// Whether the cell's breaker would let a request through.
     pub fn breaker_admits(&self, now: Instant) -> bool {
-        self.shared.breaker.admits(now)
+        self.state.breaker.admits(now)
     }
 
     /// Records that a node started a response, regardless of its status.
     pub fn record_response(&self, node: &UpstreamNode, now: Instant) {
         self.report_transition(Some(node), node.breaker.record_response(now));
-        self.report_transition(None, self.shared.breaker.record_response(now));
+        self.report_transition(None, self.state.breaker.record_response(now));
     }
 
     /// Records that an attempt ended without a response, or that a response was cut off.
     pub fn record_failure(&self, node: &UpstreamNode, now: Instant) {
         self.report_transition(Some(node), node.breaker.record_failure(now));
-        self.report_transition(None, self.shared.breaker.record_failure(now));
+        self.report_transition(None, self.state.breaker.record_failure(now));
     }
 
     /// Opens the breaker of a node that is known to be unhealthy.
@@ -235,7 +234,7 @@ impl UpstreamCell {
         };
 
         let all_down = !self.nodes.is_empty() && self.nodes.iter().all(is_down);
-        let breaker = &self.shared.breaker;
+        let breaker = &self.state.breaker;
         match breaker.state() {
             CircuitState::Closed { .. } if all_down => {
                 self.report_transition(None, breaker.trip(TripReason::Unresponsive, now))
@@ -285,8 +284,8 @@ impl UpstreamCell {
         metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => node).set(0.0);
     }
 
-    pub(super) fn leader(&self) -> u64 {
-        self.shared.leader_id.load(Ordering::Relaxed)
+    pub(super) fn leader_id(&self) -> u64 {
+        self.state.leader_id.load(Ordering::Relaxed)
     }
 
     /// Updates the known leader from the headers of a node's response.
@@ -295,7 +294,7 @@ impl UpstreamCell {
             return;
         };
         let is_leader = node_header.ends_with(" leader");
-        let leader = &self.shared.leader_id;
+        let leader = &self.state.leader_id;
 
         if is_leader {
             leader.store(node.0, Ordering::Relaxed);
@@ -304,10 +303,10 @@ impl UpstreamCell {
         }
     }
 
-    /// Forgets the leader if it is this node.
+    /// Forgets the leader if it is `node`.
     pub fn forget_leader(&self, node: NodeId) {
         // If another node is recorded as the leader, the entry is unchanged.
-        let _ = self.shared.leader_id.compare_exchange(node.0, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.state.leader_id.compare_exchange(node.0, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
@@ -318,7 +317,7 @@ mod tests {
     const BODY_BYTES: u64 = limits::RESENDABLE_BODY_BYTES_MAX;
 
     fn cell(env: &Env, name: &str) -> UpstreamCell {
-        UpstreamCell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedCellState::new(env)))
+        UpstreamCell::new(name.parse().expect("a valid name"), Vec::new(), Arc::new(SharedCellState::new(env)))
     }
 
     fn account_quota_owner(n: u64) -> QuotaOwner {
@@ -396,9 +395,9 @@ mod tests {
         let env = Env::for_tests(1);
         let now = env.clock.now();
         let cell = cell(&env, "c1");
-        cell.shared.breaker.trip(TripReason::Unresponsive, now);
+        cell.state.breaker.trip(TripReason::Unresponsive, now);
         assert_eq!(cell.acquire_permit(account_quota_owner(0), now).map(drop), Err(CellRejection::Unavailable));
-        cell.shared.breaker.record_probe(true, now);
+        cell.state.breaker.record_probe(true, now);
 
         let trials: Vec<CellPermit> =
             std::iter::from_fn(|| cell.acquire_permit(account_quota_owner(0), now).ok()).take(5000).collect();
@@ -412,14 +411,14 @@ mod tests {
         let env = Env::for_tests(1);
         let started_at = env.clock.now();
         let cell = cell(&env, "c1");
-        cell.shared.breaker.trip(TripReason::Unresponsive, started_at);
-        cell.shared.breaker.record_probe(true, started_at);
+        cell.state.breaker.trip(TripReason::Unresponsive, started_at);
+        cell.state.breaker.record_probe(true, started_at);
 
         let uploads: Vec<CellPermit> =
             std::iter::from_fn(|| cell.acquire_permit(account_quota_owner(0), started_at).ok()).take(5000).collect();
         let closed_at = (1..=12).map(|n| started_at + limits::NODE_CHECK_INTERVAL * n).find(|now| {
             cell.update_breaker(*now);
-            cell.shared.breaker.state() == CircuitState::HEALTHY
+            cell.state.breaker.state() == CircuitState::HEALTHY
         });
 
         assert!(closed_at.is_some_and(|now| now >= started_at + limits::CELL_BREAKER.ramp_duration), "{closed_at:?}");

@@ -42,7 +42,7 @@ pub fn strip_forbidden_client_headers(header_map: &mut HeaderMap) {
     drop_internal(header_map, &[]);
 }
 
-/// Adds the headers that describe the request to the cell.
+/// Adds the internal headers that tell the cell the request's id, client, account, epoch and signing account.
 pub fn add_cell_headers(
     header_map: &mut HeaderMap,
     request_id: RequestId,
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn cell_headers_carry_routing_decision() {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let route = AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(4) };
+        let route = AccountRoute { cell: "c1".parse().expect("a valid name"), epoch: Epoch(4) };
         let mut headers = header_map_from(&[("x-request-id", "chosen by the client")]);
         let client = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), tls: Some(TlsVersion("1.3")) };
         add_cell_headers(&mut headers, RequestId(1), client, &Destination { account, signer: None, route });

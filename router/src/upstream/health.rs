@@ -1,7 +1,7 @@
 //! Pure functions that decide which nodes of a cell are usable, and which are slower than their peers.
 //!
-//! At most one node per AZ is excluded at a time. If no node is left, all are used, because a false suspicion must not
-//! make the cell unavailable.
+//! At most one node per AZ is excluded at a time because its circuit breaker is open. If no node is left, all are used,
+//! because wrongly judging nodes unhealthy must not make the cell unavailable.
 
 use super::breaker::CircuitState;
 use crate::limits;
@@ -102,7 +102,7 @@ mod tests {
     use std::time::Duration;
 
     fn az(letter: &str) -> Az {
-        format!("az-{letter}").parse().expect("a label")
+        format!("az-{letter}").parse().expect("a valid name")
     }
 
     fn open(since: Instant) -> CircuitState {

@@ -1,8 +1,8 @@
-//! Health checks: probes nodes that seem unresponsive or whose breaker is open, finds nodes that are slower than their
-//! peers, and updates the breakers of whole cells.
+//! Health checks: probes nodes that seem unresponsive or whose circuit breaker is open, finds nodes that are slower
+//! than their peers, and updates the breakers of whole cells.
 //!
-//! A node counts as unresponsive only if it also fails a probe, because healthy nodes delay requests during an
-//! election.
+//! A node's breaker is opened for unresponsiveness only if the node also fails a probe, because healthy nodes delay
+//! requests during an election.
 
 use super::{
     UpstreamNode, Upstreams,
@@ -135,8 +135,8 @@ impl Upstreams {
 }
 
 /// Whether a read of this many seconds is slow compared with the node's peers. Peers without reads are ignored. The
-/// peers' undecayed means are used, because the decayed mean of an idle peer approaches zero and would make every node
-/// look slow.
+/// peers' mean latencies are used without their decay over time, because the decayed mean of an idle peer approaches
+/// zero and would make every node look slow.
 fn is_slower_than_peers(cell: &UpstreamCell, node: &UpstreamNode, seconds: f64) -> bool {
     let peers = cell.nodes.iter().filter(|peer| peer.route.node != node.route.node);
     let peer_means: Vec<f64> = peers.map(|peer| peer.mean_read_seconds()).filter(|mean| *mean > 0.0).collect();
@@ -155,15 +155,15 @@ mod tests {
         let upstreams = Upstreams::new(Env::for_tests(1), None);
         let nodes = (1..=3).map(|id| NodeRoute {
             node: NodeId(id),
-            az: format!("az-{id}").parse().expect("a label"),
+            az: format!("az-{id}").parse().expect("a valid name"),
             s3_address: format!("127.0.0.1:{id}").parse().expect("an address"),
         });
 
         let mut table = RoutingTable::default();
-        table.cells.insert("c1".parse().expect("a label"), nodes.collect());
+        table.cells.insert("c1".parse().expect("a valid name"), nodes.collect());
         upstreams.update_from_table(&table);
 
-        let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
+        let cell = upstreams.cell(&"c1".parse().expect("a valid name")).expect("in the table");
         let [node, peer, _] = cell.nodes.as_slice() else { panic!("three nodes") };
         assert!(!is_slower_than_peers(&cell, node, 9.0), "the peers have no latency samples yet");
         peer.record_read_latency(Duration::from_millis(200), Duration::ZERO);

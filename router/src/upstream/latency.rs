@@ -9,7 +9,7 @@ use std::{
 
 /// The weight of one observation.
 const OBSERVATION_WEIGHT: f64 = 0.2;
-/// The hedge delay is this many mean deviations above the mean.
+/// The delay before a hedged request (a second attempt on another node) is this many mean deviations above the mean.
 const HEDGE_DEVIATIONS: f64 = 8.0;
 
 /// A lock-free latency estimate. One of two concurrent observations may be lost, which hardly changes the mean.
@@ -46,8 +46,8 @@ impl LatencyEstimate {
         f64::from_bits(self.mean.load(Ordering::Relaxed))
     }
 
-    /// How long to wait for a response before sending a hedged request to another node. It is longer than nearly all
-    /// responses take, and lies between [`limits::HEDGE_DELAY_MIN`] and [`limits::HEDGE_DELAY_MAX`].
+    /// How long to wait for a response before sending a hedged request to another node. Nearly all responses arrive
+    /// sooner. The delay lies between [`limits::HEDGE_DELAY_MIN`] and [`limits::HEDGE_DELAY_MAX`].
     pub fn hedge_delay(&self) -> Duration {
         let deviation = f64::from_bits(self.deviation.load(Ordering::Relaxed));
         let delay_seconds = (self.mean() + HEDGE_DEVIATIONS * deviation).min(limits::HEDGE_DELAY_MAX.as_secs_f64());

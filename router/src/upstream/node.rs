@@ -1,4 +1,5 @@
-//! One node of a cell: its address, requests in flight, latency and health.
+//! The router's state for one node of a cell: its address, latency and health, and the requests (attempts) that are in
+//! flight to it.
 
 use super::{
     breaker::CircuitState,
@@ -27,7 +28,8 @@ pub struct UpstreamNode {
     pub authority: Authority,
     pub latency: LatencyEstimate,
     pub breaker: Breaker,
-    /// The statistics of the attempts that were made while `router.compare-nodes` was on.
+    /// The statistics for comparing this node with its peers. They are collected only while the setting
+    /// `router.compare-nodes` is on.
     pub comparison_stats: Mutex<RequestStats>,
     in_flight: AtomicUsize,
     /// The total size of the responses in progress, in units of [`limits::LOAD_UNIT_BYTES`].
@@ -68,7 +70,7 @@ impl UpstreamNode {
         }
     }
 
-    /// The state of the node's breaker, for comparison with its peers.
+    /// Returns the node's AZ and circuit breaker state, from which the usable nodes of the cell are determined.
     pub fn health(&self, now: Instant) -> NodeHealth<'_> {
         let circuit = self.breaker.state();
         NodeHealth {
@@ -84,7 +86,7 @@ impl UpstreamNode {
     }
 
     /// The number of attempts in progress, where one with a large response counts as several.
-    pub fn load(&self) -> usize {
+    pub fn weighted_in_flight(&self) -> usize {
         self.in_flight() + self.response_load_units.load(Ordering::Relaxed)
     }
 
@@ -178,8 +180,8 @@ impl InFlightAttempt {
         &self.node
     }
 
-    /// Stops counting the attempt as load on the node or as a trial of its breaker. Used for long polls, which mostly
-    /// wait idle.
+    /// Stops counting the attempt as load on the node, or as a trial request of its half-open circuit breaker. Used for
+    /// long polls, which spend most of their time waiting for queue messages.
     pub fn exclude_from_load(&mut self) {
         if let Some(breaker_permit) = self.breaker_permit.take() {
             self.node.in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -233,7 +235,7 @@ mod tests {
     fn node() -> UpstreamNode {
         UpstreamNode::new(&NodeRoute {
             node: bulkhead_model::NodeId(1),
-            az: "az-a".parse().expect("a label"),
+            az: "az-a".parse().expect("a valid name"),
             s3_address: "127.0.0.1:1".parse().expect("an address"),
         })
     }

@@ -1,4 +1,4 @@
-//! The cells and their nodes, the state of each, and the connections to them.
+//! The cells and nodes to which the router forwards requests, the state of each, and the pool of connections to them.
 //!
 //! A node keeps its state when the routing table changes. The state is dropped only when the node leaves the cell or
 //! changes its address.
@@ -8,7 +8,7 @@ use super::{
     body::AttemptBody,
     cell::{SharedCellState, UpstreamCell},
     health,
-    local::{LocalNode, NodeBody},
+    local_node::{LocalNode, NodeBody},
     node::{InFlightAttempt, UpstreamNode},
     shared_breaker::BreakerPermit,
 };
@@ -86,7 +86,7 @@ impl Upstreams {
             });
 
             let nodes = nodes.collect();
-            let shared_state = old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env)), |cell| cell.shared());
+            let shared_state = old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env)), |cell| cell.state());
             let mut cell = UpstreamCell::new(id.clone(), nodes, shared_state);
             cell.exports_breaker_metrics = exports_breaker_metrics;
             (id.clone(), Arc::new(cell))
@@ -112,7 +112,7 @@ impl Upstreams {
         self.cells.load().get(id).cloned()
     }
 
-    /// Sends one attempt. Returns as soon as the response starts, regardless of its status.
+    /// Sends a request to one node, as one attempt. Returns as soon as the response starts, regardless of its status.
     ///
     /// # Errors
     /// Fails if no response started.
@@ -159,7 +159,7 @@ impl Upstreams {
         let now = self.env.clock.now();
         let uptime = self.uptime();
         let node_healths: Vec<_> = cell.nodes.iter().map(|node| node.health(now)).collect();
-        let leader = cell.leader();
+        let leader = cell.leader_id();
         let shuffle_shard = cell.shuffle_shard(account);
 
         let mut candidates: Vec<Candidate> = cell
@@ -191,7 +191,8 @@ impl Upstreams {
 
         let index = balance::choose(&candidates, preference, |bound| self.env.rng.below(bound))?;
         let node = cell.nodes.get(index)?;
-        // Other requests may have taken the breaker's last trial slot in the meantime.
+        // If the node's circuit breaker is half-open, other requests may have used up its trial requests since the node
+        // was chosen. The request is sent anyway.
         let breaker_permit: BreakerPermit =
             node.breaker.try_acquire(now).unwrap_or_else(|| node.breaker.force_acquire(now));
         Some(node.begin_attempt(breaker_permit))
@@ -211,7 +212,8 @@ impl Upstreams {
         let max_read_seconds =
             peer_latencies.fold(f64::INFINITY, f64::min) * 2.0 + limits::AFFINITY_NODE_EXTRA_LATENCY_MAX.as_secs_f64();
         let node = &cell.nodes[index];
-        (node.load() < limits::AFFINITY_NODE_LOAD_MAX && node.mean_read_seconds() <= max_read_seconds).then_some(index)
+        (node.weighted_in_flight() < limits::AFFINITY_NODE_LOAD_MAX && node.mean_read_seconds() <= max_read_seconds)
+            .then_some(index)
     }
 
     /// Whether any node that serves the account has not been tried yet and is not known to be down.
@@ -279,18 +281,18 @@ mod tests {
     fn table(addresses: &[&str]) -> RoutingTable {
         let nodes = addresses.iter().zip(1..).map(|(address, id)| NodeRoute {
             node: NodeId(id),
-            az: format!("az-{id}").parse().expect("a label"),
+            az: format!("az-{id}").parse().expect("a valid name"),
             s3_address: address.parse().expect("an address"),
         });
         let mut table = RoutingTable::default();
-        table.cells.insert("c1".parse().expect("a label"), nodes.collect());
+        table.cells.insert("c1".parse().expect("a valid name"), nodes.collect());
         table
     }
 
     fn upstreams(addresses: &[&str]) -> (Upstreams, Arc<UpstreamCell>) {
         let upstreams = Upstreams::new(Env::for_tests(1), None);
         upstreams.update_from_table(&table(addresses));
-        let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
+        let cell = upstreams.cell(&"c1".parse().expect("a valid name")).expect("in the table");
         (upstreams, cell)
     }
 
@@ -313,7 +315,7 @@ mod tests {
         reads.clear();
 
         let mut large_reads = [read(0), read(0), read(0), read(0)];
-        large_reads.iter_mut().for_each(|response| response.record_response_size(1 << 40));
+        large_reads.iter_mut().for_each(|attempt| attempt.record_response_size(1 << 40));
         assert_ne!(read(0).route.node, preferred_node, "the preferred node is busy sending large objects");
         drop(large_reads);
         assert_eq!(read(0).route.node, preferred_node);
@@ -359,15 +361,15 @@ mod tests {
         let mut table = RoutingTable::default();
         let nodes = (1..=9_u64).map(|id| NodeRoute {
             node: NodeId(id),
-            az: format!("az-{}", id % 3).parse().expect("a label"),
+            az: format!("az-{}", id % 3).parse().expect("a valid name"),
             s3_address: format!("127.0.0.1:{id}").parse().expect("an address"),
         });
 
-        table.cells.insert("c1".parse().expect("a label"), nodes.collect());
+        table.cells.insert("c1".parse().expect("a valid name"), nodes.collect());
         let upstreams = Upstreams::new(Env::for_tests(1), None);
         upstreams.update_from_table(&table);
 
-        let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
+        let cell = upstreams.cell(&"c1".parse().expect("a valid name")).expect("in the table");
         let shuffle_shard: BTreeSet<u64> =
             cell.shuffle_shard(account(0)).expect("the cell uses shuffle shards").values().map(|node| node.0).collect();
         let choose_nodes = || -> BTreeSet<u64> {

@@ -1,7 +1,7 @@
 //! Decides whether a failed attempt is retried, and after what pause. Only the retry budget has state.
 //!
-//! Only the router retries. An attempt is retried only if it was certainly not executed, or if the request can be sent
-//! again under the same id, which lets the cell detect the duplicate.
+//! Cells do not retry requests; only the router does. An attempt is retried only if it was certainly not executed, or
+//! if the request can be sent again under the same id, which lets the cell detect the duplicate.
 
 use crate::limits;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ pub enum AttemptFailure {
     /// The request was not executed, because the node cannot reach a majority of its cell. Retrying at the same node
     /// does not help until it can.
     NoQuorum,
-    /// The cell reports that it does not serve the account under this epoch.
+    /// The cell reports that it does not serve the account under the epoch that the request carries.
     AccountMoved,
 }
 
@@ -78,7 +78,9 @@ impl BodyState {
 
 /// The longest pause before the `retry`-th retry, counted from 1. The actual pause is random, from zero to this.
 pub fn backoff_max(retry: u32) -> Duration {
-    limits::BACKOFF_INITIAL.saturating_mul(1 << retry.clamp(1, 16).saturating_sub(1)).min(limits::BACKOFF_MAX)
+    limits::RETRY_BACKOFF_INITIAL
+        .saturating_mul(1 << retry.clamp(1, 16).saturating_sub(1))
+        .min(limits::RETRY_BACKOFF_MAX)
 }
 
 /// Whether a slow request is hedged with a second, concurrent attempt. `hedging_mode` is the value of the setting
@@ -91,8 +93,8 @@ pub fn should_hedge(hedging_mode: &str, is_read: bool) -> bool {
     }
 }
 
-/// How long a retry that requests have earned counts towards the minimum refill rate. The minimum refill adds only the
-/// difference between that rate and what was earned in this period.
+/// The period over which retries earned by requests are compared with the minimum refill. The minimum refill adds only
+/// the amount by which the earned retries fall short of it.
 const MIN_REFILL_WINDOW: Duration = Duration::from_secs(1);
 
 /// The retry budget of a cell: a token bucket that limits the load that retries add to a failing cell.
@@ -144,7 +146,7 @@ impl RetryBudget {
     }
 
     /// Deducts one retry for a hedged request. Returns false if too few would remain for failed attempts.
-    pub fn try_spend_on_hedge(&self, now: Instant) -> bool {
+    pub fn try_spend_above_reserve(&self, now: Instant) -> bool {
         self.try_spend_keeping_reserve(now, limits::RETRIES_RESERVED_FOR_FAILURES)
     }
 
@@ -173,7 +175,7 @@ impl RetryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::settings::{HEDGED_REQUESTS, RETRY_PERCENT, SettingKind};
+    use bulkhead_model::settings::{HEDGED_REQUESTS, ROUTER_RETRY_PERCENT, SettingKind};
     use bulkhead_service::env::Clock;
     use proptest::prelude::*;
 
@@ -222,7 +224,7 @@ mod tests {
             panic!("the setting must be a choice")
         };
         assert_eq!(choices, ["off", "reads", "all"], "should_hedge must handle each mode");
-        let SettingKind::Number { max, .. } = RETRY_PERCENT.kind else { panic!("the setting must be a number") };
+        let SettingKind::Number { max, .. } = ROUTER_RETRY_PERCENT.kind else { panic!("the setting must be a number") };
         assert_eq!(
             max as f64 / 100.0,
             limits::RETRY_CREDIT_PER_REQUEST_MAX,
@@ -234,29 +236,29 @@ mod tests {
     fn hedging_leaves_half_of_budget_for_failed_attempts() {
         let now = Clock::system().now();
         let budget = RetryBudget::new(now);
-        let hedges = (0..1_000).filter(|_| budget.try_spend_on_hedge(now)).count();
+        let hedges = (0..1_000).filter(|_| budget.try_spend_above_reserve(now)).count();
         assert_eq!(hedges as f64, limits::RETRY_BUDGET_MAX - limits::RETRIES_RESERVED_FOR_FAILURES);
         assert_eq!(spend_all(&budget, now) as f64, limits::RETRIES_RESERVED_FOR_FAILURES);
     }
 
     #[test]
     fn backoff_grows_and_is_bounded() {
-        assert_eq!(backoff_max(1), limits::BACKOFF_INITIAL);
-        assert_eq!(backoff_max(3), limits::BACKOFF_INITIAL * 4);
-        assert_eq!(backoff_max(u32::MAX), limits::BACKOFF_MAX);
+        assert_eq!(backoff_max(1), limits::RETRY_BACKOFF_INITIAL);
+        assert_eq!(backoff_max(3), limits::RETRY_BACKOFF_INITIAL * 4);
+        assert_eq!(backoff_max(u32::MAX), limits::RETRY_BACKOFF_MAX);
     }
 
     proptest! {
         #[test]
         fn retries_never_exceed_initial_earned_and_refilled_budget(
-            history in proptest::collection::vec((0_u64..400, 0_u32..300, 0_u32..300), 1..60),
+            steps in proptest::collection::vec((0_u64..400, 0_u32..300, 0_u32..300), 1..60),
         ) {
             let start = Clock::system().now();
             let budget = RetryBudget::new(start);
             let mut now = start;
             let mut requests = 0_u32;
             let mut retries = 0_u32;
-            for (elapsed_ms, new_requests, requested_retries) in history {
+            for (elapsed_ms, new_requests, requested_retries) in steps {
                 now += Duration::from_millis(elapsed_ms);
                 (0..new_requests).for_each(|_| budget.credit_request(10));
                 requests += new_requests;

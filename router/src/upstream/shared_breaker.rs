@@ -14,8 +14,8 @@ pub struct Breaker {
     circuit: Mutex<CircuitState>,
 }
 
-/// How a request was admitted: without restriction, or as a trial request of a half-open breaker. `Trial` contains the
-/// time at which the breaker became half-open.
+/// How a request was admitted: normally, or as a trial request of a half-open breaker. `Trial` contains the time at
+/// which the breaker became half-open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BreakerPermit {
     Unrestricted,

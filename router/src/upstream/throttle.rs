@@ -3,8 +3,9 @@
 //!
 //! Rejecting requests costs a cell capacity, so the router rejects most of the excess itself. It still forwards more
 //! than the cell recently accepted ([`limits::THROTTLE_FACTOR`] times as many, plus a small constant), so the cell
-//! decides which ones to accept. Each class of calls is counted separately. No state is kept for accounts without
-//! recent rejections. Failures of nodes and cells do not count as rejections, because the circuit breakers handle them.
+//! decides which ones to accept. Each [`CallClass`] (reads, writes and so on) is counted separately. No state is kept
+//! for accounts without recent rejections. Failures of nodes and cells do not count as rejections, because the circuit
+//! breakers handle them.
 //!
 //! As in the cell, requests are charged to their signer and not to the owner of the bucket, so no account is throttled
 //! for the requests of others. A request is counted on arrival if its connection has already authenticated with the
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use tokio::time::Instant;
 
-/// Recent requests of one account and class. Counts halve every [`limits::THROTTLE_HALF_LIFE`].
+/// The recent requests of one account and call class. Counts halve every [`limits::THROTTLE_HALF_LIFE`].
 #[derive(Debug, Clone, Copy)]
 struct RecentCounts {
     requested: f64,

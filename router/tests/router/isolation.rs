@@ -136,8 +136,8 @@ async fn unauthenticated_client_cannot_use_up_an_accounts_concurrency_quota() {
 #[tokio::test]
 async fn unresponsive_cell_fails_fast_without_affecting_others() {
     let fixture = TwoCellFixture::start(Misbehavior::NoResponse).await;
-    // Concurrent requests reach every node. The router cannot detect that a node is down unless it sends requests to
-    // it.
+    // The requests are concurrent so that every node receives one. The router detects that a node is down only by
+    // sending requests to it.
     for (status, body) in join_all((0..12).map(|_| fixture.request(OTHER_ACCESS_KEY_ID, Method::GET))).await {
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{body}");
     }
@@ -158,13 +158,13 @@ async fn unresponsive_cell_fails_fast_without_affecting_others() {
 }
 
 #[tokio::test]
-async fn invalid_response_is_bounded_and_reported_as_server_error() {
+async fn invalid_response_is_read_up_to_a_limit_and_becomes_server_error() {
     for (misbehavior, expected) in [
         (Misbehavior::NotHttp, StatusCode::BAD_GATEWAY),
         (Misbehavior::BadStatus, StatusCode::BAD_GATEWAY),
         (Misbehavior::EndlessHeaders, StatusCode::BAD_GATEWAY),
         (Misbehavior::TruncatedHead, StatusCode::SERVICE_UNAVAILABLE),
-        // The response to a HEAD has no body that could be too short.
+        // A HEAD response has no body, so the truncated body causes no error.
         (Misbehavior::TruncatedBody, StatusCode::OK),
     ] {
         let fixture = TwoCellFixture::start(misbehavior).await;
@@ -246,12 +246,12 @@ async fn long_copy_does_not_make_its_node_look_slow() {
         .iter()
         .position(|node| !node.received_requests().is_empty())
         .expect("one of the nodes made the copy");
-    // No write gets a response yet, so the nodes differ only in their requests in flight and in any latency recorded
-    // for the copy.
+    // The nodes hold back their responses to the writes. The router can therefore compare the nodes only by their
+    // requests in flight and by any latency that it recorded for the copy.
     let permits = Arc::new(Semaphore::new(0));
     fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::WaitForPermit(Arc::clone(&permits))));
 
-    let all_forwarded = async {
+    let count_writes_and_release_them = async {
         wait_until(|| fixture.received_requests().len() > WRITES).await;
         let copy_node_writes = fixture.nodes[copy_node_index].received_requests().len() - 1;
         permits.add_permits(WRITES * 4);
@@ -259,8 +259,9 @@ async fn long_copy_does_not_make_its_node_look_slow() {
     };
 
     let writes = (0..WRITES).map(|_| fixture.send(Method::PUT, "/bucket/k", body.clone()));
-    let (copy_node_writes, responses) =
-        timeout(TIMEOUT, join(all_forwarded, join_all(writes))).await.expect("the nodes get all writes");
+    let (copy_node_writes, responses) = timeout(TIMEOUT, join(count_writes_and_release_them, join_all(writes)))
+        .await
+        .expect("the nodes get all writes");
     assert!(responses.iter().all(|response| response.status() == StatusCode::OK));
     assert!(
         copy_node_writes >= WRITES / 4,
@@ -467,11 +468,11 @@ async fn failing_cell_gets_at_most_ten_percent_extra_attempts() {
     };
 
     stream::iter((0..REQUESTS).map(send_request)).buffer_unordered(64).collect::<Vec<()>>().await;
-    let earned_retries = REQUESTS as f64 * limits::RETRY_CREDIT_PER_REQUEST_MAX
+    let earned_and_refilled_retries = REQUESTS as f64 * limits::RETRY_CREDIT_PER_REQUEST_MAX
         + limits::RETRIES_PER_SECOND_MIN * started_at.elapsed().as_secs_f64();
     let attempts = fixture.received_requests().len() as f64;
     assert!(
-        attempts <= REQUESTS as f64 + earned_retries + limits::RETRY_BUDGET_MAX,
+        attempts <= REQUESTS as f64 + earned_and_refilled_retries + limits::RETRY_BUDGET_MAX,
         "{attempts} attempts for {REQUESTS} requests"
     );
 }

@@ -103,7 +103,7 @@ async fn write_with_unknown_outcome_is_resolved_by_old_cell() {
 }
 
 #[tokio::test]
-async fn request_is_retried_while_its_signer_or_copy_source_moves() {
+async fn request_is_retried_while_signer_or_copy_source_account_is_moving() {
     let fixture = EndpointFixture::start().await;
     for size in [0, 10, 1 << 20] {
         fixture.local_node.enqueue_action(NodeAction::OtherAccountMoving);
@@ -190,7 +190,7 @@ async fn write_accepted_by_router_is_not_retried() {
 }
 
 #[tokio::test]
-async fn relayed_requests_are_bounded_and_do_not_block_local_ones() {
+async fn concurrent_relays_are_limited_and_do_not_block_local_requests() {
     bulkhead_service::open_files::raise_open_file_limit().expect("the open-file limit can be raised");
     let fixture = EndpointFixture::start().await;
     let pending_count = Arc::new(AtomicU32::new(0));

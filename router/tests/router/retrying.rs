@@ -303,7 +303,7 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
     let attempts = fixture.received_requests().len();
     assert!(
         attempts as f64 <= CLIENTS as f64 + allowed_retries + 1.0,
-        "{attempts} attempts, but only {allowed_retries} retries were earned"
+        "{attempts} attempts, but the budget allows only {allowed_retries} retries"
     );
 }
 

@@ -1,6 +1,6 @@
 //! Tests that a router uses its saved settings while the control plane sends none.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use crate::support::{NodeAction, RouterFixture, body_text, send, start_router};
 use bulkhead_model::{
@@ -44,7 +44,8 @@ async fn compare_nodes_setting_spreads_reads_over_all_nodes_and_counts_them() {
     assert!(reads.len() == 3 && reads.iter().sum::<u64>() >= 300 && reads.iter().all(|reads| *reads > 30), "{reads:?}");
 }
 
-/// Returns how many nodes receive a write that gets no response, with this value of the hedging setting.
+/// Sends a write to which no node responds, and returns how many nodes received it. `hedging_mode` is the value of the
+/// hedging setting.
 async fn count_attempts_for_hanging_write(hedging_mode: &str) -> usize {
     let fixture = RouterFixture::start(2).await;
     let router = start_router_with_setting(&fixture, &HEDGED_REQUESTS, hedging_mode.into()).await;

@@ -19,5 +19,8 @@ fn tests_enable_no_features_that_the_programs_lack() {
     assert!(program_crates.len() > 100, "only {} crates were listed", program_crates.len());
 
     let compiled_twice: Vec<_> = program_crates.difference(&test_crates).collect();
-    assert!(compiled_twice.is_empty(), "enable the features that tests add in crates/service: {compiled_twice:?}");
+    assert!(
+        compiled_twice.is_empty(),
+        "tests enable extra features of these crates; enable the same features in crates/service: {compiled_twice:?}"
+    );
 }

@@ -79,11 +79,12 @@ fn every_page_that_code_refers_to_exists() {
 #[test]
 fn docs_readme_lists_every_page() {
     let docs = Path::new(ROOT).join("docs");
-    let listed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
-    let mut pages: Vec<_> = read_files(&["md"])
+    let listed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("docs/README.md is readable"));
+    let mut unlisted_pages: Vec<_> = read_files(&["md"])
         .into_iter()
         .filter_map(|(path, _)| Some(path.strip_prefix(&docs).ok()?.to_str()?.to_owned()))
         .collect();
-    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed_pages.contains(page));
-    assert!(pages.is_empty(), "the index lacks {pages:?}");
+    unlisted_pages
+        .retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed_pages.contains(page));
+    assert!(unlisted_pages.is_empty(), "docs/README.md does not link to {unlisted_pages:?}");
 }

@@ -56,7 +56,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 34] = [
         "bulkhead",
         &["service console router dns cell cell-index control-plane hosting agent worker cli loadtest drills"],
     ),
-    // Only this test crate may combine the router, the cell and the load test's oracle.
+    // Only this test crate may combine the router, the cell and the load test's consistency checker.
     (
         "tests/simulation",
         &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli loadtest"],
@@ -68,15 +68,15 @@ const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cel
 const TEST_ONLY_DEPENDENCIES: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
 
 /// The conventional file names within each module of the control plane, called roles, grouped into layers from the
-/// lowest up. A file may import files that have its own role or a role in its own or a lower layer, except that the two
-/// roles of the top layer may not import each other.
+/// lowest up. A file may import files whose role is in its own or a lower layer, except that the two roles of the top
+/// layer may not import each other.
 const ROLE_LAYERS: [&[&str]; 5] =
     [&["endpoints", "record", "command"], &["read", "rules"], &["apply"], &["plan"], &["api", "controller"]];
 
 /// The external crates that only `crates/raft-store` may use.
 const RAFT_STORE_ONLY_CRATES: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
 
-/// Path fragments of the files that only the executable may embed with `include_str!` or `include_bytes!`.
+/// Path fragments of the files that only the `bulkhead` executable may embed with `include_str!` or `include_bytes!`.
 const EMBEDDED_PATHS: [&str; 2] = ["/web/", "runbooks.md"];
 
 /// The usual names of variables and fields that hold an error or its text.
@@ -275,7 +275,7 @@ fn parse_rust_paths(code: &str) -> Vec<Vec<&str>> {
     all_paths
 }
 
-/// A file of the control plane, without its tests.
+/// A source file of the control plane, without its tests.
 struct ControlPlaneModule {
     file: String,
     path: Vec<String>,
@@ -534,7 +534,8 @@ fn introductory_documents_exist_and_are_short() {
     }
 }
 
-/// Returns the names of the tests that the document cites for each invariant.
+/// Returns the names of the tests that `docs/internals/invariants.md` cites for each invariant. `invariants` is the
+/// text of that page.
 fn tests_per_invariant(invariants: &str) -> Vec<Vec<&str>> {
     let rows = invariants.lines().filter(|line| line.starts_with("| P"));
     let test_columns = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());

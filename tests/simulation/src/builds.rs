@@ -1,5 +1,5 @@
-//! Imitates different builds of Bulkhead with the current code. They differ only in the index formats that they offer
-//! to their Raft group.
+//! Imitates different builds of Bulkhead with the current code. The simulated builds differ only in which index formats
+//! they report to their Raft group as supported.
 
 use bulkhead_cell_index::apply::IndexStateMachine;
 use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};

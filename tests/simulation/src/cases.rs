@@ -1,10 +1,14 @@
 //! The simulation test cases: the seeds and scenarios that `make test` runs.
+//!
+//! In test names, "coding" means erasure coding. Each string passed to `replay` specifies one run of the fleet
+//! simulation: a seed, followed by the events to inject.
 
 use crate::{
+    cell_layout,
     coding::scenarios::CodingScenario,
     faults,
     fleet::runner::{self, replay, run_scenarios},
-    hardware, run_seed_range, run_seeds, spawn_seed, wait_for_seed,
+    run_seed_range, run_seeds, spawn_seed, wait_for_seed,
 };
 use libtest_mimic::Trial;
 
@@ -45,14 +49,14 @@ const FLEET_CASES: &[Case] = &[
         ])
     }),
     ("objects_whose_bytes_survive_a_disaster_are_recovered", || {
-        runner::run_disaster_seeds(if is_long_run() { 300 } else { 6 })
+        runner::run_disaster_seeds(if is_extended_test_run() { 300 } else { 6 })
     }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
     ("move_waits_for_chunks_on_unmounted_disks", || {
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
     }),
     ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
-        replay(with_long_run_extras(
+        replay(with_extended_extras(
             &["1 0:new-large-cell:0:0 0:several-disks:0:0"],
             &["2 0:new-large-cell:0:0 0:five-voters:0:0"],
         ))
@@ -74,7 +78,7 @@ const FLEET_CASES: &[Case] = &[
     }),
     ("cell_endpoints_work_without_routers_and_control_plane", || run_scenarios(&["endpoint-alone"])),
     ("workers_continue_without_the_control_plane", || {
-        replay(with_long_run_extras(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
+        replay(with_extended_extras(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
     }),
     ("workers_may_die_at_any_step", || {
         replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
@@ -91,28 +95,28 @@ const FLEET_CASES: &[Case] = &[
     ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),
 ];
 
-const LONG_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::regression_runs_pass)];
+const EXTENDED_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::regression_runs_pass)];
 
 pub fn all_test_cases() -> Vec<Trial> {
-    let cases = with_long_run_extras(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
+    let cases = with_extended_extras(&[CELL_CASES, FLEET_CASES].concat(), EXTENDED_CASES);
     cases.into_iter().map(|(name, case)| Trial::test(name, move || Ok(case()?))).collect()
 }
 
-/// Whether the extended tests are enabled, as in `make release-check`. They use more seeds for each set of faults than
+/// Whether the extended tests are enabled, as in `make release-check`. They run more seeds for each fault profile than
 /// CI does.
-pub fn is_long_run() -> bool {
+pub fn is_extended_test_run() -> bool {
     std::env::var_os("SIM_LONG").is_some()
 }
 
-/// Returns `always`, followed by `long_run_only` if the extended tests are enabled.
-pub fn with_long_run_extras<T: Clone>(always: &[T], long_run_only: &[T]) -> Vec<T> {
-    if is_long_run() { [always, long_run_only].concat() } else { always.to_vec() }
+/// Returns `always`, followed by `extended_only` if the extended tests are enabled.
+pub fn with_extended_extras<T: Clone>(always: &[T], extended_only: &[T]) -> Vec<T> {
+    if is_extended_test_run() { [always, extended_only].concat() } else { always.to_vec() }
 }
 
 fn same_seed_gives_same_run() -> Result<(), String> {
-    let seeds = with_long_run_extras(
-        &[hardware::FIRST_SEED_WITH_CODING, faults::FIRST_SEED_WITH_MOVES],
-        &[2, 3, 4, 6, 8, 9, hardware::FIRST_SEED_WITH_DISKS],
+    let seeds = with_extended_extras(
+        &[cell_layout::FIRST_SEED_WITH_CODING, faults::FIRST_SEED_WITH_MOVES],
+        &[2, 3, 4, 6, 8, 9, cell_layout::FIRST_SEED_WITH_DISKS],
     );
 
     for seed in seeds {
@@ -130,7 +134,7 @@ fn same_seed_gives_same_run() -> Result<(), String> {
 
 /// Runs random faults against a cell. The seeds used in CI are chosen to cover every fault profile.
 fn faults_cause_no_lost_stale_or_corrupt_data() -> Result<(), String> {
-    if is_long_run() {
+    if is_extended_test_run() {
         return run_seed_range(1, 6 * faults::PROFILE_CYCLE.len() as u64);
     }
     run_seeds(&[2, 3, 4, 5, 6, 7, 8, 9, 13]).map(drop)
@@ -138,8 +142,8 @@ fn faults_cause_no_lost_stale_or_corrupt_data() -> Result<(), String> {
 
 /// The seeds used in CI include cells of three nodes, and cells of nine nodes with three, five and nine voters.
 fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
-    let first_seed = hardware::FIRST_SEED_WITH_DISKS;
-    if is_long_run() {
+    let first_seed = cell_layout::FIRST_SEED_WITH_DISKS;
+    if is_extended_test_run() {
         run_seed_range(first_seed, faults::PROFILE_CYCLE.len() as u64)?;
         return run_seed_range(faults::FIRST_SEED_WITH_MOVES + first_seed, 2);
     }
@@ -148,14 +152,18 @@ fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
 
 /// The four seeds used in CI cover all erasure-coding schemes.
 fn erasure_coding_loses_no_data_under_faults() -> Result<(), String> {
-    let offsets: Vec<u64> = with_long_run_extras(&[0, 2, 4, 5], &[1, 3]);
-    let coding_seeds: Vec<u64> = offsets.into_iter().map(|offset| hardware::FIRST_SEED_WITH_CODING + offset).collect();
+    let offsets: Vec<u64> = with_extended_extras(&[0, 2, 4, 5], &[1, 3]);
+    let coding_seeds: Vec<u64> =
+        offsets.into_iter().map(|offset| cell_layout::FIRST_SEED_WITH_CODING + offset).collect();
     if !matches!(run_seeds(&coding_seeds)?.get("blobs_coded"), Some(1..)) {
         return Err("no blob was coded while the faults lasted".into());
     }
-    run_seed_range(faults::FIRST_SEED_WITH_MOVES + hardware::FIRST_SEED_WITH_CODING, if is_long_run() { 2 } else { 1 })
+    run_seed_range(
+        faults::FIRST_SEED_WITH_MOVES + cell_layout::FIRST_SEED_WITH_CODING,
+        if is_extended_test_run() { 2 } else { 1 },
+    )
 }
 
 fn account_moves_succeed_under_faults() -> Result<(), String> {
-    run_seed_range(faults::FIRST_SEED_WITH_MOVES, if is_long_run() { 16 } else { 3 })
+    run_seed_range(faults::FIRST_SEED_WITH_MOVES, if is_extended_test_run() { 16 } else { 3 })
 }

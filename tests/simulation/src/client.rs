@@ -41,7 +41,7 @@ pub enum RequestOutcome<T> {
     Unknown,
 }
 
-/// One client.
+/// A simulated S3 client.
 pub struct Client {
     pub id: usize,
     pub env: Env,
@@ -50,8 +50,8 @@ pub struct Client {
     pub bucket_kind: BucketKind,
     /// The longest pause between two operations.
     pub think_time_max: Duration,
-    /// Two lists with one session per router: the first uses the normal timeout, and the second the client's short
-    /// timeout.
+    /// Two lists with one session per router. The sessions in the first list use the normal timeout, and those in the
+    /// second use the client's short timeout.
     sessions: [Vec<Session>; 2],
     /// The router that the client uses most of the time.
     preferred_router: usize,
@@ -100,7 +100,7 @@ impl Client {
         self.env.clock.wall_time().0
     }
 
-    /// A random key.
+    /// Returns a random object key.
     pub fn random_key(&self) -> &'static str {
         OBJECT_KEYS[usize::try_from(self.env.rng.below(OBJECT_KEYS.len() as u64)).expect("the key index fits in usize")]
     }
@@ -165,7 +165,7 @@ impl Client {
 #[derive(Debug)]
 pub struct Reply {
     pub body: Bytes,
-    /// The object's `Last-Modified`, seconds since 1970.
+    /// The object's `Last-Modified` time, in seconds since 1970.
     pub last_modified: Option<i64>,
     /// The id of the version that was read, written or deleted.
     pub version_id: Option<String>,
@@ -213,7 +213,7 @@ pub fn test_account_id() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-/// The access key of that account.
+/// The access key of the account that [`test_account_id`] returns.
 pub fn access_key() -> AccessKeyId {
     "A".repeat(20).parse().expect("twenty characters")
 }

@@ -35,7 +35,8 @@ use tokio::{
 
 /// The bytes in one direction that may be in transit or unread. Further writes wait.
 const WINDOW_BYTES: usize = 64 << 10;
-/// The number of bytes that are captured from the start of each write. It is enough for the head of a request.
+/// How many bytes from the start of each write are recorded for checks that inspect the traffic to a port. It is enough
+/// for the head of a request.
 const CAPTURED_BYTES: usize = 2 << 10;
 
 /// One of the two sides of a connection.
@@ -146,9 +147,9 @@ impl SimStream {
         let label = format!("#{} {label}", connection.number);
         let from = connection.host(self.side);
         let peer_host = connection.host(peer_side);
-        let origin = Some((Arc::clone(&connection), self.side));
+        let connection_and_side = Some((Arc::clone(&connection), self.side));
         let action = MessageAction::Callback(Box::new(move || connection.update_side(peer_side, update)));
-        self.network.send(Message { from, to: peer_host, label, action, connection_and_side: origin });
+        self.network.send(Message { from, to: peer_host, label, action, connection_and_side });
     }
 }
 

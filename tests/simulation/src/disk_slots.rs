@@ -24,7 +24,7 @@ pub enum DiskDefect {
     Failed,
     Hung,
     Unmounted,
-    /// The files are deleted.
+    /// All files on the disk are deleted.
     Emptied,
 }
 
@@ -56,7 +56,8 @@ pub fn mount_point(disk_slot: usize) -> PathBuf {
     format!("/simulated/disk-{disk_slot}").into()
 }
 
-/// Returns the slot of the disk that holds `directory`, or `None` if it is on the index disk.
+/// Returns the slot of the data disk that holds `directory`, or `None` if the directory is on the disk of the node's
+/// index.
 pub fn disk_slot_of(directory: &Path) -> Option<usize> {
     (0..DISK_SLOT_COUNT).find(|disk_slot| directory.starts_with(mount_point(*disk_slot)))
 }
@@ -117,9 +118,9 @@ impl DiskSlots {
     /// Exchanges a defective disk for a blank one. The old disk then fails every call, even if it was hung.
     pub fn replace_disk(&self, disk_slot: usize) {
         self.set_defect(disk_slot, Some(DiskDefect::Failed));
-        let blank_slot = self.new_disk_slot(disk_slot);
-        blank_slot.disk.delete_directory();
-        self.disk_slots.lock()[disk_slot] = blank_slot;
+        let blank_disk_slot = self.new_disk_slot(disk_slot);
+        blank_disk_slot.disk.delete_directory();
+        self.disk_slots.lock()[disk_slot] = blank_disk_slot;
     }
 
     /// Applies the effects of a crash to the disks.
@@ -135,7 +136,7 @@ impl DiskSlots {
     }
 
     /// Returns the function that a node process uses to open the simulated disk for each chunk directory, or `None` if
-    /// the machine has only the index disk.
+    /// the machine has no data disks.
     pub fn directory_opener(&self, index_disk: FaultyDisk, env: Env) -> Option<DiskFactory> {
         let disk_slots = Arc::clone(&self.disk_slots);
         let opener: DiskFactory = Arc::new(move |directory| {

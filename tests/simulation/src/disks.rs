@@ -14,15 +14,15 @@ use crate::{
 const DISK_EVENT_INTERVAL_MS: u64 = 1_200;
 
 impl CellSimulation {
-    /// Occasionally makes a disk fail or recover, or replaces or adds a disk. A power cut may follow while the node
-    /// reacts.
+    /// Occasionally makes a disk fail or recover, or replaces or adds a disk. The node may then lose power while it is
+    /// still reacting to the event.
     pub fn inject_disk_events(&mut self) {
         if let Some((_, id)) = self.scheduled_power_cut.take_if(|(due_ms, _)| *due_ms <= self.now_ms) {
             self.crash_host(id, CrashKind::Power);
             self.schedule_restart(id);
         }
 
-        if self.hardware.data_disk_count == 0 || self.rng.below(DISK_EVENT_INTERVAL_MS) > 0 {
+        if self.layout.data_disk_count == 0 || self.rng.below(DISK_EVENT_INTERVAL_MS) > 0 {
             return;
         }
 
@@ -96,7 +96,8 @@ impl CellSimulation {
         });
     }
 
-    /// Reopens the node's working disks that are out of service, as an operator would. Returns whether there were any.
+    /// Reopens the node's disks that have no defect but are out of service, as an operator would. Returns whether there
+    /// were any.
     fn reopen_disks(&self, id: HostId) -> bool {
         let host = &self.hosts[id - 1];
         let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { return false };
@@ -121,7 +122,7 @@ impl CellSimulation {
     /// Checks that the nodes, without being restarted, repair every missing copy while the defective disks of one AZ
     /// stay out of service. Then clears the defects of those disks.
     pub fn check_repair_without_restart(&mut self) -> Result<(), String> {
-        if self.hardware.data_disk_count == 0 {
+        if self.layout.data_disk_count == 0 {
             return Ok(());
         }
 

@@ -4,7 +4,7 @@ use crate::{
     faults::{AZ_COUNT, AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
     host::{CrashKind, Host, NORMAL_DISK_LATENCY_MAX},
     net::{AckKind, AckTrigger, CLIENT_HOST, HostId, is_node},
-    replace::NodeReplacement,
+    node_replacement::NodeReplacement,
     world::CellSimulation,
 };
 use bulkhead_cell_chunks::disk::{self, FaultyDisk};
@@ -84,7 +84,7 @@ impl CellSimulation {
             }
             Fault::ForcedElection => return self.force_election(),
             Fault::ClockSkew(az, skew_ms) => {
-                self.recorder.ledger().record_clock_skew(skew_ms);
+                self.recorder.version_ledger().record_clock_skew(skew_ms);
                 self.hosts.iter_mut().for_each(|host| host.clock_skew_ms = if host.az == az { skew_ms } else { 0 })
             }
             Fault::DiskError(az, fault) => {
@@ -126,7 +126,7 @@ impl CellSimulation {
     /// Returns all nodes of an AZ or, half of the time if the AZ has several, a single random one.
     fn one_or_all_nodes_in_az(&self, az: AzNumber) -> Vec<HostId> {
         let nodes = self.nodes_in_az(az);
-        if self.hardware.nodes_per_az > 1 && self.rng.below(2) == 0 { vec![self.pick(&nodes)] } else { nodes }
+        if self.layout.nodes_per_az > 1 && self.rng.below(2) == 0 { vec![self.pick(&nodes)] } else { nodes }
     }
 
     fn end_fault(&mut self, fault: Fault) {
@@ -200,8 +200,8 @@ impl CellSimulation {
         }
     }
 
-    /// Cuts the power as the active fault specifies. Called after host `from` has sent the acknowledgement that
-    /// triggers the fault to host `to`.
+    /// Called after host `from` has sent host `to` the acknowledgement that the active fault was waiting for. Cuts the
+    /// power as that fault specifies.
     fn on_ack_trigger(&mut self, from: HostId, to: HostId) {
         if self.isolated_leader.is_some() {
             return self.crash_voter_and_isolate_new_leader(from, to);
@@ -227,8 +227,8 @@ impl CellSimulation {
         }
     }
 
-    /// Handles a vote for a new leader. The voter loses power, and after its restart it reaches only the old leader,
-    /// not the new one.
+    /// Continues a [`Fault::ForcedElection`] after a node has voted for a new leader. The voter loses power, and after
+    /// its restart it reaches only the old leader, not the new one.
     fn crash_voter_and_isolate_new_leader(&mut self, voter: HostId, new_leader: HostId) {
         self.active_faults.retain(|(_, fault)| *fault != Fault::ForcedElection);
         self.crash_host(voter, CrashKind::Power);

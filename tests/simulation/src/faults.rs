@@ -31,7 +31,7 @@ pub enum Fault {
     /// acknowledgements to skip first.
     PowerCutAfterAck(AckKind, PowerCutTarget, u64),
     /// Every node loses power in the middle of a disk operation of its chunk store. The operation is chosen at random
-    /// from the node's next N operations, where N is the field.
+    /// from the node's next N operations, where N is the value in this variant.
     PowerCutDuringIo(u64),
     /// Cuts an AZ off from the other nodes.
     IsolateFromNodes(AzNumber),
@@ -59,7 +59,7 @@ pub enum Fault {
     /// The next sync of the Raft log fails.
     LogSyncFailure(AzNumber),
     /// Flips this many bits in the chunk store. This always happens in the same AZ, because a cell cannot survive bit
-    /// rot in two.
+    /// rot in two AZs.
     BitRot(u64),
     /// A node loses its data and is replaced. Runs with bit rot do not use this fault.
     Wipe(AzNumber),
@@ -134,14 +134,14 @@ pub enum FaultProfile {
     /// Routers stop, and their messages to and from nodes and clients are lost, delayed or blocked in one direction.
     Routers,
     All,
-    /// Like `All`, but four times as long and with more writes, so the log is purged and nodes that were down catch up
-    /// from a checkpoint.
+    /// Like `All`, but four times as long and with more writes, so the Raft log is truncated and nodes that were down
+    /// catch up from a checkpoint.
     Long,
     /// The account moves between two cells, which suffer crashes, power cuts and network faults.
     Moves,
 }
 
-/// The first seed of [`FaultProfile::Moves`].
+/// The first of the seeds that use [`FaultProfile::Moves`].
 pub const FIRST_SEED_WITH_MOVES: u64 = 1_000_000;
 
 /// The profiles that are assigned to seeds round-robin, so that 16 consecutive seeds cover all of them.
@@ -310,7 +310,7 @@ impl FaultProfile {
     }
 }
 
-/// Moves a fault to the second cell with a probability of one half.
+/// Applies the fault to the second cell instead of the first, with a probability of one half.
 fn in_random_cell(fault: Fault, rng: &Rng) -> Fault {
     let az_offset = random_index(rng, 2) * AZ_COUNT;
     match fault {

@@ -1,5 +1,5 @@
 //! Checks the change feed of the simulated account across all faults. The feed must contain every change once and in
-//! order, and the bucket's digest must match its rows.
+//! order. The bucket's digest, a hash of its index rows that the index keeps up to date, must match those rows.
 
 use crate::{
     client::{BUCKET, test_account_id},
@@ -7,8 +7,8 @@ use crate::{
     world::CellSimulation,
 };
 use bulkhead_cell_index::{
+    account_scan,
     command::{Command, CommandResponse},
-    copy,
     digest::{BucketDigest, HashSum},
     feed::{self, FeedCommand, FeedPage, RowChange},
     index::RequestMetadata,
@@ -63,9 +63,9 @@ async fn subscribe_to_feed(handles: NodeHandles, deadline: Instant) -> Result<Fe
 
     execute(FeedCommand::AddConsumer { account: test_account_id(), consumer: "simulation".into() }).await?;
     let bucket = index.linearizable_view(deadline).await?.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
-    while execute(FeedCommand::ExtendDigest { bucket }).await? != (CommandResponse::ScanProgress { is_complete: true })
-    {
-    }
+    while execute(FeedCommand::HashNextDigestBatch { bucket }).await?
+        != (CommandResponse::ScanProgress { is_complete: true })
+    {}
 
     let view = index.linearizable_view(deadline).await?;
     let next_entry_number =
@@ -73,7 +73,8 @@ async fn subscribe_to_feed(handles: NodeHandles, deadline: Instant) -> Result<Fe
     Ok(FeedBaseline { subscribed_at: view.last_command_time()?, next_entry_number, rows: all_account_rows(&view)? })
 }
 
-/// Replays the feed on the baseline, and returns the differences from the account's current rows and digest.
+/// Applies the feed's entries to the baseline's rows, and describes how the result differs from the account's current
+/// rows. Also checks the bucket's digest.
 async fn check_feed_against_rows(
     handles: NodeHandles,
     baseline: FeedBaseline,
@@ -121,7 +122,7 @@ async fn check_feed_against_rows(
     let bucket = view.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
     let stored_digest = feed::bucket_digest(view.reader(), bucket)?;
     let mut computed_digest = BucketDigest { sum: HashSum::default(), row_count: 0, hashed_up_to: None };
-    let setting_rows = copy::bucket_setting_rows(view.reader(), bucket, BUCKET)?;
+    let setting_rows = account_scan::bucket_setting_rows(view.reader(), bucket, BUCKET)?;
     for RowChange { family_index, key, value } in setting_rows.into_iter().chain(bucket_content_rows(&view, bucket)?) {
         computed_digest.apply_row_change(FAMILIES[usize::from(family_index)], &key, None, value.as_deref())?;
     }
@@ -133,16 +134,16 @@ async fn check_feed_against_rows(
 
 /// All index rows of the account.
 fn all_account_rows(view: &IndexView) -> Result<Rows, OpError> {
-    let mut changes = copy::account_rows(
+    let mut changes = account_scan::account_rows(
         view.reader(),
         test_account_id(),
         &[RowCategory::Tenant, RowCategory::Usage],
         &[],
         PAGE_SIZE,
     )?;
-    changes.extend(copy::credential_rows(view.reader(), test_account_id())?);
-    for (name, bucket) in copy::buckets(view.reader(), test_account_id())? {
-        changes.extend(copy::bucket_setting_rows(view.reader(), bucket.id, &name)?);
+    changes.extend(account_scan::access_key_rows(view.reader(), test_account_id())?);
+    for (name, bucket) in account_scan::buckets(view.reader(), test_account_id())? {
+        changes.extend(account_scan::bucket_setting_rows(view.reader(), bucket.id, &name)?);
         changes.extend(bucket_content_rows(view, bucket.id)?);
     }
     let row = |RowChange { family_index, key, value }| value.map(|value| ((family_index, key), value));
@@ -153,7 +154,7 @@ fn bucket_content_rows(
     view: &IndexView,
     bucket: bulkhead_cell_index::record::BucketId,
 ) -> Result<Vec<RowChange>, OpError> {
-    Ok(copy::bucket_content_rows(view.reader(), bucket, None, PAGE_SIZE)?)
+    Ok(account_scan::bucket_content_rows(view.reader(), bucket, None, PAGE_SIZE)?)
 }
 
 fn missing_bucket_error() -> OpError {

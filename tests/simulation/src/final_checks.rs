@@ -1,19 +1,19 @@
-//! The checks after all faults of the cell simulation: every chunk copy that should exist is intact, and all nodes have
-//! the same index.
+//! The checks that run after the cell simulation has ended all faults: every chunk copy that should exist is intact,
+//! and all nodes have the same index.
 
 use crate::{
-    coding::audit::has_no_eligible_disk,
+    coding::shard_audit::has_no_eligible_disk,
     faults::FaultProfile,
     host::{CELL_NAMES, GRACE_PERIOD, NodeHandles},
     net::HostId,
-    recount,
+    usage_recount,
     world::CellSimulation,
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth};
 use bulkhead_cell_index::{
+    blob_liveness::{BlobLiveness, chunk_count},
     bookkeeping::BlobState,
     coding::CodingPhase,
-    liveness::{BlobLiveness, chunk_count},
     record::BlobId,
     view::IndexView,
 };
@@ -34,7 +34,7 @@ struct CensusProgress {
 }
 
 impl CellSimulation {
-    /// Waits until the jobs have repaired everything, and then verifies every copy.
+    /// Waits until the nodes' background jobs have repaired everything, and then verifies every chunk copy.
     pub fn await_repair_and_verify(&mut self) -> Result<(), String> {
         let mut progress: BTreeMap<HostId, CensusProgress> = BTreeMap::new();
         self.run_until("repair does not end", |simulation| {
@@ -79,7 +79,7 @@ impl CellSimulation {
         self.run_until("the nodes' indexes differ", |simulation| {
             CELL_NAMES.iter().all(|cell| {
                 let rows =
-                    |id: HostId| Some(recount::all_index_rows(&simulation.hosts[id - 1].node_handles()?.replica));
+                    |id: HostId| Some(usage_recount::all_index_rows(&simulation.hosts[id - 1].node_handles()?.replica));
                 let index_contents: Vec<_> = simulation.nodes_in_cell(cell).into_iter().map(rows).collect();
                 index_contents.iter().all(|state| state.is_some() && *state == index_contents[0])
             })
@@ -90,8 +90,9 @@ impl CellSimulation {
 /// Reports the chunks that the index places on this node, but that are missing or damaged there.
 async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
     let mut violations = Vec::new();
-    for chunk in
-        required_chunks(&handles.replica).into_iter().filter(|chunk| handles.context.chunks.is_placed_here(*chunk))
+    for chunk in required_chunks(&handles.replica)
+        .into_iter()
+        .filter(|chunk| handles.context.chunks.belongs_on_this_node(*chunk))
     {
         let deadline = handles.context.env.clock.now() + CHUNK_READ_TIMEOUT;
         match handles.context.chunks.local_store().verify(chunk, deadline).await {
@@ -111,7 +112,7 @@ async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
 /// node has no eligible disk are excluded, because they must wait for a new disk.
 pub fn absent_chunks(replica: &Replica, chunk_store: &ChunkStore) -> Vec<ChunkId> {
     let is_absent = |id: &ChunkId| {
-        chunk_store.is_placed_here(*id)
+        chunk_store.belongs_on_this_node(*id)
             && !chunk_store.local_store().has_chunk(*id)
             && !has_no_eligible_disk(chunk_store, *id)
     };

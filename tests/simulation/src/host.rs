@@ -5,12 +5,12 @@
 
 use crate::{
     builds::{FORMAT_BEFORE_SLOTS, SimulatedBuild},
-    coding::space,
+    cell_layout::CellLayout,
+    coding::raw_space,
     connection::ConnectionHandler,
     disk_slots::DiskSlots,
     entropy::splitmix64,
     faults::{AZ_COUNT, AzNumber},
-    hardware::Hardware,
     net::{AckKind, HostId, Network, PEER_PORT, S3_PORT, SimTransport, host_address},
 };
 use bulkhead_cell::{clock, node};
@@ -22,14 +22,14 @@ use bulkhead_cell_admission::{
 use bulkhead_cell_chunks::{ChunkDirectories, ChunkStore, LocalStore, disk::FaultyDisk, peer};
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
+    blob_liveness::{BlobLiveness, GcVerdict},
     cell_key::CellKey,
-    day::DayLengthSource,
+    day_length::DayLengthSource,
     format,
     index::IndexHandle,
-    liveness::{BlobLiveness, GcVerdict},
 };
 use bulkhead_cell_jobs::{
-    JobContext, MaintenanceJobs, pace::TenantLoad, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats,
+    JobContext, MaintenanceJobs, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats, throttling::TenantLoad,
 };
 use bulkhead_cell_ops::{NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring};
 use bulkhead_cell_s3::RequestGuards;
@@ -57,7 +57,8 @@ use tower::ServiceExt as _;
 
 const SCRUB_FILE: &str = "scrub.json";
 const BLUEPRINT: &str = include_str!("../../../blueprints/dev.toml");
-/// The cells' names, and the region in signatures. Most runs have only the first cell.
+/// The cells' names. Most runs have only the first cell. `REGION`, below, is the region that clients sign their
+/// requests for.
 pub const CELL_NAMES: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
 pub const TOKEN: &str = "a-token-that-only-the-simulation-knows";
@@ -65,11 +66,11 @@ pub const TOKEN: &str = "a-token-that-only-the-simulation-knows";
 pub const START_WALL_TIME_MS: u64 = 1_750_000_000_000;
 /// The maximum latency of a disk operation, unless a fault slows it.
 pub const NORMAL_DISK_LATENCY_MAX: Duration = Duration::from_millis(3);
-/// Size of the chunk store's disk, of which 1 GiB is the reserve.
+/// The size of the chunk store's disk. The chunk store keeps 1 GiB of it free as a reserve.
 const DISK_BYTES: u64 = 3 << 30;
 /// How long data is kept after the last reference to it has been deleted.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The time between two passes of the job that rewrites packs.
+/// The time between two passes of the job that rewrites mostly unused deduplication packs.
 const PACK_REWRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two censuses, which compare a node's chunks with the index.
 const CENSUS_INTERVAL: Duration = Duration::from_secs(3);
@@ -113,7 +114,7 @@ impl NodeHandles {
             let network = network.clone();
             let caller = stream.initiator_host();
             Box::pin(async move {
-                let options = node::s3_options();
+                let options = node::s3_listener_options();
                 let handler = tower::service_fn(move |request: ::http::Request<http::RequestBody>| {
                     let s3 = s3.clone();
                     let network = network.clone();
@@ -135,7 +136,7 @@ impl NodeHandles {
     /// has compared all its chunks with the index. Chunks that were never referenced are not counted, because they are
     /// not repaired, and are freed once their upload epoch closes.
     pub fn missing_copy_count(&self) -> Option<usize> {
-        self.stats.missing_copies(&self.context.chunks)?;
+        self.stats.total_missing_count(&self.context.chunks)?;
         let blob_liveness = BlobLiveness::new(self.context.index.local_view(), GRACE_PERIOD).ok()?;
         let missing = self.context.chunks.repair_queue().list();
         let verdicts = missing.iter().map(|copy| {
@@ -203,7 +204,7 @@ pub struct Host {
     index_disk: MemoryDisk,
     chunk_disk: FaultyDisk,
     pub disk_slots: DiskSlots,
-    hardware: Hardware,
+    layout: CellLayout,
     pub machine: Option<RunningMachine>,
     /// The offset of the machine's wall clock.
     pub clock_skew_ms: i64,
@@ -230,7 +231,7 @@ impl Host {
         seed: u64,
         dir: PathBuf,
         checkpoint_log_bytes: u64,
-        hardware: Hardware,
+        layout: CellLayout,
     ) -> Self {
         let seed = splitmix64(seed ^ splitmix64(id as u64));
         Self {
@@ -242,8 +243,8 @@ impl Host {
             dir,
             index_disk: MemoryDisk::default(),
             chunk_disk: FaultyDisk::new(seed, DISK_BYTES),
-            disk_slots: DiskSlots::new(seed, hardware.data_disk_count),
-            hardware,
+            disk_slots: DiskSlots::new(seed, layout.data_disk_count),
+            layout,
             machine: None,
             clock_skew_ms: 0,
             disk_latency: NORMAL_DISK_LATENCY_MAX,
@@ -279,7 +280,7 @@ impl Host {
 
     /// The disks that may hold chunks.
     pub fn disks(&self) -> Vec<FaultyDisk> {
-        let chunk_dir_on_index_disk = self.hardware.has_chunks_on_index_disk.then(|| self.chunk_disk.clone());
+        let chunk_dir_on_index_disk = self.layout.has_chunks_on_index_disk.then(|| self.chunk_disk.clone());
         chunk_dir_on_index_disk.into_iter().chain(self.disk_slots.disks()).collect()
     }
 
@@ -304,7 +305,7 @@ impl Host {
         let network = network.clone();
         fs::create_dir_all(&self.dir).expect("a temporary directory is writable");
 
-        let has_old_index_format = self.hardware.has_old_index_format && now == 0;
+        let has_old_index_format = self.layout.has_old_index_format && now == 0;
         let boot_config = BootConfig {
             cell_index: self.cell_index(),
             member: self.raft_member(),
@@ -313,7 +314,7 @@ impl Host {
             index_disk: self.index_disk.clone(),
             chunk_disk: self.chunk_disk.clone(),
             disk_slots: self.disk_slots.clone(),
-            hardware: self.hardware,
+            layout: self.layout,
             newest_format: if has_old_index_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST_FORMAT },
             client: Client::with_transport(
                 Arc::new(SimTransport { host: self.id, network: network.clone() }),
@@ -359,7 +360,7 @@ impl Host {
     pub fn wipe(&mut self) {
         self.index_disk = MemoryDisk::default();
         self.chunk_disk = FaultyDisk::new(splitmix64(self.seed ^ self.start_count ^ (1 << 33)), DISK_BYTES);
-        self.disk_slots = DiskSlots::new(self.seed ^ self.start_count, self.hardware.data_disk_count);
+        self.disk_slots = DiskSlots::new(self.seed ^ self.start_count, self.layout.data_disk_count);
         fs::remove_dir_all(&self.dir).expect("a temporary directory is writable");
     }
 
@@ -407,7 +408,7 @@ fn copies_repaired_by(machine: &RunningMachine) -> u64 {
     machine.handles.get().map_or(0, |handles| handles.stats.snapshot().repair.copies_repaired)
 }
 
-/// The secret key that all nodes of a cell share.
+/// The cell key of each of the two cells.
 const CELL_KEYS: [[u8; 32]; 2] = [[7; 32], [8; 32]];
 
 pub fn cell_key(cell_index: usize) -> CellKey {
@@ -437,7 +438,7 @@ struct BootConfig {
     index_disk: MemoryDisk,
     chunk_disk: FaultyDisk,
     disk_slots: DiskSlots,
-    hardware: Hardware,
+    layout: CellLayout,
     newest_format: u8,
     client: Client,
 }
@@ -458,7 +459,7 @@ impl BootConfig {
             transport_security: Default::default(),
         };
 
-        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure_config());
         let state_machine =
             Arc::new(SimulatedBuild { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
         let replica =
@@ -470,11 +471,11 @@ impl BootConfig {
         let local_store = match self.disk_slots.directory_opener(self.chunk_disk.clone(), env.clone()) {
             Some(opener) => {
                 let data_disk_dirs = self.disk_slots.mount_points();
-                let has_chunks_on_index_disk = self.hardware.has_chunks_on_index_disk;
+                let has_chunks_on_index_disk = self.layout.has_chunks_on_index_disk;
                 let directories = ChunkDirectories {
                     first_dir: "chunks".into(),
                     additional_dirs: data_disk_dirs,
-                    first_accepts_writes: has_chunks_on_index_disk,
+                    first_dir_accepts_writes: has_chunks_on_index_disk,
                 };
                 LocalStore::open_disks(store_config, directories, opener, env).await
             }
@@ -486,13 +487,13 @@ impl BootConfig {
 
     async fn boot(self, env: Env) -> Result<NodeHandles, String> {
         let mut blueprint = blueprint();
-        blueprint.capacity.inline_bytes = self.hardware.inline_bytes_cap;
-        if let Some(erasure) = self.hardware.erasure {
+        blueprint.capacity.inline_bytes = self.layout.inline_bytes_cap;
+        if let Some(erasure) = self.layout.erasure {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
 
-        let raw_budget = if self.hardware.has_tiny_capacity {
-            space::shrink_capacity(&mut blueprint)
+        let raw_space_budget = if self.layout.has_tiny_capacity {
+            raw_space::shrink_capacity(&mut blueprint)
         } else {
             blueprint.raw_space_budget()
         };
@@ -505,9 +506,9 @@ impl BootConfig {
         let control_plane_client =
             ControlPlaneClient::new(FailoverClient::new(self.client.clone(), &[]), env.clock.clone());
         let limits = blueprint.account_limits;
-        let limits_index = index.clone();
+        let index_for_limits = index.clone();
         let limits_for_account = move |account| {
-            limits_index
+            index_for_limits
                 .local_view()
                 .account_rate_limits(account)
                 .map_or(limits, |record| record.limits.with_defaults(&limits))
@@ -535,12 +536,12 @@ impl BootConfig {
         let node_context = node_context
             .with_cell_key(&key)
             .with_capacity(blueprint.capacity.clone())
-            .with_raw_space_budget(raw_budget);
+            .with_raw_space_budget(raw_space_budget);
         let internal_api = internal_api.merge(TransferService::new(node_context.clone(), &token()).routes());
         let request_guards =
             RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::NodeIdentity {
-            cell: CELL_NAMES[self.cell_index].parse().expect("a label"),
+            cell: CELL_NAMES[self.cell_index].parse().expect("a valid name"),
             node,
             region: REGION.to_owned(),
             domains: Vec::new(),
@@ -567,7 +568,7 @@ impl BootConfig {
             env,
             grace_period: GRACE_PERIOD,
         };
-        bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, blueprint.capacity.bytes_per_second, &runner);
+        bulkhead_cell_jobs::coding::start(&cx, node, raw_space_budget, blueprint.capacity.bytes_per_second, &runner);
 
         let scrub_file = self.dir.join(SCRUB_FILE);
         let purge_requests = PurgeRequests::default();
@@ -581,7 +582,7 @@ impl BootConfig {
             census_interval: CENSUS_INTERVAL,
             purge_requests,
             capacity,
-            raw_space_budget: raw_budget,
+            raw_space_budget,
         }
         .start(&runner);
 

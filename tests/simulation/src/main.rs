@@ -18,6 +18,7 @@
 
 mod builds;
 mod cases;
+mod cell_layout;
 mod client;
 mod coding;
 mod connection;
@@ -29,19 +30,18 @@ mod faults;
 mod feed_check;
 mod final_checks;
 mod fleet;
-mod hardware;
 mod host;
-mod ledger;
 mod moves;
 mod net;
+mod node_replacement;
 mod pieces;
 mod recorder;
-mod recount;
-mod replace;
 mod router;
 mod setup;
 mod sharing;
 mod trace;
+mod usage_recount;
+mod version_ledger;
 mod versions;
 mod workload;
 mod world;
@@ -59,7 +59,7 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds that run at the same time.
+/// The number of seeds that run at the same time.
 const CONCURRENT_SEEDS: u64 = 2;
 
 fn main() -> ExitCode {

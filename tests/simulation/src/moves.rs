@@ -1,8 +1,8 @@
 //! Simulation runs with two cells, between which the account moves back and forth while clients work and faults happen.
 //!
 //! The mover (the control-plane task that directs a move), its copy job, both cells and the routers are the real code.
-//! The directory is a value in memory that is occasionally unavailable. Movers are killed, and some keep running for a
-//! while alongside their successors, as those of a former leader do.
+//! The directory is a value in memory that is occasionally unavailable. Movers are killed and replaced, and some keep
+//! running for a while alongside their successors, as the movers of a former control-plane leader do.
 
 use crate::{
     client::test_account_id,
@@ -19,10 +19,10 @@ use bulkhead_transfer::{
     TransferWorkers,
     call::TransferFailure,
     copier::CopyAccountJob,
-    discard::{self, ReadabilityCheck},
+    copy_deletion::{self, ReadabilityCheck},
+    import_session::ImportSession,
     kept_copy,
     limits::CUTOVER_ATTEMPTS_MAX,
-    series::ImportSeries,
 };
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
@@ -75,7 +75,8 @@ impl MoveDirectory for FakeDirectory {
     }
 }
 
-/// Runs each job in a task of its own, which may outlive its mover.
+/// A fake of the transfer workers. It runs each copy job in a task of its own, which may outlive the mover that started
+/// it.
 struct DetachedTransferWorkers {
     directory: FakeDirectory,
     throttle: Throttle,
@@ -223,7 +224,7 @@ async fn update_kept_copy(
     kept_copy::update_kept_copy(
         current_cell,
         kept_copy_cell,
-        ImportSeries::begin(kept_copy_cell, epoch).await?,
+        ImportSession::begin(kept_copy_cell, epoch).await?,
         throttle,
     )
     .await?;
@@ -236,10 +237,10 @@ async fn verify_and_discard_copy(
     epoch: Epoch,
     throttle: &Throttle,
 ) -> Result<(), TransferFailure> {
-    let mut verification = ReadabilityCheck::default();
+    let mut readability_check = ReadabilityCheck::default();
     loop {
-        if let Some(proof) = verification.advance(current_cell, kept_copy_cell, throttle).await? {
-            return discard::delete_copy_up_to_epoch(kept_copy_cell, epoch, proof).await;
+        if let Some(proof) = readability_check.advance(current_cell, kept_copy_cell, throttle).await? {
+            return copy_deletion::delete_copy_up_to_epoch(kept_copy_cell, epoch, proof).await;
         }
     }
 }
@@ -247,7 +248,8 @@ async fn verify_and_discard_copy(
 /// The movers of a run, and their directory.
 pub struct Movers {
     directory: FakeDirectory,
-    /// The mover tasks, each with the time at which it is killed. The last one belongs to the current leader.
+    /// The mover tasks, each with the time at which it is killed. The last one represents the current control-plane
+    /// leader.
     mover_tasks: Vec<(u64, JoinHandle<()>)>,
 }
 
@@ -307,7 +309,7 @@ impl CellSimulation {
 
         self.movers.take().into_iter().flat_map(|movers| movers.mover_tasks).for_each(|(_, mover)| mover.abort());
         for cell in CELL_NAMES {
-            let cell_client = directory.cell_client(&cell.parse().expect("a label"));
+            let cell_client = directory.cell_client(&cell.parse().expect("a valid name"));
             let status_task = self.client_machine.runtime.spawn(async move {
                 loop {
                     match cell_client.status().await {

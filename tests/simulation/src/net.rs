@@ -75,7 +75,7 @@ impl AckKind {
     }
 }
 
-/// The acknowledgement that triggers a fault.
+/// Specifies which future acknowledgement triggers a fault.
 #[derive(Debug, Clone, Copy)]
 pub struct AckTrigger {
     pub ack_kind: AckKind,
@@ -110,9 +110,9 @@ pub struct NetworkState {
     message_count: u64,
     rng: Rng,
     queue: BTreeMap<(u64, u64), Message>,
-    /// Directions in which nothing passes.
+    /// The directed links, as (sender, receiver), on which no message passes.
     pub blocked_links: BTreeSet<(HostId, HostId)>,
-    /// The directions that are slow, each with its maximum extra delay in milliseconds.
+    /// The directed links that are slow, each with its maximum extra delay in milliseconds.
     pub slow_links: BTreeMap<(HostId, HostId), u64>,
     /// How many of a thousand messages are lost and break their connection.
     pub loss_permille: u64,
@@ -131,13 +131,13 @@ pub struct NetworkState {
     pub checkpoints_sent: u64,
     /// Messages sent into a partition. They are held until it ends.
     held_messages: Vec<Message>,
-    /// For each port that is being captured, the first bytes of every write that a caller has sent to it.
+    /// For each port whose traffic is being recorded, the first bytes of every write that a caller has sent to it.
     pub captured_by_port: BTreeMap<u16, Vec<Bytes>>,
     pub write_observer: Option<WriteObserver>,
     pub trace: Trace,
 }
 
-/// The network, shared by everything that sends.
+/// The simulated network. All hosts share it.
 #[derive(Clone)]
 pub struct Network(pub Arc<Mutex<NetworkState>>);
 

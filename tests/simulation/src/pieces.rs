@@ -11,8 +11,9 @@ const PIECE_COUNT: u64 = 12;
 const WINDOW_BYTES: usize = 64;
 pub const PIECE_BYTES: usize = PIECE_BYTES_MIN + 2 * WINDOW_BYTES;
 
-/// The distinct pieces. Each starts and ends with the bytes around a real boundary, so that any sequence of them is
-/// split exactly between them. This keeps the pieces small: random data would give pieces four times as large.
+/// The distinct pieces. Each ends with the bytes that precede a real piece boundary and starts with the bytes that
+/// follow it, so that any sequence of them is split exactly between them. This keeps the pieces small: random data
+/// would give pieces four times as large.
 static PIECE_POOL: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let boundary_bytes = (0..1_000).find_map(|seed| {
         let data = generate_content(seed, 2 * PIECE_BYTES);

@@ -1,7 +1,7 @@
 //! Records the operations of the simulated clients with their results, and checks the history for consistency. A
 //! content id is the unique number of the content that one write stored.
 
-use crate::{ledger::VersionLedger, versions};
+use crate::{version_ledger::VersionLedger, versions};
 use bulkhead_cell_index::record::Etag;
 use bulkhead_loadtest::oracle::{Action, Operation, history};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ struct RecorderState {
     acknowledged_writes: BTreeMap<String, Vec<AcknowledgedWrite>>,
     /// The `Last-Modified` that readers got for each content id, in seconds.
     last_modified: BTreeMap<u64, i64>,
-    ledger: VersionLedger,
+    version_ledger: VersionLedger,
     violations: Vec<String>,
     counts: OperationCounts,
 }
@@ -93,7 +93,7 @@ impl HistoryRecorder {
     pub fn etag_of(&self, content_id: u64) -> Option<Etag> {
         let state = self.0.lock();
         let entry = state.content_ids_by_etag.iter().find(|(_, entry_content_id)| **entry_content_id == content_id);
-        entry.map(|((md5, parts), _)| Etag { md5: *md5, part_count: *parts })
+        entry.map(|((md5, part_count), _)| Etag { md5: *md5, part_count: *part_count })
     }
 
     /// Records an operation.
@@ -171,9 +171,9 @@ impl HistoryRecorder {
         update(&mut self.0.lock().counts);
     }
 
-    /// Locks the ledger of object versions. The guard must be dropped before any other call to the recorder.
-    pub fn ledger(&self) -> MappedMutexGuard<'_, VersionLedger> {
-        MutexGuard::map(self.0.lock(), |state| &mut state.ledger)
+    /// Locks the model of the object versions. The guard must be dropped before any other call to the recorder.
+    pub fn version_ledger(&self) -> MappedMutexGuard<'_, VersionLedger> {
+        MutexGuard::map(self.0.lock(), |state| &mut state.version_ledger)
     }
 
     /// Records a failed check as a violation.
@@ -196,7 +196,7 @@ impl HistoryRecorder {
     pub fn find_violations(&self) -> Vec<String> {
         let state = self.0.lock();
         let mut violations = state.violations.clone();
-        violations.extend(state.ledger.find_order_violations());
+        violations.extend(state.version_ledger.find_order_violations());
         for (key, history) in &state.operations_by_key {
             if let Err(reason) = history::check(history) {
                 violations.push(format!("{key}: {reason}"));

@@ -1,7 +1,7 @@
 //! A simulated router: the real code on a machine of its own.
 //!
-//! The router's saved table survives restarts. Fetching the table is not simulated: the simulation delivers it after a
-//! delay.
+//! The router's saved routing table survives restarts. The router does not fetch new tables; instead, the simulation
+//! delivers them after a delay.
 
 use crate::{
     connection::{ConnectionHandler, Dialer},

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 /// Timeout of one attempt on a node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const ATTEMPTS_MAX: usize = 100;
-/// The longest delay before a router gets a new table.
-const TABLE_DELAY_MAX_MS: u64 = 3_000;
+/// The longest delay before a router gets a new routing table.
+const ROUTING_TABLE_DELAY_MAX_MS: u64 = 3_000;
 
 /// The versioning configuration of a run's bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl BucketKind {
     }
 
     /// The changes that make a new bucket one of this kind.
-    fn initial_changes(self) -> &'static [BucketChange] {
+    fn initial_bucket_changes(self) -> &'static [BucketChange] {
         static CHANGES: [BucketChange; 2] =
             [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }];
         match self {
@@ -76,10 +76,10 @@ impl CellSimulation {
             let handles = machine.handles.get().cloned().ok_or("a first node is not open")?;
             let members: Vec<_> =
                 self.nodes_in_cell(name).into_iter().map(|id| self.hosts[id - 1].raft_member()).collect();
-            let voters = self.hardware.voter_count;
+            let voter_count = self.layout.voter_count;
             let task = machine.runtime.spawn(async move {
-                match voters {
-                    Some(voters) => handles.replica.form_group_with_voters(&members, voters).await,
+                match voter_count {
+                    Some(voter_count) => handles.replica.form_group_with_voters(&members, voter_count).await,
                     None => handles.replica.form_group(&members).await,
                 }
             });
@@ -129,7 +129,7 @@ impl CellSimulation {
         if self.sharing_mode != DataSharingMode::Off {
             self.change_bucket(DEDUPLICATING_BUCKET, &BucketChange::Deduplication { enabled: true })?;
         }
-        self.bucket_kind.initial_changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
+        self.bucket_kind.initial_bucket_changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
     }
 
     /// Changes a bucket, with retries, because the change is rejected until every node is known to support the index
@@ -176,7 +176,7 @@ impl CellSimulation {
 
     /// The current routing table.
     pub fn routing_table(&self) -> RoutingTable {
-        let mut table = RoutingTable { version: self.table_version, ..RoutingTable::default() };
+        let mut table = RoutingTable { version: self.routing_table_version, ..RoutingTable::default() };
         table.accounts.insert(test_account_id(), self.account_route.clone());
         for name in [BUCKET].iter().chain(self.sharing_mode.buckets()) {
             table.buckets.insert((*name).into(), test_account_id());
@@ -184,14 +184,14 @@ impl CellSimulation {
 
         table.keys.insert(access_key(), test_account_id());
         for host in self.hosts.iter().filter(|host| !host.is_retired) {
-            table.cells.entry(CELL_NAMES[host.cell_index()].parse().expect("a label")).or_default().push(host.route());
+            table.cells.entry(CELL_NAMES[host.cell_index()].parse().expect("a valid name")).or_default().push(host.route());
         }
         table
     }
 
     /// Sends a new version of the routing table to all routers, each after its own delay.
     pub fn publish_routing_table(&mut self) {
-        self.table_version += 1;
+        self.routing_table_version += 1;
         for router_index in 0..self.routers.len() {
             self.send_routing_table(router_index);
         }
@@ -201,7 +201,7 @@ impl CellSimulation {
     pub fn send_routing_table(&self, router_index: usize) {
         self.routers[router_index].send_table(
             self.routing_table(),
-            1 + self.rng.below(TABLE_DELAY_MAX_MS),
+            1 + self.rng.below(ROUTING_TABLE_DELAY_MAX_MS),
             &self.network,
         );
     }

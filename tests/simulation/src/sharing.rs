@@ -130,7 +130,7 @@ impl SharedObjects {
     }
 
     /// Sends a request that reads `source`, and that may be rejected only if the source has been deleted.
-    async fn send_reading_request(
+    async fn send_read_or_copy(
         &self,
         client: &mut Client,
         source: &Object,
@@ -147,7 +147,7 @@ impl SharedObjects {
 
     /// Reads an object and checks its content. Returns whether the cell gave a definite response.
     async fn read(&self, client: &mut Client, object: &Object) -> bool {
-        let outcome = self.send_reading_request(client, object, object.request(Method::GET)).await;
+        let outcome = self.send_read_or_copy(client, object, object.request(Method::GET)).await;
         if matches!(&outcome, RequestOutcome::Succeeded(reply) if reply.body != object.body) {
             client.recorder.record_violation(format!("{} has wrong bytes", object.path()));
         }
@@ -158,7 +158,7 @@ impl SharedObjects {
     /// report an error after status 200.
     async fn send_copy(&self, client: &mut Client, source: &Object, request: RawRequest<'_>) -> bool {
         let outcome =
-            self.send_reading_request(client, source, request.with_header("x-amz-copy-source", source.path())).await;
+            self.send_read_or_copy(client, source, request.with_header("x-amz-copy-source", source.path())).await;
         let is_acknowledged = matches!(outcome, RequestOutcome::Succeeded(reply) if reply.body.windows(6).any(|window| window == b"<ETag>"));
         client.recorder.update_counts(|counts| counts.copies += u64::from(is_acknowledged));
         is_acknowledged
@@ -173,8 +173,8 @@ impl SharedObjects {
         }
     }
 
-    /// Copies a range with a multipart upload. Some uploads stay open, so that a part holds the last reference to a
-    /// blob.
+    /// Copies a range with a multipart upload. Some uploads stay open, so that an uncompleted part can hold the last
+    /// reference to a blob.
     async fn copy_range(&self, client: &mut Client, source: &Object) {
         let first_byte = random_index(client, source.body.len());
         let last_byte = first_byte + random_index(client, source.body.len() - first_byte);
@@ -201,7 +201,7 @@ impl SharedObjects {
     }
 
     /// Empties the buckets after the faults have ended. Each object is read only after all older ones have been
-    /// deleted, which checks that it does not depend on its source.
+    /// deleted, which checks that a copy does not depend on the object from which it was copied.
     pub async fn read_and_delete(self, mut client: Client) {
         let client = &mut client;
         let open_uploads = std::mem::take(&mut self.0.lock().open_uploads);

@@ -1,11 +1,11 @@
 //! Simulated clients that write, read, delete, lock and list object versions. Only versions of [`VERSION_TEST_KEYS`]
-//! are deleted, and no other operation uses those keys. Deleting a version changes what a plain GET returns, and the
-//! check in [`crate::recorder`] does not model that.
+//! are deleted, and the rest of the workload does not use those keys. Deleting a version changes what a plain GET
+//! returns, and the consistency check in [`crate::recorder`] does not model that.
 
 use crate::{
     client::{BUCKET, Client, Reply, RequestOutcome},
-    ledger::{DeletionState, VersionContent, VersionRef},
     setup::BucketKind,
+    version_ledger::{DeletionState, VersionContent, VersionRef},
     workload::new_content,
 };
 use bulkhead_cell_ops::etag;
@@ -24,7 +24,7 @@ const RETENTION_PERIOD_COUNT: u64 = 10;
 pub async fn run_random_operation(client: &mut Client) {
     match client.env.rng.below(20) {
         0..7 => {
-            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &[]);
+            let version_ref = client.recorder.version_ledger().random_version(&client.env.rng, &[]);
             if let Some(version_ref) = version_ref {
                 read(client, &version_ref).await;
             }
@@ -32,13 +32,13 @@ pub async fn run_random_operation(client: &mut Client) {
         7..10 => drop(put(client, None).await),
         10 => delete(client).await,
         11..14 => {
-            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &VERSION_TEST_KEYS);
+            let version_ref = client.recorder.version_ledger().random_version(&client.env.rng, &VERSION_TEST_KEYS);
             if let Some(version_ref) = version_ref {
                 delete_version(client, &version_ref).await;
             }
         }
         14..16 => {
-            let after = client.recorder.ledger().random_version(&client.env.rng, &[]);
+            let after = client.recorder.version_ledger().random_version(&client.env.rng, &[]);
             list(client, after, 2).await;
         }
         _ if client.bucket_kind == BucketKind::ObjectLockEnabled => lock_and_try_delete(client).await,
@@ -57,7 +57,7 @@ pub fn record_version(
     let reply = match (outcome, content_id) {
         (RequestOutcome::Succeeded(reply), _) => reply,
         (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted, Some(content_id)) => {
-            client.recorder.ledger().record_never_stored(content_id);
+            client.recorder.version_ledger().record_never_stored(content_id);
             return None;
         }
         (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted | RequestOutcome::Unknown, _) => return None,
@@ -74,7 +74,7 @@ pub fn record_version(
     let version_ref = (key.to_owned(), Reverse(reply.version_id.clone()?));
     let version_content = content_id.map_or(VersionContent::DeleteMarker, VersionContent::Object);
     let write_interval = (started_at, client.recorder.next_logical_time());
-    let result = client.recorder.ledger().record_write(&version_ref, version_content, write_interval);
+    let result = client.recorder.version_ledger().record_write(&version_ref, version_content, write_interval);
     client.recorder.record_if_violation(result);
     Some(version_ref)
 }
@@ -102,7 +102,7 @@ async fn put(client: &mut Client, retain_until: Option<u64>) -> Option<VersionRe
 
     let version_ref = record_version(client, key, started_at, Some(content_id), &outcome)?;
     if let Some(retain_until) = retain_until {
-        let result = client.recorder.ledger().record_lock(&version_ref, retain_until, client.wall_time_ms());
+        let result = client.recorder.version_ledger().record_lock(&version_ref, retain_until, client.wall_time_ms());
         client.recorder.record_if_violation(result);
     }
     Some(version_ref)
@@ -111,7 +111,7 @@ async fn put(client: &mut Client, retain_until: Option<u64>) -> Option<VersionRe
 /// Checks a rejected lock request. The rejection is correct only if the retention date has passed.
 fn check_retention_date_has_passed(client: &Client, retain_until: Option<u64>, reason: &Rejection) {
     let now = client.wall_time_ms();
-    if !retain_until.is_some_and(|retain_until| client.recorder.ledger().may_have_reached(retain_until, now)) {
+    if !retain_until.is_some_and(|retain_until| client.recorder.version_ledger().may_have_reached(retain_until, now)) {
         client
             .recorder
             .record_violation(format!("at {now}, a write with retention until {retain_until:?} was refused: {reason}"));
@@ -150,15 +150,15 @@ async fn put_retention(client: &mut Client, version_ref: &VersionRef, retain_unt
     let date = format_date(retain_until);
     let document = format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>");
     let request = RawRequest::new(Method::PUT, BUCKET, key).with_query("retention", "").with_query("versionId", id);
-    client.recorder.ledger().record_lock_request(version_ref);
+    client.recorder.version_ledger().record_lock_request(version_ref);
 
     let started_at = client.recorder.next_logical_time();
     let outcome = client.send("lock version", request.with_payload(Payload::Bytes(document.into()))).await;
     let now = client.wall_time_ms();
     let result = match outcome {
-        RequestOutcome::Succeeded(_) => client.recorder.ledger().record_lock(version_ref, retain_until, now),
+        RequestOutcome::Succeeded(_) => client.recorder.version_ledger().record_lock(version_ref, retain_until, now),
         RequestOutcome::Rejected(reason) if reason.code == "NoSuchVersion" => {
-            client.recorder.ledger().check_read(version_ref, started_at, None, now)
+            client.recorder.version_ledger().check_read(version_ref, started_at, None, now)
         }
         RequestOutcome::Rejected(reason) => {
             return check_retention_date_has_passed(client, Some(retain_until), &reason);
@@ -171,7 +171,7 @@ async fn put_retention(client: &mut Client, version_ref: &VersionRef, retain_unt
 
 /// Deletes a version by its id, unless another client is deleting it.
 async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
-    if !client.recorder.ledger().begin_deletion(version_ref) {
+    if !client.recorder.version_ledger().begin_deletion(version_ref) {
         return;
     }
 
@@ -183,15 +183,15 @@ async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
     let result = match outcome {
         RequestOutcome::Succeeded(_) => {
             client.recorder.update_counts(|counts| counts.versions_deleted += 1);
-            client.recorder.ledger().end_deletion(version_ref, DeletionState::Deleted(ended_at), now)
+            client.recorder.version_ledger().end_deletion(version_ref, DeletionState::Deleted(ended_at), now)
         }
         RequestOutcome::Rejected(reason) if reason.status == 403 => {
             client.recorder.update_counts(|counts| counts.deletions_blocked_by_lock += 1);
-            client.recorder.ledger().record_deletion_rejected(version_ref)
+            client.recorder.version_ledger().record_deletion_rejected(version_ref)
         }
         RequestOutcome::Rejected(reason) => Err(format!("a deletion of {version_ref:?} was refused: {reason}")),
         RequestOutcome::NotExecuted => {
-            client.recorder.ledger().end_deletion(version_ref, DeletionState::NotDeleted, now)
+            client.recorder.version_ledger().end_deletion(version_ref, DeletionState::NotDeleted, now)
         }
         RequestOutcome::Unknown => return,
     };
@@ -234,7 +234,8 @@ async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
         };
 
         client.recorder.update_counts(|counts| counts.versions_read += 1);
-        let result = client.recorder.ledger().check_read(version_ref, started_at, observed, client.wall_time_ms());
+        let result =
+            client.recorder.version_ledger().check_read(version_ref, started_at, observed, client.wall_time_ms());
         client.recorder.record_if_violation(result);
         return true;
     }
@@ -322,9 +323,9 @@ impl Page {
             ))
         };
 
-        let parts = versions.split("<Version>").filter(|xml_fragment| !xml_fragment.is_empty());
-        let versions =
-            parts.map(|xml_fragment| parse_version(xml_fragment).ok_or_else(|| format!("nobody wrote {xml_fragment}")));
+        let version_fragments = versions.split("<Version>").filter(|xml_fragment| !xml_fragment.is_empty());
+        let versions = version_fragments
+            .map(|xml_fragment| parse_version(xml_fragment).ok_or_else(|| format!("nobody wrote {xml_fragment}")));
         Ok(Self {
             versions: versions.collect::<Result<_, _>>()?,
             next_marker: parse_ref(page_header, "NextKeyMarker", "NextVersionIdMarker"),
@@ -358,7 +359,8 @@ impl Page {
             .collect();
 
         let bounds = (after, self.next_marker.as_ref());
-        let violations = client.recorder.ledger().check_page(started_at, bounds, &listed, client.wall_time_ms());
+        let violations =
+            client.recorder.version_ledger().check_page(started_at, bounds, &listed, client.wall_time_ms());
         violations.into_iter().for_each(|message| client.recorder.record_violation(message));
         Ok(())
     }
@@ -383,24 +385,24 @@ pub async fn read_everything(client: &mut Client) {
         client.recorder.record_violation("versions cannot be listed although all faults have ended".into());
     }
 
-    let version_refs = client.recorder.ledger().version_refs();
+    let version_refs = client.recorder.version_ledger().version_refs();
     for version_ref in version_refs {
         if !read(client, &version_ref).await {
             client.recorder.record_violation(format!("{version_ref:?} cannot be read although all faults have ended"));
         }
     }
 
-    let locked_versions = client.recorder.ledger().locked_versions();
+    let locked_versions = client.recorder.version_ledger().locked_versions();
     for version_ref in locked_versions {
         for _ in 0..client.read_attempts_max() {
             delete_version(client, &version_ref).await;
-            if !client.recorder.ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
+            if !client.recorder.version_ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
                 break;
             }
             client.pause_before_retry().await;
         }
 
-        if client.recorder.ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
+        if client.recorder.version_ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
             client.recorder.record_violation(format!("{version_ref:?} cannot be deleted although its date has passed"));
         }
     }

@@ -190,12 +190,12 @@ pub async fn list(client: &mut Client) {
     // Use a single page for most listings, because only a single page shows a consistent state of the index.
     let max_keys = if client.env.rng.below(4) == 0 { Some(3) } else { None };
     let query = ListQuery { bucket: BUCKET, max_keys, ..ListQuery::default() };
-    let mut token: Option<String> = None;
+    let mut continuation_token: Option<String> = None;
     let mut after: Option<String> = None;
 
     loop {
         let started_at = client.recorder.next_logical_time();
-        let page = client.pick_session().list_page(&query, token.as_deref()).await;
+        let page = client.pick_session().list_page(&query, continuation_token.as_deref()).await;
         let page = match client.classify("list", page) {
             RequestOutcome::Succeeded(page) => page,
             RequestOutcome::Rejected(rejection) => {
@@ -220,7 +220,7 @@ pub async fn list(client: &mut Client) {
             return;
         }
 
-        token = page.next_continuation_token;
+        continuation_token = page.next_continuation_token;
         after = last;
     }
 }

@@ -6,21 +6,21 @@
 //! ```
 
 use crate::{
+    cell_layout::CellLayout,
     client::Client,
     coding::scenarios::CodingScenario,
     entropy::splitmix64,
     faults::{AZ_COUNT, AzNumber, Fault, FaultProfile},
-    hardware::Hardware,
     host::{CELL_NAMES, Host, RunningMachine},
     moves::Movers,
     net::{CLIENT_HOST, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
+    node_replacement::NodeReplacement,
     recorder::{HistoryRecorder, OperationCounts},
-    recount::check_usage_against_recount,
-    replace::NodeReplacement,
     router::RouterHost,
     setup::BucketKind,
     sharing::{DataSharingMode, SharedObjects},
     trace::Trace,
+    usage_recount::check_usage_against_recount,
     workload,
 };
 use bulkhead_model::{Epoch, routing::AccountRoute};
@@ -72,7 +72,7 @@ pub struct EventCounts {
     pub disks_replaced: u64,
     /// Disks that stayed out of service until their chunks were rebuilt on other disks.
     pub disks_rebuilt: u64,
-    /// Referenced blobs that had been coded by the time the faults ended.
+    /// Referenced blobs that had been erasure-coded by the time the faults ended.
     pub blobs_coded: u64,
 }
 
@@ -83,14 +83,14 @@ pub struct CellSimulation {
     host_seed: u64,
     pub routers: Vec<RouterHost>,
     /// The current version of the routing table.
-    pub table_version: u64,
+    pub routing_table_version: u64,
     pub client_machine: RunningMachine,
     pub recorder: Arc<HistoryRecorder>,
     pub rng: Rng,
     pub fault_profile: FaultProfile,
     pub bucket_kind: BucketKind,
     pub sharing_mode: DataSharingMode,
-    pub hardware: Hardware,
+    pub layout: CellLayout,
     pub now_ms: u64,
     /// The next fault: its start time, its duration, and the fault itself.
     pub next_fault: Option<(u64, u64, Fault)>,
@@ -153,14 +153,14 @@ impl CellSimulation {
             hosts: Vec::new(),
             host_seed,
             routers: Vec::new(),
-            table_version: 1,
+            routing_table_version: 1,
             client_machine: RunningMachine::new(0, client_seed),
             recorder: Arc::default(),
             rng,
             fault_profile: profile,
             bucket_kind,
             sharing_mode,
-            hardware: Hardware::for_seed(seed),
+            layout: CellLayout::for_seed(seed),
             now_ms: 0,
             next_fault: None,
             active_faults: Vec::new(),
@@ -168,7 +168,7 @@ impl CellSimulation {
             scheduled_power_cut: None,
             isolated_leader: None,
             replacement: None,
-            account_route: AccountRoute { cell: CELL_NAMES[0].parse().expect("a label"), epoch: Epoch(1) },
+            account_route: AccountRoute { cell: CELL_NAMES[0].parse().expect("a valid name"), epoch: Epoch(1) },
             movers: None,
             data_loss_az: 1 + usize::try_from(data_loss_az).expect("the AZ number fits in usize"),
             event_counts: EventCounts::default(),
@@ -224,7 +224,7 @@ impl CellSimulation {
             self.update_faults();
             self.inject_disk_events();
             self.step();
-            if (shared_objects.is_some() || self.hardware.erasure.is_some())
+            if (shared_objects.is_some() || self.layout.erasure.is_some())
                 && self.now_ms.is_multiple_of(RECOUNT_INTERVAL_MS)
             {
                 self.check_reference_counts();
@@ -272,20 +272,13 @@ impl CellSimulation {
     pub fn add_host(&mut self, az: AzNumber) -> HostId {
         let id = self.hosts.len() + 1;
         let dir = self.dir.path().join(id.to_string());
-        self.hosts.push(Host::new(
-            id,
-            az,
-            self.host_seed,
-            dir,
-            self.fault_profile.checkpoint_log_bytes(),
-            self.hardware,
-        ));
+        self.hosts.push(Host::new(id, az, self.host_seed, dir, self.fault_profile.checkpoint_log_bytes(), self.layout));
         id
     }
 
-    /// The number of nodes in all cells, outside of a replacement.
+    /// The number of nodes in all cells while no node is being replaced.
     pub fn node_count(&self) -> usize {
-        self.fault_profile.total_azs() * self.hardware.nodes_per_az
+        self.fault_profile.total_azs() * self.layout.nodes_per_az
     }
 
     /// Picks one of the options at random. A single option consumes no random number, so that support for larger cells

@@ -1,7 +1,7 @@
 //! `POST /admin/v1/accounts/{account}/access`: explains whether a request would be allowed, and which policy decides.
 //!
-//! [`query`] converts the access query into the request that it describes. [`bulkhead_cell_ops::authorise`] then makes
-//! the decision, as it does for real requests.
+//! The body of this call is an *access query*, which describes a hypothetical S3 request. [`query`] converts it into
+//! that request. [`bulkhead_cell_ops::authorise`] then makes the decision, as it does for real requests.
 
 mod query;
 
@@ -55,18 +55,18 @@ pub(super) async fn explain(
 fn evaluate_access<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    query: &ExplainAccess,
+    access_query: &ExplainAccess,
     (now, deadline): (Timestamp, Instant),
 ) -> Result<AccessExplanation, AdminError> {
-    let (condition_values, version) = QueriedConditionValues::parse(&query.condition_values, now)?;
-    let (action, target) = resolve_action(&query.action, version)?;
+    let (condition_values, version) = QueriedConditionValues::parse(&access_query.condition_values, now)?;
+    let (action, target) = resolve_action(&access_query.action, version)?;
     let condition_values = condition_values.with_action_defaults(action);
-    let resource = QueriedResource::find(view, action, target, query.resource.as_deref())?;
-    let (identity, policies, tags) = resolve_requester(view, account, &query.requester)?;
+    let resource = QueriedResource::find(view, action, target, access_query.resource.as_deref())?;
+    let (identity, policies, tags) = resolve_requester(view, account, &access_query.requester)?;
 
     // An anonymous request counts against the limits of the bucket's owner.
     let charged_account = match (&identity, &resource) {
-        (bulkhead_policy::Caller::Anonymous, QueriedResource::Bucket { record, .. }) => record.owner,
+        (bulkhead_policy::Caller::Anonymous, QueriedResource::Bucket { bucket_record: record, .. }) => record.owner,
         (_, _) => account,
     };
 
@@ -88,7 +88,7 @@ fn evaluate_access<R: StateReader>(
         account: charged_account,
         requester,
         request_id: RequestId(0),
-        routed_epoch: None,
+        routed_account_and_epoch: None,
         deadline,
         admission: None,
         call: None,
@@ -96,8 +96,8 @@ fn evaluate_access<R: StateReader>(
 
     let mut blocked_by = Vec::new();
     let verdict = match &resource {
-        QueriedResource::Account(arn) => evaluate_in_account(&caller, action, arn),
-        QueriedResource::Bucket { record, name, key } => {
+        QueriedResource::Arn(arn) => evaluate_in_account(&caller, action, arn),
+        QueriedResource::Bucket { bucket_record: record, name, key } => {
             let resource = Resource { bucket: name, key: *key, version, upload_id: None, is_own_upload: false };
             let (verdict, is_blocked_by_public_access_block) =
                 evaluate_in_bucket(view, &caller, action, record, resource)?;
@@ -109,8 +109,8 @@ fn evaluate_access<R: StateReader>(
     };
 
     let owner = match &resource {
-        QueriedResource::Bucket { record, .. } => Some(record.owner),
-        QueriedResource::Account(_) => None,
+        QueriedResource::Bucket { bucket_record: record, .. } => Some(record.owner),
+        QueriedResource::Arn(_) => None,
     };
 
     for account in [Some(charged_account), owner.filter(|owner| *owner != charged_account)].into_iter().flatten() {
@@ -121,12 +121,13 @@ fn evaluate_access<R: StateReader>(
 
     let allowed = verdict.is_allowed() && blocked_by.is_empty();
     let decided_by =
-        access_reason(verdict, &query.requester, &resource, &caller.requester.caller_policies.policy_sources);
+        access_reason(verdict, &access_query.requester, &resource, &caller.requester.caller_policies.policy_sources);
     let missing_keys = missing_keys.lock().iter().cloned().collect();
     Ok(AccessExplanation { allowed, decided_by, blocked_by, missing_condition_keys: missing_keys })
 }
 
-/// Returns the decision of the policies, and whether the bucket's public access block rejects the request regardless.
+/// Returns the decision of the policies, and whether the bucket's public access block denies the request regardless of
+/// that decision.
 fn evaluate_in_bucket<R: StateReader>(
     view: &IndexView<R>,
     caller: &Caller,
@@ -174,15 +175,15 @@ fn access_reason(
     verdict: AccessVerdict,
     requester: &cell::Requester,
     resource: &QueriedResource<'_>,
-    sources: &[PolicySource],
+    policy_sources: &[PolicySource],
 ) -> AccessReason {
     let bucket_policy_holder = |name: &str| PolicyHolder::Bucket(name.to_owned());
-    let (bucket, resource_name) = match resource {
-        QueriedResource::Account(arn) => (None, arn.as_str()),
+    let (bucket_holder, resource_name) = match resource {
+        QueriedResource::Arn(arn) => (None, arn.as_str()),
         QueriedResource::Bucket { name, .. } => (Some(bucket_policy_holder(name)), *name),
     };
 
-    let user = match requester {
+    let user_holder = match requester {
         cell::Requester::User(name) => Some(PolicyHolder::User(name.clone())),
         cell::Requester::Root | cell::Requester::Anonymous => None,
     };
@@ -191,7 +192,9 @@ fn access_reason(
         AccessVerdict::AllowedByDefault => return AccessReason::RootUser,
         AccessVerdict::DeniedOwnerOnly => return AccessReason::OwnerOnlyAction,
         AccessVerdict::AllowedByAcl => return AccessReason::Acl,
-        AccessVerdict::DeniedAsPrivateBucket => return AccessReason::NoStatement { holder_lacking_statement: bucket },
+        AccessVerdict::DeniedAsPrivateBucket => {
+            return AccessReason::NoStatement { holder_lacking_statement: bucket_holder };
+        }
         AccessVerdict::DecidedByPolicies(decision) => decision,
     };
 
@@ -200,10 +203,10 @@ fn access_reason(
         // The session reasons cannot occur, because an access query never uses session credentials.
         DecisionReason::NotAllowedByIdentity
         | DecisionReason::NotAllowedBySession
-        | DecisionReason::DeniedBySession => AccessReason::NoStatement { holder_lacking_statement: user },
-        DecisionReason::NotAllowedByResource => AccessReason::NoStatement { holder_lacking_statement: bucket },
+        | DecisionReason::DeniedBySession => AccessReason::NoStatement { holder_lacking_statement: user_holder },
+        DecisionReason::NotAllowedByResource => AccessReason::NoStatement { holder_lacking_statement: bucket_holder },
         DecisionReason::Statement(location) => {
-            denial::describe_statement(allowed, &location, sources, bucket_policy_holder(resource_name))
+            denial::describe_statement(allowed, &location, policy_sources, bucket_policy_holder(resource_name))
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Converts an access query into the request that it describes. Values that no real request could have are rejected
-//! with a message that lists the allowed ones.
+//! Converts an access query, which asks whether a hypothetical S3 request would be allowed, into the request that it
+//! describes. Values that no real request could have are rejected with a message that lists the allowed ones.
 
 use super::super::error::AdminError;
 use bulkhead_cell_index::{date::xml_date, record::Bucket, version::ClientVersionId, view::IndexView};
@@ -16,7 +16,8 @@ use std::{
     sync::Arc,
 };
 
-/// Looks up the action called `name`, and checks that it applies to a request for `version`.
+/// Looks up the action called `name`. If the request specifies an object version, also checks that the action applies
+/// to specific versions.
 pub fn resolve_action(
     name: &str,
     version: Option<ClientVersionId>,
@@ -47,9 +48,9 @@ pub fn resolve_action(
 /// The resource that the queried request would access.
 pub enum QueriedResource<'q> {
     /// The account, or a bucket that need not exist yet. Policies are evaluated against this ARN.
-    Account(String),
+    Arn(String),
     Bucket {
-        record: Bucket,
+        bucket_record: Bucket,
         name: &'q str,
         key: Option<&'q str>,
     },
@@ -86,14 +87,14 @@ impl<'q> QueriedResource<'q> {
             (ActionTarget::Account | ActionTarget::Identity | ActionTarget::KmsKey, None, None)
                 if resource.is_none() =>
             {
-                return Ok(Self::Account("arn:aws:s3:::*".into()));
+                return Ok(Self::Arn("arn:aws:s3:::*".into()));
             }
             (ActionTarget::Account | ActionTarget::Identity | ActionTarget::KmsKey, _, _) => {
                 return invalid_resource("omitted (the action applies to the account)");
             }
             // CreateBucket refers to a bucket that does not exist yet, so only its ARN is evaluated.
             (ActionTarget::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
-                return Ok(Self::Account(format!("arn:aws:s3:::{bucket}")));
+                return Ok(Self::Arn(format!("arn:aws:s3:::{bucket}")));
             }
             (ActionTarget::Bucket, Some(bucket), None) => (bucket, None),
             (ActionTarget::Bucket, _, _) => return invalid_resource("a bucket (BUCKET)"),
@@ -102,7 +103,7 @@ impl<'q> QueriedResource<'q> {
         };
 
         let not_found = || AdminError::NoSuchResource(format!("the account's cell has no bucket {name}"));
-        Ok(Self::Bucket { record: view.bucket(name)?.ok_or_else(not_found)?, name, key })
+        Ok(Self::Bucket { bucket_record: view.bucket(name)?.ok_or_else(not_found)?, name, key })
     }
 }
 
@@ -114,7 +115,7 @@ pub struct QueriedConditionValues {
 }
 
 impl QueriedConditionValues {
-    /// Parses the condition values. Also returns the version that the request specifies.
+    /// Parses the condition values. Also returns the object version that the request specifies, if any.
     pub fn parse(
         condition_values: &BTreeMap<String, Vec<String>>,
         now: Timestamp,

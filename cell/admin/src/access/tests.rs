@@ -1,10 +1,10 @@
-//! Tests of access queries against an in-memory index.
+//! Tests of access queries, which ask whether a hypothetical S3 request would be allowed, against an in-memory index.
 
 use super::{query::is_request_condition_key, *};
 use bulkhead_cell_index::{
     access::PublicAccessBlock,
     command::{BucketChange, Command},
-    identity::{self, IdentitiesRevision, IdentityChange, InlinePolicy, ManagedPolicy, PolicyVersion},
+    identity::{self, AccountConfigChange, AccountConfigRevision, InlinePolicy, ManagedPolicy, PolicyVersion},
     record::{AccountSettingsRecord, BucketId},
     testing::{TestIndex, account},
 };
@@ -41,7 +41,7 @@ impl Fixture {
             last_version_number: 1,
         };
 
-        let identity = |kind, name: &str, inline_policies, attached_policies, groups| IdentityChange::Identity {
+        let identity = |kind, name: &str, inline_policies, attached_policies, groups| AccountConfigChange::Identity {
             kind,
             name: name.into(),
             identity: Some(identity::Identity {
@@ -58,12 +58,16 @@ impl Fixture {
         };
 
         let changes = vec![
-            IdentityChange::Policy { name: "read".into(), policy: Some(managed_policy) },
+            AccountConfigChange::Policy { name: "read".into(), policy: Some(managed_policy) },
             identity(IdentityKind::Group, "dev", Vec::new(), vec!["read".into()], Vec::new()),
             identity(IdentityKind::User, "bob", vec![inline_policy], Vec::new(), vec!["dev".into()]),
         ];
 
-        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: IdentitiesRevision(0), changes });
+        test_index.run_ok(Command::ChangeAccountConfig {
+            account: account(1),
+            revision: AccountConfigRevision(0),
+            changes,
+        });
         Self { test_index, bucket }
     }
 
@@ -91,7 +95,7 @@ fn now() -> Instant {
     bulkhead_service::env::Clock::system().now()
 }
 
-fn statement_reason(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
+fn decided_by_statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
     let is_managed = policy == Some("read");
     let sid = policy.is_none().then(|| format!("s{number}"));
     let policy = policy.map(str::to_owned);
@@ -104,11 +108,11 @@ fn deciding_statement_is_reported_with_its_policy() {
     let bob = || PolicyHolder::User("bob".into());
     let bucket = || PolicyHolder::Bucket("b".into());
     let no_allow_statement_in = |holder| AccessReason::NoStatement { holder_lacking_statement: holder };
-    let group_statement = || statement_reason(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
+    let group_statement = || decided_by_statement(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
     let user = || User("bob".into());
 
     for (requester, action, resource, allowed, expected) in [
-        (user(), "s3:PutObject", Some("b/k"), true, statement_reason(true, bob(), Some("own"), 1)),
+        (user(), "s3:PutObject", Some("b/k"), true, decided_by_statement(true, bob(), Some("own"), 1)),
         (user(), "s3:GetObject", Some("arn:aws:s3:::b/k"), true, group_statement()),
         (user(), "s3:DeleteObject", Some("b/k"), false, no_allow_statement_in(Some(bob()))),
         (user(), "s3:ListAllMyBuckets", None, false, no_allow_statement_in(Some(bob()))),
@@ -134,7 +138,7 @@ fn deciding_statement_is_reported_with_its_policy() {
         r#"{{"Statement": {{"Sid": "s1", "Effect": "Allow", "Principal": {principal}, "Action": "s3:*", "Resource": "arn:aws:s3:::b/*"}}}}"#
     );
     fixture.change_bucket(BucketChange::Policy(Some(policy)));
-    assert_eq!(other_account_result(&fixture), (true, statement_reason(true, bucket(), None, 1)));
+    assert_eq!(other_account_result(&fixture), (true, decided_by_statement(true, bucket(), None, 1)));
 }
 
 #[test]
@@ -156,7 +160,7 @@ fn conditions_public_access_block_and_suspension_are_reported() {
 
     let deciding_statement = |allows: bool| {
         let number = if allows { 1 } else { 2 };
-        statement_reason(allows, PolicyHolder::Bucket("b".into()), None, number)
+        decided_by_statement(allows, PolicyHolder::Bucket("b".into()), None, number)
     };
 
     let public_access_block = || BlockingSetting::RestrictPublicBuckets("b".into());
@@ -285,7 +289,7 @@ fn every_request_condition_key_reaches_policies() {
             account: account(1),
             requester,
             request_id,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             deadline,
             admission: None,
             call: None,

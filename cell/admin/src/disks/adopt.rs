@@ -21,7 +21,7 @@ pub struct DiskAdoptionJob(AdminState);
 
 impl DiskAdoptionJob {
     pub fn new(admin: AdminState) -> Self {
-        admin.disk_changes.is_adopting.store(!admin.mounts_with_node_dir().is_empty(), Ordering::SeqCst);
+        admin.disk_changes.is_adoption_pending.store(!admin.mounts_with_node_dir().is_empty(), Ordering::SeqCst);
         Self(admin)
     }
 }
@@ -32,13 +32,13 @@ impl Job for DiskAdoptionJob {
 
     async fn step(&mut self) -> io::Result<Duration> {
         let admin = &self.0;
-        if admin.disk_changes.is_adopting() {
+        if admin.disk_changes.is_adoption_pending() {
             let _change_guard = admin.disk_changes.change_lock.lock().await;
             let mut must_retry = false;
             for mount in admin.mounts_with_node_dir() {
                 must_retry |= !admin.try_adopt_directories(mount).await.map_err(io::Error::other)?;
             }
-            admin.disk_changes.is_adopting.store(must_retry, Ordering::SeqCst);
+            admin.disk_changes.is_adoption_pending.store(must_retry, Ordering::SeqCst);
         }
 
         Ok(DISK_LABEL_INTERVAL)
@@ -46,8 +46,8 @@ impl Job for DiskAdoptionJob {
 }
 
 impl AdminState {
-    /// Returns the mount points on which this node uses a subdirectory named after itself. Other nodes may have
-    /// subdirectories there too.
+    /// Returns the mount points on which this node stores its data in a subdirectory that has the node's name. Other
+    /// nodes may have subdirectories there too.
     fn mounts_with_node_dir(&self) -> Vec<PathBuf> {
         let disks = self.chunk_store.local_store().disks().into_iter().skip(1);
         let node_directories = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
@@ -77,8 +77,8 @@ impl AdminState {
         Ok(true)
     }
 
-    /// Adopts the data of the node that last used the disk at `path`. Returns `None` if the disk has no label of
-    /// another node.
+    /// Adopts the data of the node that last used the disk at `path`. Returns `None` if no label file on the disk
+    /// identifies another node of this cell.
     pub(super) async fn adopt_disk(
         &self,
         path: &str,

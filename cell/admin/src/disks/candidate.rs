@@ -15,7 +15,7 @@ pub(super) struct CandidateDisk {
     pub allow_shared_device: bool,
     /// If set, `dir` need not be empty.
     pub may_reuse_dir: bool,
-    /// The disk has the label of this node's predecessor, so `mount` need not be empty either.
+    /// Whether the disk was used by the node that this node replaces. If so, `mount` need not be empty either.
     pub is_from_predecessor: bool,
 }
 

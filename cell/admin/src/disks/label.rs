@@ -1,7 +1,7 @@
 //! Reads and writes `label.json`, the file on each data disk that records the fleet, cell and slot (node position)
 //! whose chunks the disk holds.
 //!
-//! Another cell can have the same names and chunk ids, so the label is authenticated with the cell's key.
+//! Another cell can have the same cell name, node ids and chunk ids, so the label is authenticated with the cell's key.
 
 use crate::AdminState;
 use bulkhead_cell_chunks::DiskStore;
@@ -33,7 +33,7 @@ pub(super) struct DiskLabel {
 }
 
 impl DiskLabel {
-    /// The label of this node's disks, or `None` while it has no slot.
+    /// Returns the label for this node's disks, or `None` while the node has no slot.
     pub fn for_this_node(admin: &AdminState) -> io::Result<Option<Self>> {
         let properties = &admin.properties;
         let Some(slot) = admin.index.replica().status().slots.remove(&properties.node) else { return Ok(None) };

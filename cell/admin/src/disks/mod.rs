@@ -33,38 +33,38 @@ use tokio::sync::{Mutex, oneshot};
 pub struct DiskChangeState {
     data_dir: PathBuf,
     change_lock: Arc<Mutex<()>>,
-    is_adopting: Arc<AtomicBool>,
+    is_adoption_pending: Arc<AtomicBool>,
 }
 
 impl DiskChangeState {
     /// `data_dir` is the node's data directory.
     pub fn new(data_dir: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned(), change_lock: Arc::default(), is_adopting: Arc::default() }
+        Self { data_dir: data_dir.to_owned(), change_lock: Arc::default(), is_adoption_pending: Arc::default() }
     }
 
-    /// Whether the node's disks may still hold data of the node that it replaces. That data must be adopted before the
-    /// replacement finishes, or it would be deleted.
-    pub(crate) fn is_adopting(&self) -> bool {
-        self.is_adopting.load(Ordering::SeqCst)
+    /// Whether the node's disks may still hold data of the node that it replaces. This node must adopt (take over) that
+    /// data before the replacement finishes, or the data would be deleted.
+    pub(crate) fn is_adoption_pending(&self) -> bool {
+        self.is_adoption_pending.load(Ordering::SeqCst)
     }
 }
 
 pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.change_disks(admin.clone().add_disk(parse_json(&body)?)).await
+    admin.run_disk_change(admin.clone().add_disk(parse_json(&body)?)).await
 }
 
 pub(super) async fn replace(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.change_disks(admin.clone().replace_disk(parse_json(&body)?)).await
+    admin.run_disk_change(admin.clone().replace_disk(parse_json(&body)?)).await
 }
 
 pub(super) async fn remove(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.change_disks(admin.clone().remove_disk(parse_json(&body)?)).await
+    admin.run_disk_change(admin.clone().remove_disk(parse_json(&body)?)).await
 }
 
 impl AdminState {
     /// Runs a disk change, and fails if another one is in progress. The change continues even if the caller
     /// disconnects.
-    async fn change_disks(
+    async fn run_disk_change(
         &self,
         change: impl Future<Output = Result<NodeDisk, AdminError>> + Send + 'static,
     ) -> Result<Json<NodeDisk>, AdminError> {
@@ -106,8 +106,8 @@ impl AdminState {
         };
 
         let dir = existing_disk.path().to_owned();
-        // Check for write failures separately from outages, because a node's last data disk stays in service even after
-        // errors have stopped writes to it.
+        // Check whether the disk rejects writes as well as whether it is out of service, because a node's last data
+        // disk stays in service even after errors have stopped writes to it.
         let rejects_writes =
             !existing_disk.writes_enabled() || matches!(existing_disk.state(), DiskState::Failed { .. });
 
@@ -222,8 +222,8 @@ impl AdminState {
         };
 
         if let Err(error) = open_result {
-            // Undo the saved change, unless the disk is only slow to open. In that case the store still lists the disk
-            // and puts it into service later.
+            // Undo the saved change, unless the disk is only slow to open. In that case the chunk store still lists the
+            // disk and puts it into service later.
             if self.find_disk(&new_dir).is_none() {
                 self.save_disk_changes(previous_changes).await?;
             }

@@ -38,7 +38,8 @@ impl SavedDiskChanges {
         durable::replace(&data_dir.join(FILE_NAME), durable::PRIVATE_MODE, &serde_json::to_vec_pretty(self)?)
     }
 
-    /// Returns the directories that result from applying the saved changes to those in the configuration file.
+    /// Returns the disk directories that result from applying the saved changes to the directories in the configuration
+    /// file.
     pub fn apply_to(&self, configured_dirs: &[PathBuf]) -> Vec<PathBuf> {
         let unchanged_dirs =
             configured_dirs.iter().filter(|dir| !self.removed.contains(*dir) && !self.added.contains(*dir));

@@ -1,11 +1,12 @@
-//! Activates a copy of an account that may be missing changes: a restored backup, or the standby of a lost cell.
+//! Starts to serve an account from a copy that may be missing changes: a restored backup, or the standby of a lost
+//! cell.
 
 use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{command::Command, format, move_state::MoveCommand, rewind::RewindCommand};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
-    PresenceOrder,
-    call::{AccountStatus, PresenceOrderParams},
+    PresenceCommand,
+    call::{AccountStatus, PresenceCommandParams},
 };
 
 impl TransferService {
@@ -13,7 +14,7 @@ impl TransferService {
         &self,
         account: AccountId,
         (start_epoch, epoch): (Epoch, Epoch),
-        presence_params: PresenceOrderParams,
+        presence_params: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferError> {
         // Do a linearizable read first, so that the storage format checked below is current.
         self.node.index.linearizable_view(self.deadline()).await?;
@@ -30,7 +31,7 @@ impl TransferService {
                 an older build");
             Command::Move(MoveCommand::ChangePresence {
                 account,
-                order: PresenceOrder::Activate { start_epoch, epoch },
+                presence_command: PresenceCommand::Activate { start_epoch, epoch },
                 parameters: presence_params,
             })
         };

@@ -1,14 +1,15 @@
-//! Exports pages (batches of index rows) to a backup and imports them during a restore. Secrets are encrypted with the
-//! backup's key, so that another fleet can restore them.
+//! Exports pages (batches of index rows) to a backup and imports them during a restore. Each exported page comes with a
+//! catalogue, which lists its buckets and current objects. Secrets are encrypted with the backup's key, so that another
+//! fleet can restore them.
 
 use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
 use bulkhead_cell_index::{
-    copy, format,
+    account_scan, format,
     keys::{self, objects},
     record::{BlobId, Layout, Object},
     view::IndexView,
 };
-use bulkhead_cell_ops::{data_keys::secret_bypassing_policies, encryption::UnwrappedAccountKey, etag};
+use bulkhead_cell_ops::{data_keys::object_secret_for_internal_use, encryption::UnwrappedAccountKey, etag};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     backup::{
@@ -101,7 +102,7 @@ impl TransferService {
         let encryption_key = match &object.encryption {
             None => ObjectEncryptionKey::None,
             Some(encryption) => {
-                match secret_bypassing_policies(
+                match object_secret_for_internal_use(
                     view,
                     account_key.ok_or(TransferError::UndecryptableSecrets)?,
                     &encryption.key_kind,
@@ -171,7 +172,7 @@ impl TransferService {
             let layout = row
                 .value
                 .as_ref()
-                .map(|value| copy::row_layout(keys::family_by_index(row.family_index)?, &row.key, value))
+                .map(|value| account_scan::row_layout(keys::family_by_index(row.family_index)?, &row.key, value))
                 .transpose()?;
             if let Some(Layout::Segments(segments)) = layout.flatten()
                 && segments.iter().any(|segment| {

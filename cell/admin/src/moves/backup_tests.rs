@@ -8,7 +8,7 @@ use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk};
 use bulkhead_cell_index::{
     command::Command,
     encryption::encrypted_size,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     named_key::{KeyState, NamedKey},
     record::{Layout, Object},
     testing::{account, create_bucket, put_account},
@@ -83,7 +83,7 @@ impl Fixture {
     }
 
     async fn current_object(&self) -> Object {
-        let view = self.service.serving_view(account(1)).await.expect("a view");
+        let view = self.service.view_if_account_is_served(account(1)).await.expect("a view");
         let bucket = view.bucket(BUCKET).expect("readable").expect("it was made");
         view.object(bucket.id, "k").expect("readable").expect("it was put")
     }
@@ -119,13 +119,13 @@ impl Fixture {
         }
     }
 
-    /// Restores the object, using a restore start time that is later than the object's last write. Returns the last
-    /// response.
+    /// Restores the object, using a restore start time that is later than the object's last write. Returns the outcome
+    /// of the last restore call.
     async fn restore(&self) -> RestoreObjectOutcome {
-        self.restore_started_at(Timestamp(self.current_object().await.modified_at.0 + 1)).await
+        self.restore_with_start_time(Timestamp(self.current_object().await.modified_at.0 + 1)).await
     }
 
-    async fn restore_started_at(&self, started_at: Timestamp) -> RestoreObjectOutcome {
+    async fn restore_with_start_time(&self, started_at: Timestamp) -> RestoreObjectOutcome {
         self.try_restore(started_at).await.expect("the restore call succeeds")
     }
 
@@ -147,8 +147,8 @@ impl Fixture {
         };
 
         loop {
-            let response = self.service.restore_object(account(1), request.clone()).await?;
-            if let RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id, blobs }) = &response {
+            let outcome = self.service.restore_object(account(1), request.clone()).await?;
+            if let RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id, blobs }) = &outcome {
                 for (index, _) in blobs[0].chunks() {
                     let chunk = self.backup_chunks[&(blobs[0].id, index)].clone();
                     self.service.write_chunk(account(1), *import_id, (0, index), chunk).await?;
@@ -156,26 +156,26 @@ impl Fixture {
                 self.service.commit_import(account(1), *import_id).await.expect("committed");
             }
 
-            let RestoreObjectOutcome::Intact { next: Some(next), .. } = response else { return Ok(response) };
+            let RestoreObjectOutcome::Intact { next: Some(next), .. } = outcome else { return Ok(outcome) };
             request.verify_cursor = next;
         }
     }
 
     /// Changes the state of a KMS key, or destroys the key if `state` is `None`.
     async fn set_key_state_or_destroy(&self, old_key: &NamedKey, state: Option<KeyState>) {
-        let view = self.service.serving_view(account(1)).await.expect("a view");
-        let revision = view.identities_revision(account(1)).expect("readable");
+        let view = self.service.view_if_account_is_served(account(1)).await.expect("a view");
+        let revision = view.account_config_revision(account(1)).expect("readable");
         let key = state.map(|state| NamedKey { state, ..old_key.clone() });
-        let changes = vec![IdentityChange::NamedKey { id: old_key.id, key }];
+        let changes = vec![AccountConfigChange::NamedKey { id: old_key.id, key }];
         self.service
-            .execute(Command::ChangeIdentities { account: account(1), revision, changes })
+            .execute(Command::ChangeAccountConfig { account: account(1), revision, changes })
             .await
             .expect("changed");
     }
 }
 
-fn is_skipped(response: &RestoreObjectOutcome, reason: &str) -> bool {
-    matches!(response, RestoreObjectOutcome::Skipped(message) if message.contains(reason))
+fn is_skipped(outcome: &RestoreObjectOutcome, reason: &str) -> bool {
+    matches!(outcome, RestoreObjectOutcome::Skipped(message) if message.contains(reason))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,7 +232,7 @@ async fn restore_skips_object_with_unusable_key_or_newer_write() {
 
     fixture.put("new", None).await;
     assert!(is_skipped(
-        &fixture.restore_started_at(fixture.current_object().await.modified_at).await,
+        &fixture.restore_with_start_time(fixture.current_object().await.modified_at).await,
         "after the restore began"
     ));
     assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Storing(_)));
@@ -255,7 +255,7 @@ async fn object_is_not_restored_if_its_key_version_has_another_secret() {
         || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
     let key =
         edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(key_options())).await.expect("created");
-    let view = service.serving_view(account(1)).await.expect("a view");
+    let view = service.view_if_account_is_served(account(1)).await.expect("a view");
     let account_key = service.unwrap_account_key(&view, account(1)).await.expect("readable").expect("created");
 
     let key_with_new_secrets = || {

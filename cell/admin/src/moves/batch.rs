@@ -1,8 +1,8 @@
 //! Exports and imports several pages (batches of index rows) per call, and stages blobs, which means storing their
 //! chunks before their pages are imported.
 //!
-//! Staging only predicts which blobs a page will need. The page is translated to local blob ids again when it is
-//! imported, and any blob that is still missing is then requested.
+//! Staging only predicts which blobs a page will need. When the page is imported, its blob ids are mapped to local ones
+//! again, and any blob that is still missing is then requested.
 
 use super::{
     TransferService, error::TransferError, export::TransferPage, pending_imports::PendingImport,
@@ -13,9 +13,9 @@ use bulkhead_cell_limits::moves::{BATCH_BYTES_MAX, BATCH_DURATION_MAX, STAGED_BL
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bulkhead_transfer::{
     AccountPresence,
-    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
     call::{self, ImportReceipt},
     limits::BATCH_PAGES_MAX,
+    page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ impl TransferService {
     ) -> Result<Option<StagedBlobs>, TransferError> {
         let StagePages { start_epoch, pages, already_staged } = request;
         if self.node.chunks.is_space_scarce() {
-            return Err(TransferError::DiskFull);
+            return Err(TransferError::DisksNearlyFull);
         }
 
         let service = self.clone();
@@ -93,7 +93,7 @@ impl TransferService {
             Ok(blobs)
         };
 
-        let (blobs, _) = self.query(predict_needed_blobs).await?;
+        let (blobs, _) = self.run_linearizable_read(predict_needed_blobs).await?;
         if blobs.is_empty() {
             return Ok(None);
         }

@@ -1,13 +1,13 @@
-//! Computes an account's digests, without side effects. Equal digests prove that two cells have the same metadata for
-//! the account.
+//! Computes an account's digests (checksums of its index rows), without side effects. Equal digests prove that two
+//! cells have the same metadata for the account.
 //!
 //! The index maintains bucket digests incrementally as it applies commands, so the cost does not depend on the number
 //! of objects. Secrets are hashed after decryption.
 
 use super::error::TransferError;
 use bulkhead_cell_index::{
+    account_scan,
     cell_key::CellKey,
-    copy,
     digest::{self, HashSum},
     encryption::AccountKey,
     feed::{self, RowChange},
@@ -58,7 +58,9 @@ pub fn compute_ignoring_rewind(
     };
 
     add_row(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
-    for RowChange { key, value, .. } in copy::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)? {
+    for RowChange { key, value, .. } in
+        account_scan::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)?
+    {
         let value = value.unwrap_or_default();
         match AccountTag::of(&key) {
             Some(AccountTag::Secret) => {}
@@ -76,7 +78,7 @@ pub fn compute_ignoring_rewind(
         }
     }
 
-    for RowChange { key: row_key, value, .. } in copy::credential_rows(view, account)? {
+    for RowChange { key: row_key, value, .. } in account_scan::access_key_rows(view, account)? {
         let value = value.unwrap_or_default();
         if CredentialTag::of(&row_key) == Some(CredentialTag::Credential) {
             let secret =
@@ -92,7 +94,7 @@ pub fn compute_ignoring_rewind(
     row_count += queue_totals.messages;
 
     let bucket_digest =
-        |(name, bucket): (String, bulkhead_cell_index::record::Bucket)| match complete_digest(view, bucket.id)? {
+        |(name, bucket): (String, bulkhead_cell_index::record::Bucket)| match digest_if_complete(view, bucket.id)? {
             Some(digest) => Ok((name, digest)),
             None => Err(TransferError::DigestNotReady(name)),
         };
@@ -100,22 +102,22 @@ pub fn compute_ignoring_rewind(
     Ok(AccountDigests {
         presence: move_state::load(view, account)?.presence,
         account: Digest { rows: row_count, checksum: hash_sum.0 },
-        buckets: copy::buckets(view, account)?.into_iter().map(bucket_digest).collect::<Result<_, _>>()?,
+        buckets: account_scan::buckets(view, account)?.into_iter().map(bucket_digest).collect::<Result<_, _>>()?,
     })
 }
 
-/// The account's buckets whose digests are not complete.
-pub fn buckets_without_digest(view: &dyn StateReader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
+/// Returns the account's buckets whose digests do not cover all of their rows yet.
+pub fn buckets_with_incomplete_digest(view: &dyn StateReader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
     let mut incomplete_buckets = Vec::new();
-    for (_, bucket) in copy::buckets(view, account)? {
-        if complete_digest(view, bucket.id)?.is_none() {
+    for (_, bucket) in account_scan::buckets(view, account)? {
+        if digest_if_complete(view, bucket.id)?.is_none() {
             incomplete_buckets.push(bucket.id);
         }
     }
     Ok(incomplete_buckets)
 }
 
-fn complete_digest(view: &dyn StateReader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
+fn digest_if_complete(view: &dyn StateReader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
     let digest = feed::bucket_digest(view, bucket)?.filter(|digest| digest.hashed_up_to.is_none());
     Ok(digest.map(|digest| Digest { rows: digest.row_count, checksum: digest.sum.0 }))
 }

@@ -1,6 +1,8 @@
-//! Handles the transfer calls that may delete this cell's copy of an account. Since storage format 14, each call
-//! becomes a command that carries a [`DiscardProof`], the reason why the deletion loses no data. The index checks the
-//! proof when it applies the command.
+//! Handles the transfer calls that may delete this cell's copy of an account. These include changes of the account's
+//! *presence*: whether the cell serves it, has fenced it, has a copy of it or does not have it.
+//!
+//! Since storage format 14, each call becomes a command that carries a [`DiscardProof`], the reason why the deletion
+//! loses no data. The index checks the proof when it applies the command.
 
 use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
@@ -12,33 +14,33 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder,
-    call::{AccountStatus, PresenceOrderParams},
-    discard::DiscardProof,
+    AccountPresence, PresenceCommand,
+    call::{AccountStatus, PresenceCommandParams},
+    copy_deletion::DiscardProof,
 };
 
 impl TransferService {
     pub(super) async fn change_presence(
         &self,
         account: AccountId,
-        (order, parameters): (PresenceOrder, PresenceOrderParams),
+        (presence_command, parameters): (PresenceCommand, PresenceCommandParams),
         proof: Option<DiscardProof>,
     ) -> Result<AccountStatus, TransferError> {
-        if let PresenceOrder::KeepAsCopy { epoch } = order {
+        if let PresenceCommand::KeepAsCopy { epoch } = presence_command {
             self.cancel_rewind(account, epoch).await?;
         }
 
-        let may_discard = matches!(order, PresenceOrder::Prepare { .. } | PresenceOrder::Discard { .. });
+        let may_discard = matches!(presence_command, PresenceCommand::Prepare { .. } | PresenceCommand::Discard { .. });
         let command = match self.resolve_proof(proof)?.filter(|_| may_discard) {
-            Some(proof) => MoveCommand::ChangePresenceWithProof { account, order, parameters, proof },
-            None => MoveCommand::ChangePresence { account, order, parameters },
+            Some(proof) => MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof },
+            None => MoveCommand::ChangePresence { account, presence_command, parameters },
         };
         self.execute_and_get_status(account, command).await
     }
 
-    /// Cancels an unfinished rewind of a fenced account, which a forced failover can leave behind. The account is about
-    /// to become a copy, and a copy can neither finish a rewind nor be compared with the serving cell while one is
-    /// running.
+    /// Cancels an unfinished rewind of a fenced account. A forced failover can leave such a rewind behind. The account
+    /// is about to become a copy, and a copy can neither finish a rewind nor be compared with the serving cell while a
+    /// rewind is running.
     async fn cancel_rewind(&self, account: AccountId, epoch: Epoch) -> Result<(), TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let is_fenced = move_state::load(view.reader(), account)?.presence == AccountPresence::Fenced { epoch };
@@ -53,12 +55,12 @@ impl TransferService {
     pub(super) async fn delete_copy(
         &self,
         account: AccountId,
-        step: u64,
+        expected_import_step: u64,
         proof: Option<DiscardProof>,
     ) -> Result<AccountStatus, TransferError> {
         let command = match self.resolve_proof(proof)? {
-            Some(proof) => MoveCommand::DeleteCopyWithProof { account, expected_import_step: step, proof },
-            None => MoveCommand::DeleteCopy { account, expected_import_step: step },
+            Some(proof) => MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof },
+            None => MoveCommand::DeleteCopy { account, expected_import_step },
         };
         self.execute_and_get_status(account, command).await
     }

@@ -5,7 +5,7 @@ use bulkhead_cell_index::{command::Rejection, format::FormatError, index::Submit
 use bulkhead_cell_ops::{OpError, encryption::RootKeyError};
 use bulkhead_model::error_text::{self, TransferErrorCode};
 use bulkhead_raft_store::{ReadError, StoreError};
-use bulkhead_service::env::BlockingError;
+use bulkhead_service::env::UnfinishedTaskError;
 use bulkhead_transfer::{call::TransferFailure, response::CodedFailure, ticket::TicketError};
 
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub enum TransferError {
     )]
     UndoRetentionTooShort { account: bulkhead_model::AccountId, local_days: u16, source_days: u16 },
     #[error("the disks are nearly full")]
-    DiskFull,
+    DisksNearlyFull,
     #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::format_bytes(*len))]
     ErasureCodingBacklog { len: u64 },
     #[error(
@@ -58,7 +58,7 @@ pub enum TransferError {
     )]
     InsufficientRawSpace { len: u64 },
     #[error("an index read was aborted: {0}")]
-    ReadAborted(#[from] BlockingError),
+    ReadAborted(#[from] UnfinishedTaskError),
     #[error("cannot decrypt the object's chunks")]
     UndecryptableChunks,
     #[error(transparent)]
@@ -114,8 +114,8 @@ impl From<TransferError> for TransferFailure {
             TransferError::Rejected(rejection) => rejection.is_final(),
             TransferError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
             TransferError::PutChunk(error) => matches!(error, PutError::InvalidSize { .. }),
-            // A failed chunk read is transient, because the chunk may belong to an object that was deleted after it was
-            // exported.
+            // A failed chunk read is transient, because the chunk may belong to an object that was deleted after its
+            // index row was exported.
             TransferError::GetChunk(_)
             | TransferError::Ticket(_)
             | TransferError::UnsupportedByOlderNodes
@@ -130,7 +130,7 @@ impl From<TransferError> for TransferFailure {
             | TransferError::UncheckedAfterRecovery
             | TransferError::RewindInProgress
             | TransferError::UndoRetentionTooShort { .. }
-            | TransferError::DiskFull
+            | TransferError::DisksNearlyFull
             | TransferError::ErasureCodingBacklog { .. }
             | TransferError::ReadAborted(_)
             | TransferError::Read(_)

@@ -3,16 +3,16 @@
 //!
 //! The change feed identifies the changed rows, and the page contains their current values. A key that changed ten
 //! times is therefore sent once, and a page never refers to deleted data. Any remaining space is filled from a scan of
-//! the whole account. The copy is up to date once it reaches the end of both the feed and the scan.
+//! the whole account. The receiver's copy is up to date once the export reaches the end of both the feed and the scan.
 //!
-//! A standby may be activated after any page, so every page must leave version histories consistent. See
+//! A failover to a standby may happen after any page, so every page must leave version histories consistent. See
 //! [`super::version_rows`].
 
 use super::{error::TransferError, version_rows};
 use bulkhead_cell_index::{
+    account_scan,
     bookkeeping::BucketState,
     command::Rejection,
-    copy,
     encryption::Encryption,
     feed::{self, FeedConsumer, FeedPage, RowChange},
     format::{self, Record},
@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
         uploads, versions,
     },
     metering::StorageMeter,
-    move_state::{self, BucketMetadata, BucketPage, CopyPosition, ImportPage, ScanProgress},
+    move_state::{self, BucketMetadata, BucketPage, CopyPosition, CopyScanProgress, ImportPage},
     queue::MessagePlacement,
     record::{BlobId, Bucket, BucketId, Layout, Object, Part, Segment, Upload},
     version::Versioning,
@@ -67,7 +67,7 @@ impl TransferPage {
 
 pub struct ExportedPage {
     pub transfer_page: TransferPage,
-    /// The copy is up to date after this page.
+    /// Whether the receiver's copy is up to date after this page.
     pub is_last: bool,
     pub feed_consumer: FeedConsumer,
     /// The blobs that the page references, with their stored sizes.
@@ -123,7 +123,7 @@ pub fn export_page(
     // For the first page, start at the current end of the feed. The scan covers all earlier changes.
     let feed_position = builder.add_changes(from.feed_position.unwrap_or((feed_state.next_entry, 0)))?;
     let scan = builder.scan(from.scan)?;
-    let is_last = feed_position == (feed_state.next_entry, 0) && scan == ScanProgress::Done;
+    let is_last = feed_position == (feed_state.next_entry, 0) && scan == CopyScanProgress::Done;
     let PageBuilder { rows, buckets, inline_bodies, source_ids_by_origin, blobs, .. } = builder;
     let to_bucket_page =
         |(name, (metadata, rows))| BucketPage { name, bucket_metadata: metadata, rows: to_row_changes(rows) };
@@ -146,7 +146,8 @@ pub fn export_page(
     })
 }
 
-/// Values by family and key, which is the order in which they are imported. `None` means that the row does not exist.
+/// Row values by column family and key, which is the order in which they are imported. `None` means that the row does
+/// not exist.
 type Rows = BTreeMap<(u8, Bytes), Option<Bytes>>;
 
 fn to_row_changes(rows: Rows) -> Vec<RowChange> {
@@ -178,8 +179,8 @@ fn is_large_row(value: Option<&Bytes>) -> bool {
 /// Returns how many bytes an object or part of `len` bytes counts towards the page limit [`PAGE_BLOB_BYTES`], given
 /// that it adds `added_bytes` of blobs to the page.
 ///
-/// A record with a manifest refers to shared blobs, most of which the target usually has already. It therefore counts
-/// as `len` bytes, clamped to between `added_bytes / PAGE_PACK_SIZE_DIVISOR` and `added_bytes`.
+/// An object or part with a manifest refers to shared blobs, most of which the target cell usually has already. It
+/// therefore counts as `len` bytes, clamped to between `added_bytes / PAGE_PACK_SIZE_DIVISOR` and `added_bytes`.
 pub(super) fn counted_blob_bytes(has_manifest: bool, len: u64, added_bytes: u64) -> u64 {
     if has_manifest { len.clamp(added_bytes / PAGE_PACK_SIZE_DIVISOR, added_bytes) } else { added_bytes }
 }
@@ -209,7 +210,7 @@ impl PageBuilder<'_> {
         };
         for (entry_number, entry) in entries {
             // Apply the blob size limit only between feed entries. One entry can move a blob from one row to another,
-            // and splitting it across pages would send the blob twice.
+            // and splitting that entry across pages would send the blob twice.
             if self.size.blob_bytes >= PAGE_BLOB_BYTES {
                 break;
             }
@@ -254,8 +255,9 @@ impl PageBuilder<'_> {
     }
 
     /// Adds rows of the whole account until the page is full. Returns the position at which the scan stopped.
-    fn scan(&mut self, mut scan: ScanProgress) -> Result<ScanProgress, StoreError> {
-        // Each iteration adds a row, or continues to the next section of the scan.
+    fn scan(&mut self, mut scan: CopyScanProgress) -> Result<CopyScanProgress, StoreError> {
+        // Each iteration adds a row, or continues to the next section of the scan. The sections are the account's own
+        // rows, its access keys, and each of its buckets.
         loop {
             let (rows, next_section) = self.next_scan_rows(&scan)?;
             for (family, key, new_position) in rows {
@@ -266,7 +268,7 @@ impl PageBuilder<'_> {
             }
 
             match next_section {
-                Some(ScanProgress::Done) => return Ok(ScanProgress::Done),
+                Some(CopyScanProgress::Done) => return Ok(CopyScanProgress::Done),
                 Some(next_section) => scan = next_section,
                 None => {}
             }
@@ -278,38 +280,40 @@ impl PageBuilder<'_> {
     #[expect(clippy::type_complexity, reason = "used in one place")]
     fn next_scan_rows(
         &self,
-        scan: &ScanProgress,
-    ) -> Result<(Vec<(StateColumnFamily, Bytes, Option<ScanProgress>)>, Option<ScanProgress>), StoreError> {
+        scan: &CopyScanProgress,
+    ) -> Result<(Vec<(StateColumnFamily, Bytes, Option<CopyScanProgress>)>, Option<CopyScanProgress>), StoreError> {
         let view = self.view;
         let account = self.account;
         let max_rows = PAGE_ROWS_MAX;
         Ok(match scan {
-            ScanProgress::NotStarted => (Vec::new(), Some(ScanProgress::Account { after: Bytes::new() })),
-            ScanProgress::Account { after } => {
+            CopyScanProgress::NotStarted => (Vec::new(), Some(CopyScanProgress::Account { after: Bytes::new() })),
+            CopyScanProgress::Account { after } => {
                 let row_categories = [RowCategory::Tenant, RowCategory::Usage, RowCategory::Messages];
-                let rows = copy::account_page(view, account, &row_categories, after, (max_rows, PAGE_BYTES_MAX))?;
-                let next_section = rows.is_empty().then(|| ScanProgress::AccessKeys { after: Bytes::new() });
+                let rows =
+                    account_scan::account_rows_page(view, account, &row_categories, after, (max_rows, PAGE_BYTES_MAX))?;
+                let next_section = rows.is_empty().then(|| CopyScanProgress::AccessKeys { after: Bytes::new() });
                 let to_scan_row = |row: RowChange| {
-                    (accounts::FAMILY, row.key.clone(), Some(ScanProgress::Account { after: row.key }))
+                    (accounts::FAMILY, row.key.clone(), Some(CopyScanProgress::Account { after: row.key }))
                 };
                 (rows.into_iter().map(to_scan_row).collect(), next_section)
             }
-            ScanProgress::AccessKeys { after } => {
-                let ids = copy::access_key_ids(view, account, after, max_rows)?;
+            CopyScanProgress::AccessKeys { after } => {
+                let ids = account_scan::access_key_ids(view, account, after, max_rows)?;
                 let mut rows = Vec::new();
                 for id in &ids {
                     rows.extend(credentials::row_keys(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
                     if let Some((_, _, new_position)) = rows.last_mut() {
-                        *new_position =
-                            Some(ScanProgress::AccessKeys { after: Bytes::copy_from_slice(id.as_str().as_bytes()) });
+                        *new_position = Some(CopyScanProgress::AccessKeys {
+                            after: Bytes::copy_from_slice(id.as_str().as_bytes()),
+                        });
                     }
                 }
 
-                (rows, (ids.len() < max_rows).then(|| ScanProgress::Bucket { name: String::new(), after: None }))
+                (rows, (ids.len() < max_rows).then(|| CopyScanProgress::Bucket { name: String::new(), after: None }))
             }
-            ScanProgress::Bucket { name: from, after } => {
+            CopyScanProgress::Bucket { name: from, after } => {
                 let Some((name, bucket)) = first_bucket_from(view, account, from)? else {
-                    return Ok((Vec::new(), Some(ScanProgress::Done)));
+                    return Ok((Vec::new(), Some(CopyScanProgress::Done)));
                 };
 
                 // Ignore the saved position if it belongs to another bucket, which happens when that bucket was deleted
@@ -318,24 +322,26 @@ impl PageBuilder<'_> {
                 let mut rows = Vec::new();
                 if after.is_none() {
                     rows.extend(
-                        copy::bucket_setting_rows(view, bucket.id, &name)?
+                        account_scan::bucket_setting_rows(view, bucket.id, &name)?
                             .into_iter()
                             .map(|row| (buckets::FAMILY, row.key, None)),
                     );
                 }
 
                 let after = after.map(|(family, key)| (*family, &key[..]));
-                let (contents, is_end) = copy::bucket_content_page(view, bucket.id, after, (max_rows, PAGE_BYTES_MAX))?;
+                let (contents, is_end) =
+                    account_scan::bucket_content_page(view, bucket.id, after, (max_rows, PAGE_BYTES_MAX))?;
                 // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain
                 // no zero byte.
-                let next_section = is_end.then(|| ScanProgress::Bucket { name: format!("{name}\0"), after: None });
+                let next_section = is_end.then(|| CopyScanProgress::Bucket { name: format!("{name}\0"), after: None });
                 for RowChange { family_index: family, key, .. } in contents {
-                    let new_position = ScanProgress::Bucket { name: name.clone(), after: Some((family, key.clone())) };
+                    let new_position =
+                        CopyScanProgress::Bucket { name: name.clone(), after: Some((family, key.clone())) };
                     rows.push((keys::family_by_index(family)?, key, Some(new_position)));
                 }
                 (rows, next_section)
             }
-            ScanProgress::Done => (Vec::new(), Some(ScanProgress::Done)),
+            CopyScanProgress::Done => (Vec::new(), Some(CopyScanProgress::Done)),
         })
     }
 
@@ -382,7 +388,7 @@ impl PageBuilder<'_> {
 
         let Some((id, name)) = bucket else {
             let fits = match &value {
-                Some(message) if copy::is_queue_message_row(family, key) => {
+                Some(message) if account_scan::is_queue_message_row(family, key) => {
                     self.reserve_space_for_message(key, message)?
                 }
                 _ => self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)),
@@ -460,7 +466,8 @@ impl PageBuilder<'_> {
         Ok(true)
     }
 
-    /// Replaces the blob ids in a value with their origins, and records where the target can read each blob.
+    /// Replaces the blob ids in a row's value with their origins, and records the local id under which the target cell
+    /// can read each blob.
     fn replace_ids_with_origins(
         &mut self,
         bucket: BucketId,
@@ -483,7 +490,7 @@ impl PageBuilder<'_> {
                 part.segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption.as_ref())).sum();
             self.size.blob_bytes += counted_blob_bytes(part.manifest.is_some(), part.len, added_bytes);
             format::encode(&part)
-        } else if copy::is_object_row(family, key)? {
+        } else if account_scan::is_object_row(family, key)? {
             let mut object: Object = format::decode(&value)?;
             let encryption = object.encryption.as_ref();
             match &mut object.layout {
@@ -550,8 +557,8 @@ pub(super) fn first_bucket_from(
 }
 
 fn bucket_metadata(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketMetadata {
-    // No `..` here, so that adding a field forces a decision on whether to export it. Ignored fields are derived from
-    // the bucket's rows.
+    // The pattern has no `..`, so that adding a field forces a decision on whether to export it. Ignored fields are
+    // derived from the bucket's rows.
     let BucketState {
         owner: _,
         name: _,

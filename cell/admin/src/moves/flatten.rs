@@ -9,7 +9,7 @@ use super::{TransferService, error::TransferError, replicas::OutgoingObject};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Rejection,
-    encryption::{AccountKeyId, Encryption, KeyKind},
+    encryption::{AccountKeyId, Encryption, EncryptionKeyKind},
     format,
     manifest::Run,
     record::{BlobId, Layout, Object, Segment},
@@ -17,9 +17,9 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_cell_ops::{
+    blob_io::decrypt_from_other_copies,
     encryption::{Secret, blocks::BlobCipher},
     range::{ChunkSlice, ChunkSlices, chunk_id},
-    store::decrypt_from_other_copies,
 };
 use bulkhead_model::AccountId;
 use bulkhead_transfer::call::{Blob, Chunk, TransferFailure};
@@ -40,7 +40,7 @@ impl TransferService {
 
         let segments: Vec<_> = (0..object.len.div_ceil(PART_BYTES_MAX)).map(segment).collect();
         let source_blob_ids = segments.iter().map(|segment| segment.blob).collect();
-        let encryption = Some(Encryption::new(FLATTENED_OBJECT_KEY_ID, KeyKind::Account));
+        let encryption = Some(Encryption::new(FLATTENED_OBJECT_KEY_ID, EncryptionKeyKind::Account));
         let rng = &self.node.env.rng;
         let flattened = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
         let wrapped_secret = Some(self.transfer_key.wrap_secret(rng, &Secret::random(rng)));
@@ -52,8 +52,8 @@ impl TransferService {
         }
     }
 
-    /// Assembles a chunk of a flattened version from its record in `view`. Returns [`Chunk::unrecoverable_placeholder`]
-    /// if some of the bytes are unrecoverable.
+    /// Assembles a chunk of a flattened object from the blobs of `stored_object`. Returns
+    /// [`Chunk::unrecoverable_placeholder`] if some of the bytes are unrecoverable.
     pub(super) async fn read_flattened_chunk(
         &self,
         (view, account): (&IndexView, AccountId),
@@ -86,8 +86,8 @@ impl TransferService {
         Ok(self.node.env.tasks.run_blocking_work(move || Chunk::new(cipher.encrypt(chunk, &plaintext).into())).await?)
     }
 
-    /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are
-    /// unrecoverable.
+    /// Reads a byte range of an object into memory. The object must not be an inline object. Returns `None` if some of
+    /// the bytes are unrecoverable.
     pub(super) async fn read_plaintext(
         &self,
         account: AccountId,

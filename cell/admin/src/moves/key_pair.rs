@@ -1,4 +1,5 @@
-//! The cell's X25519 key pair, and the secrets that it shares with other cells.
+//! The cell's X25519 key pair, and the secrets that the cell derives from it to protect transfers to and from other
+//! cells.
 //!
 //! The private key is random and stays in the index. Deriving it from the cell key would expose it to a control plane
 //! that can derive cell keys.
@@ -28,8 +29,8 @@ const ASSOCIATED_DATA: &[u8] = b"private key for transfers";
 
 /// `POST /admin/v1/public-key`
 pub(crate) async fn public_key(State(admin): State<AdminState>) -> Result<Response, AdminError> {
-    // Do a linearizable read first. A lagging node could otherwise fail the check below with an outdated storage
-    // format.
+    // Do a linearizable read first. A lagging node could otherwise see an outdated storage format and fail the check
+    // below.
     admin.index.linearizable_view(admin.deadline()).await?;
     admin.require_format(V14)?;
     Ok(match admin.transfer_service.public_key().await {
@@ -46,7 +47,8 @@ impl TransferService {
         if self.private_key().await?.is_none() {
             let encrypted_key =
                 self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
-            self.execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(encrypted_key)))).await?;
+            self.execute(Command::Move(MoveCommand::CreateTransferPrivateKey(TransferPrivateKey(encrypted_key))))
+                .await?;
         }
         // Read the key back instead of using the one generated above, because another node may have stored its key
         // first.
@@ -59,7 +61,7 @@ impl TransferService {
         if peer == PublicKey::NO_RECIPIENT {
             return Ok(self.random_secret());
         }
-        if let Some(cached_secret) = self.shared_secrets.lock().get(&peer) {
+        if let Some(cached_secret) = self.shared_secrets_by_peer.lock().get(&peer) {
             return Ok(*cached_secret);
         }
 
@@ -68,7 +70,7 @@ impl TransferService {
             return Err(TicketError::Invalid.into());
         }
 
-        let mut cache = self.shared_secrets.lock();
+        let mut cache = self.shared_secrets_by_peer.lock();
         if cache.len() >= SHARED_SECRETS_MAX {
             cache.clear();
         }

@@ -95,7 +95,7 @@ pub struct TransferService {
     /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
     /// the admin token.
     ticket_account: Option<AccountId>,
-    shared_secrets: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
+    shared_secrets_by_peer: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
     pub(crate) referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
@@ -114,16 +114,16 @@ struct NextPage {
 }
 
 impl TransferService {
-    /// Creates the state of the transfer API. `fleet_token` provides the default key for encrypting secrets in transit.
-    /// That key is used only by calls that present the admin token and specify no peer cell, as those of older cells
-    /// and control planes do.
-    pub fn new(node: NodeContext, fleet_token: &Token) -> Self {
+    /// Creates the state of the transfer API. The default key for encrypting secrets in transit is derived from
+    /// `machine_token`, which all cells of a fleet share. That key is used only by calls that present the admin token
+    /// and specify no peer cell, as those of older cells and control planes do.
+    pub fn new(node: NodeContext, machine_token: &Token) -> Self {
         Self {
             received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites::default(),
             node,
-            transfer_key: TransferKey::new(fleet_token),
+            transfer_key: TransferKey::new(machine_token),
             ticket_account: None,
-            shared_secrets: Arc::default(),
+            shared_secrets_by_peer: Arc::default(),
             exported_blobs: Arc::default(),
             pending_imports: Arc::default(),
             referencing_object_search: Arc::default(),
@@ -209,10 +209,10 @@ impl TransferService {
             Call::ExportSample => encode_response(self.export_sample_page(account).await),
             Call::VerifySample { page } => encode_response(self.verify_sample_page(account, &page).await),
             Call::AwaitUploads { epoch } => encode_response(
-                block_and_drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await,
+                block_and_drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::CellEndpoint]).map(|_| Ok(())).await,
             ),
             Call::AwaitEndpointUploads { epoch } => encode_response(Ok(join(
-                block_and_drain_uploads(epoch, &[EntryPoint::Endpoint]),
+                block_and_drain_uploads(epoch, &[EntryPoint::CellEndpoint]),
                 self.report_traffic(),
             )
             .await
@@ -225,7 +225,7 @@ impl TransferService {
                 encode_response(self.add_permanent_feed_consumer(account, feed_consumer).await)
             }
             Call::DeleteCopy { step } => encode_response(self.delete_copy(account, step, None).await),
-            Call::ChangePresenceWithProof { order, params: parameters, proof } => {
+            Call::ChangePresenceWithProof { presence_command: order, params: parameters, proof } => {
                 encode_response(self.change_presence(account, (order, parameters), Some(proof)).await)
             }
             Call::DeleteCopyWithProof { step, proof } => {
@@ -279,7 +279,7 @@ impl TransferService {
             Call::RecordKeyRegion => encode_response(self.record_key_region(account).await),
             Call::BeginReplication => encode_response(self.start_replication_job(account).await),
             Call::ListReplicationQueues => encode_response(self.list_replication_queues(account).await),
-            Call::ReplicationSources { after } => encode_response(self.replication_sources(after).await),
+            Call::ReplicationSources { after } => encode_response(self.list_replication_sources(after).await),
             Call::ReadQueue { queue, after } => encode_response(self.list_queued_versions(queue, after).await),
             Call::StoreReplica { replica } => encode_response(self.store_replica(account, &replica).await),
             Call::ReadFlattened { replica, blob, index } => {
@@ -306,8 +306,8 @@ impl TransferService {
         .await
     }
 
-    /// Reports this node's recent traffic immediately, before the account is fenced for a move. Requests that are
-    /// reported after the fence no longer count towards the account's usage.
+    /// Records this node's recent request counts in the index immediately, before the account is fenced for a move.
+    /// Requests that are recorded after the fence no longer count towards the account's usage.
     async fn report_traffic(&self) {
         if let Err(error) = self.node.traffic.report(&self.node.index, &self.node.env).await {
             tracing::warn!(%error, "cannot report recent requests before a move");
@@ -316,7 +316,7 @@ impl TransferService {
 
     async fn compute_digests(&self, account: AccountId) -> Result<AccountDigests, TransferError> {
         let cell_key = self.node.cell_key.clone();
-        Ok(self.query(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
+        Ok(self.run_linearizable_read(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
     }
 
     fn deadline(&self) -> Instant {
@@ -340,7 +340,7 @@ impl TransferService {
         self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await
     }
 
-    /// Executes a command, and returns the resulting status.
+    /// Executes a command, and returns the account's status afterwards.
     async fn execute_and_get_status(
         &self,
         account: AccountId,
@@ -352,7 +352,7 @@ impl TransferService {
 
     /// Runs `read` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
     /// view.
-    async fn query<T: Send + 'static>(
+    async fn run_linearizable_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, TransferError> + Send + 'static,
     ) -> Result<(T, IndexView), TransferError> {
@@ -384,11 +384,12 @@ impl TransferService {
 
     /// Continues to compute the digests of the account's buckets. Returns whether all are complete.
     async fn advance_digests(&self, account: AccountId) -> Result<bool, TransferError> {
-        let (mut incomplete_buckets, _) =
-            self.query(move |view| Ok(digests::buckets_without_digest(view.reader(), account)?)).await?;
+        let (mut incomplete_buckets, _) = self
+            .run_linearizable_read(move |view| Ok(digests::buckets_with_incomplete_digest(view.reader(), account)?))
+            .await?;
         for _ in 0..DIGEST_COMMANDS_PER_CALL {
             let Some(&bucket) = incomplete_buckets.last() else { break };
-            match self.execute_with_response(Command::Feed(FeedCommand::ExtendDigest { bucket })).await {
+            match self.execute_with_response(Command::Feed(FeedCommand::HashNextDigestBatch { bucket })).await {
                 Ok(CommandResponse::ScanProgress { is_complete: false }) => {}
                 Ok(_) | Err(TransferError::Rejected(Rejection::NoSuchBucket)) => drop(incomplete_buckets.pop()),
                 Err(error) => return Err(error),
@@ -422,7 +423,7 @@ impl TransferService {
         let decode_position =
             |bytes: &[u8]| if bytes.is_empty() { Ok(CopyPosition::default()) } else { call::decode(bytes) };
         let from = decode_position(position)?;
-        let next_entry = decode_position(committed_position)?.feed_position.map(|(entry, _)| entry);
+        let committed_feed_entry = decode_position(committed_position)?.feed_position.map(|(entry, _)| entry);
         let consumer_name = feed_consumer.clone();
         let start_position = from.clone();
         let cell_key = self.node.cell_key.clone();
@@ -438,18 +439,18 @@ impl TransferService {
             Ok((exported_page, digests))
         };
 
-        let ((mut exported_page, digests), view) = self.query(read_page).await?;
-        let is_acknowledgement_due = next_entry.is_some_and(|next_entry| {
+        let ((mut exported_page, digests), view) = self.run_linearizable_read(read_page).await?;
+        let must_save_feed_position = committed_feed_entry.is_some_and(|next_entry| {
             next_entry >= exported_page.feed_consumer.next_entry + FEED_POSITION_SAVE_ENTRIES
         });
-        if is_acknowledgement_due
+        if must_save_feed_position
             || exported_page.feed_consumer.last_reported_at.plus(FEED_POSITION_SAVE_INTERVAL)
                 <= view.last_command_time()?
         {
             self.execute(Command::Feed(FeedCommand::Acknowledge {
                 account,
                 consumer: feed_consumer,
-                next_entry: next_entry.unwrap_or(0),
+                next_entry: committed_feed_entry.unwrap_or(0),
             }))
             .await?;
         }

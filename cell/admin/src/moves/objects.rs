@@ -1,12 +1,12 @@
-//! Imports one object into a live bucket: assigns new blob ids, re-encrypts the object if necessary, and waits for its
-//! chunks.
+//! Imports one object into a bucket that the cell serves: assigns new blob ids, re-encrypts the object if necessary,
+//! and waits for its chunks.
 
 use super::{TransferService, error::TransferError, pending_imports::PendingImport};
 use bulkhead_cell_index::{
+    blob_liveness::chunk_count,
     command::{Command, Rejection},
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     format,
-    liveness::chunk_count,
     move_state::UNSERVED_EPOCH,
     record::{BlobId, BucketId, Layout, Object, Segment},
     replication::{IncomingVersion, ReplicationCommand},
@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, secret_bypassing_policies},
+    data_keys::{DataKey, object_secret_for_internal_use},
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPosition},
@@ -38,8 +38,9 @@ pub struct IncomingObject {
     pub inline_body: Option<Bytes>,
 }
 
-/// Decrypts the chunks of an object, and encrypts them with another key. Their sizes stay the same.
-pub struct Reencryptor {
+/// Decrypts the chunks of an incoming object, either to encrypt them with another key or only to verify them. Their
+/// sizes stay the same.
+pub struct ChunkDecryptor {
     old_secret: Secret,
     /// The key to re-encrypt with. If `None`, each chunk is only checked to be decryptable, and is stored unchanged.
     new_secret: Option<Secret>,
@@ -47,12 +48,16 @@ pub struct Reencryptor {
     blobs: Vec<(Segment, BlobId)>,
 }
 
-impl Reencryptor {
+impl ChunkDecryptor {
     /// Re-encrypts or verifies one chunk.
     ///
     /// # Errors
     /// Fails if the bytes are not the specified chunk of the specified blob.
-    pub fn process_chunk(&self, (blob_index, index): (u32, u32), ciphertext: Bytes) -> Result<Bytes, TransferError> {
+    pub fn reencrypt_or_verify_chunk(
+        &self,
+        (blob_index, index): (u32, u32),
+        ciphertext: Bytes,
+    ) -> Result<Bytes, TransferError> {
         let (segment, local_id) = self.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
         let remaining_bytes = segment.len.saturating_sub(u64::from(index) * u64::from(segment.chunk_bytes));
         let len = u32::try_from(remaining_bytes)
@@ -78,7 +83,7 @@ impl Reencryptor {
 
 impl TransferService {
     /// Returns a linearizable view. Fails unless the cell serves the account.
-    pub(super) async fn serving_view(&self, account: AccountId) -> Result<IndexView, TransferError> {
+    pub(super) async fn view_if_account_is_served(&self, account: AccountId) -> Result<IndexView, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         if view.account_epoch(account)?.is_none_or(|epoch| epoch == UNSERVED_EPOCH) {
             return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
@@ -95,17 +100,17 @@ impl TransferService {
     async fn verifier_for_rotated_key(
         &self,
         account: AccountId,
-        kind: &KeyKind,
+        kind: &EncryptionKeyKind,
         blobs: Vec<(Segment, BlobId)>,
-    ) -> Result<Option<Arc<Reencryptor>>, TransferError> {
-        if !matches!(kind, KeyKind::Named(named_key) if named_key.version > 0) {
+    ) -> Result<Option<Arc<ChunkDecryptor>>, TransferError> {
+        if !matches!(kind, EncryptionKeyKind::Named(named_key) if named_key.version > 0) {
             return Ok(None);
         }
 
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         let account_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
-        Ok(secret_bypassing_policies(&view, &account_key, kind)?
-            .map(|old_secret| Arc::new(Reencryptor { old_secret, new_secret: None, blobs })))
+        Ok(object_secret_for_internal_use(&view, &account_key, kind)?
+            .map(|old_secret| Arc::new(ChunkDecryptor { old_secret, new_secret: None, blobs })))
     }
 
     /// Imports one object. `rekey` holds the object's current secret and the key to re-encrypt it with. If `rekey` is
@@ -118,7 +123,7 @@ impl TransferService {
         make_version: impl FnOnce(Bytes, Option<Bytes>) -> IncomingVersion,
     ) -> Result<ImportReceipt, TransferError> {
         if self.node.chunks.is_space_scarce() {
-            return Err(TransferError::DiskFull);
+            return Err(TransferError::DisksNearlyFull);
         }
 
         let IncomingObject { bucket, key, mut object, source_blob_ids, inline_body: mut body } = incoming;
@@ -150,27 +155,27 @@ impl TransferService {
             _ => Layout::Segments(segments),
         };
 
-        let mut reencryptor = None;
+        let mut decryptor = None;
         if let Some((old_secret, new_key)) = rekey {
-            let new_reencryptor = Reencryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs };
-            body = body.map(|body| new_reencryptor.process_chunk((0, 0), body)).transpose()?;
+            let new_decryptor = ChunkDecryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs };
+            body = body.map(|body| new_decryptor.reencrypt_or_verify_chunk((0, 0), body)).transpose()?;
             object.encryption = Some(new_key.encryption);
-            reencryptor = Some(Arc::new(new_reencryptor));
+            decryptor = Some(Arc::new(new_decryptor));
         } else if let Some(encryption) = &mut object.encryption {
-            reencryptor = self.verifier_for_rotated_key(account, &encryption.key_kind, blobs.clone()).await?;
-            if let Some((verifier, body)) = reencryptor.as_ref().zip(body.clone()) {
-                verifier.process_chunk((0, 0), body)?;
+            decryptor = self.verifier_for_rotated_key(account, &encryption.key_kind, blobs.clone()).await?;
+            if let Some((verifier, body)) = decryptor.as_ref().zip(body.clone()) {
+                verifier.reencrypt_or_verify_chunk((0, 0), body)?;
             }
             encryption.origin_blob_ids =
                 blobs.into_iter().map(|(segment, local_id)| (local_id, segment.blob)).collect();
         }
 
         self.check_space_for_blobs(&needed_blobs)?;
-        self.spill_object(account, &mut object, &mut body).await?;
+        self.spill_object_inline_body(account, &mut object, &mut body).await?;
         let version = make_version(format::encode(&object).into(), body);
         let command = Command::Replication(ReplicationCommand::StoreVersion { bucket, key, version });
         let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
-        pending_import.reencryptor = reencryptor;
+        pending_import.decryptor = decryptor;
         self.start_import(account, pending_import, needed_blobs).await
     }
 
@@ -188,7 +193,7 @@ impl TransferService {
         make_version: impl FnOnce(Bytes, BlobReferences) -> IncomingVersion,
     ) -> Result<ImportReceipt, TransferError> {
         if self.node.chunks.is_space_scarce() {
-            return Err(TransferError::DiskFull);
+            return Err(TransferError::DisksNearlyFull);
         }
 
         let (segments, encryption) = match (&mut object.layout, &mut object.encryption) {
@@ -212,11 +217,11 @@ impl TransferService {
             segment.blob = local_blobs[&segment.blob];
         }
 
-        let reencryptor = if let Some((old_secret, new_key)) = rekey {
-            let reencryptor =
-                Reencryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs: imported_blobs };
+        let decryptor = if let Some((old_secret, new_key)) = rekey {
+            let decryptor =
+                ChunkDecryptor { old_secret, new_secret: Some(new_key.secret().clone()), blobs: imported_blobs };
             *encryption = new_key.encryption;
-            Some(Arc::new(reencryptor))
+            Some(Arc::new(decryptor))
         } else {
             encryption.origin_blob_ids = local_blobs
                 .into_iter()
@@ -236,7 +241,7 @@ impl TransferService {
         self.check_space_for_blobs(&needed_blobs)?;
 
         let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
-        pending_import.reencryptor = reencryptor;
+        pending_import.decryptor = decryptor;
         self.start_import(account, pending_import, needed_blobs).await
     }
 }

@@ -52,9 +52,9 @@ impl ReusableBlobs {
         Ok(None)
     }
 
-    /// Whether a bucket or the undo log of the account's current copy references the blob. Blobs that remain from a
-    /// discarded copy or a purged account must not be reused: they are being deleted, and a restore drill that reused
-    /// them would not test the backup's data.
+    /// Whether a bucket or the undo log of the account's current copy in this cell references the blob. Blobs that
+    /// remain from a discarded copy or a purged account must not be reused: they are being deleted, and a restore drill
+    /// that reused them would not test the backup's data.
     fn is_used_by_current_copy(
         &self,
         view: &dyn StateReader,
@@ -74,8 +74,8 @@ impl ReusableBlobs {
 /// Returns the account's live blobs whose origin is `origin_segment.blob` and whose plaintext sizes match, each with
 /// the buckets that reference it. An inline body has `chunk_bytes` 0.
 ///
-/// Two kinds of blobs are not found until they are first copied within this cell: inline bodies that were written here,
-/// and blobs that arrived before format 14.
+/// Two kinds of blobs are found only after an object that uses them has been copied within this cell: inline bodies
+/// that were written here, and blobs that were imported before storage format 14.
 pub(super) fn find_blobs_by_origin(
     view: &dyn StateReader,
     account: AccountId,

@@ -3,8 +3,8 @@
 //! This state is kept only in memory. After a restart the transfer worker resends the import, and the orphaned chunks
 //! are garbage-collected.
 
-use super::{error::TransferError, objects::Reencryptor};
-use bulkhead_cell_index::{command::Command, epochs::BlobLease, liveness::chunk_count, record::BlobId};
+use super::{error::TransferError, objects::ChunkDecryptor};
+use bulkhead_cell_index::{blob_liveness::chunk_count, command::Command, record::BlobId, upload_epochs::BlobLease};
 use bulkhead_cell_limits::moves::{
     PENDING_IMPORT_IDLE_TIMEOUT, PENDING_IMPORTS_MAX, PENDING_IMPORTS_PER_ACCOUNT_MAX, PENDING_PAGES_PER_ACCOUNT_MAX,
 };
@@ -23,12 +23,12 @@ pub struct PendingImports(Mutex<BTreeMap<(AccountId, u64), PendingImport>>);
 
 pub struct PendingImport {
     /// The command to execute once all chunks are stored. `None` if the import only stages blobs, which means storing
-    /// them before the pages that later [take](PendingImports::take_staged_blobs) them.
+    /// them in advance. The pages that reference them [take](PendingImports::take_staged_blobs) them later.
     pub command: Option<Command>,
     /// These leases keep the chunks from being freed until the command has finished.
     pub leases: Vec<BlobLease>,
     /// Re-encrypts or verifies each incoming chunk. `None` if the chunks are stored as they arrive.
-    pub reencryptor: Option<Arc<Reencryptor>>,
+    pub decryptor: Option<Arc<ChunkDecryptor>>,
     blobs: Vec<ExpectedBlob>,
     total_bytes: u64,
     last_activity_at: Instant,
@@ -72,7 +72,7 @@ impl PendingImport {
         Self {
             command,
             leases,
-            reencryptor: None,
+            decryptor: None,
             blobs: needed_blobs.iter().map(to_expected_blob).collect(),
             total_bytes,
             last_activity_at: now,
@@ -110,7 +110,7 @@ impl PendingImports {
         Ok(())
     }
 
-    /// Returns the blob that a chunk of `len` bytes belongs to, and the import's re-encryptor if it has one.
+    /// Returns the blob that a chunk of `len` bytes belongs to, and the import's [`ChunkDecryptor`] if it has one.
     ///
     /// # Errors
     /// Fails if no such chunk is expected.
@@ -120,14 +120,14 @@ impl PendingImports {
         import_id: u64,
         (blob_index, chunk_index): (u32, u32),
         len: usize,
-    ) -> Result<(BlobId, Option<Arc<Reencryptor>>), TransferError> {
+    ) -> Result<(BlobId, Option<Arc<ChunkDecryptor>>), TransferError> {
         self.with_import(account, import_id, |import| {
             let ExpectedBlob { source, local_id, .. } =
                 import.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
             let remaining_bytes = source.len.saturating_sub(u64::from(chunk_index) * u64::from(source.chunk_bytes));
             let has_expected_len = len as u64 == remaining_bytes.min(source.chunk_bytes.into());
             if has_expected_len {
-                Ok((*local_id, import.reencryptor.clone()))
+                Ok((*local_id, import.decryptor.clone()))
             } else {
                 Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"))
             }
@@ -165,16 +165,16 @@ impl PendingImports {
         &self,
         account: AccountId,
         import_id: u64,
-        chunk_position: (u32, u32),
+        blob_and_chunk_index: (u32, u32),
         now: Instant,
     ) -> Result<BlobId, TransferError> {
         let blob = self.with_import(account, import_id, |import| {
             if !import.is_page_import() {
                 return Err(TransferFailure::Permanent("the object is damaged at its source".into()).into());
             }
-            Ok(import.blobs.get(chunk_position.0 as usize).ok_or(TransferError::NoPendingImport)?.local_id)
+            Ok(import.blobs.get(blob_and_chunk_index.0 as usize).ok_or(TransferError::NoPendingImport)?.local_id)
         })?;
-        self.record_stored(account, import_id, chunk_position, now).map(|()| blob)
+        self.record_stored(account, import_id, blob_and_chunk_index, now).map(|()| blob)
     }
 
     /// Removes and returns a pending import. Fails unless all of its chunks are durable or skipped.

@@ -5,11 +5,12 @@
 //! A shared blob can have thousands of references, and should be read only once. As soon as the check finds a blob with
 //! several references, it defers all blobs that have a [`SharedBlob`] record, and reads them in a final phase.
 
-use super::{TransferService, damage::names, error::TransferError, export::first_bucket_from};
+use super::{TransferService, damage::chunk_names, error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
+    account_scan,
     bookkeeping::BlobState,
     command::Rejection,
-    copy, format,
+    format,
     keys::{self, blobs},
     move_state,
     record::{BlobId, BucketId, Layout, Object},
@@ -37,7 +38,7 @@ const UNDO_LOG_PHASE: &str = "\u{10ffff}";
 /// The value of [`ReadCheckPosition::bucket`] while the shared blobs are being read, which is the last phase.
 const SHARED_BLOBS_PHASE: &str = "\u{10ffff}shared";
 
-/// A row's family and key.
+/// A row's column family and key.
 type RowKey = (u8, Bytes);
 /// A page of rows, each with the layout of its object if it has one, and whether this is the last page.
 type RowPage = (Vec<(RowKey, Option<Layout>)>, bool);
@@ -55,7 +56,7 @@ struct ReadCheckPosition {
     partial_row: Option<(BlobId, u64)>,
 }
 
-/// The next chunks to read, by blob, index and length, and the position after them.
+/// The next chunks to read, each as its blob, chunk index and length, and the position after them.
 type ReadPlan = (Vec<(BlobId, u32, u32)>, Option<ReadCheckPosition>);
 
 impl TransferService {
@@ -71,7 +72,7 @@ impl TransferService {
         let plan_reads = move |view: &IndexView| {
             Ok((plan_next_reads(view, account, from, &mut has_deferred_blobs)?, has_deferred_blobs))
         };
-        let (((chunks, next), has_deferred_blobs), _) = self.query(plan_reads).await?;
+        let (((chunks, next), has_deferred_blobs), _) = self.run_linearizable_read(plan_reads).await?;
 
         let next = next.map(|next| call::encode(&(next, has_deferred_blobs)));
         let mut check_result = ReadCheckResult { next, bytes: 0, unrecoverable_chunks: Vec::new() };
@@ -79,8 +80,11 @@ impl TransferService {
             let chunk = self.read_chunk(blob.into(), index, len).await?;
             check_result.bytes += chunk.bytes.len() as u64;
             if chunk.is_unrecoverable_placeholder() {
-                let (owner, _) =
-                    self.query(move |view| Ok(names::find_owner(view.reader(), chunk_id(blob, index))?)).await?;
+                let (owner, _) = self
+                    .run_linearizable_read(move |view| {
+                        Ok(chunk_names::find_owner(view.reader(), chunk_id(blob, index))?)
+                    })
+                    .await?;
                 check_result.unrecoverable_chunks.extend(owner.map(|owner| ((blob.into(), index), owner.chunk_name)));
             }
         }
@@ -101,7 +105,7 @@ fn plan_next_reads(
     }
 
     let bucket = first_bucket_from(view.reader(), account, &from.bucket)?;
-    let (name, mut after, (rows, is_end)) = match bucket {
+    let (bucket_or_phase, mut after, (rows, is_end)) = match bucket {
         Some((name, bucket)) => {
             let after = from.after.filter(|(_, key)| key.starts_with(&bucket.id.0.to_be_bytes()));
             let rows = bucket_rows(view, bucket.id, after.as_ref())?;
@@ -125,7 +129,7 @@ fn plan_next_reads(
         let first_blob = blobs.first().map(|blob| BlobId::from(blob.id));
         let chunks_done =
             from.partial_row.filter(|(blob, _)| Some(*blob) == first_blob).map_or(0, |(_, chunks_done)| chunks_done);
-        let deferred_blobs = if name == SHARED_BLOBS_PHASE {
+        let deferred_blobs = if bucket_or_phase == SHARED_BLOBS_PHASE {
             BTreeSet::new()
         } else {
             defer_shared_blobs(view, &blobs, has_deferred_blobs)?
@@ -141,7 +145,7 @@ fn plan_next_reads(
                 return Ok((
                     chunks,
                     Some(ReadCheckPosition {
-                        bucket: name,
+                        bucket: bucket_or_phase,
                         after,
                         partial_row: first_blob.map(|blob| (blob, chunk_number)),
                     }),
@@ -155,20 +159,20 @@ fn plan_next_reads(
         after = Some(key);
     }
 
-    let (bucket, after) = match name.as_str() {
-        _ if !is_end => (name, after),
+    let (bucket, after) = match bucket_or_phase.as_str() {
+        _ if !is_end => (bucket_or_phase, after),
         UNDO_LOG_PHASE if *has_deferred_blobs => (SHARED_BLOBS_PHASE.to_owned(), None),
         UNDO_LOG_PHASE | SHARED_BLOBS_PHASE => return Ok((chunks, None)),
         // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain no zero
         // byte.
-        _ => (format!("{name}\0"), None),
+        _ => (format!("{bucket_or_phase}\0"), None),
     };
 
     Ok((chunks, Some(ReadCheckPosition { bucket, after, partial_row: None })))
 }
 
 /// Returns the blobs of a row that are deferred to the final phase of the check. If an account shares no blobs, none is
-/// deferred, and the check avoids scanning the shared blobs of the whole cell.
+/// deferred. The check then skips that phase, which scans the shared blobs of the whole cell.
 fn defer_shared_blobs(
     view: &IndexView,
     blobs: &[Blob],
@@ -193,7 +197,7 @@ fn defer_shared_blobs(
 /// Returns the next page of the cell's shared blobs. A row gets a layout, and is therefore read, only if the blob
 /// belongs to the account, is still referenced, and is not an inline body.
 fn shared_blob_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
-    let family = keys::recorded_outcomes::SHARED_FAMILY;
+    let family = keys::shared_family::SHARED_FAMILY;
     let prefix = keys::sharing::BLOB_PREFIX;
     let mut rows = Vec::new();
     let mut bytes = 0;
@@ -224,11 +228,14 @@ fn shared_blob_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>
 fn bucket_rows(view: &IndexView, bucket: BucketId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
     let after = after.map(|(family, key)| (*family, &key[..]));
     let (rows, is_end) =
-        copy::bucket_content_page(view.reader(), bucket, after, (VERIFY_ROWS_PER_CALL, PAGE_BYTES_MAX))?;
+        account_scan::bucket_content_page(view.reader(), bucket, after, (VERIFY_ROWS_PER_CALL, PAGE_BYTES_MAX))?;
     let mut row_layouts = Vec::new();
     for row in rows {
-        let layout =
-            copy::row_layout(keys::family_by_index(row.family_index)?, &row.key, &row.value.unwrap_or_default())?;
+        let layout = account_scan::row_layout(
+            keys::family_by_index(row.family_index)?,
+            &row.key,
+            &row.value.unwrap_or_default(),
+        )?;
         row_layouts.push(((row.family_index, row.key), layout));
     }
     Ok((row_layouts, is_end))
@@ -236,7 +243,7 @@ fn bucket_rows(view: &IndexView, bucket: BucketId, after: Option<&RowKey>) -> Re
 
 /// Returns the next records of the undo log in time order, so that records added during the check are read too.
 fn undo_log_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
-    let family = keys::recorded_outcomes::SHARED_FAMILY;
+    let family = keys::shared_family::SHARED_FAMILY;
     let time_prefix = keys::undo::time_prefix(account);
     let mut rows = Vec::new();
     let mut cursor = view.reader().cursor(family);
@@ -261,8 +268,8 @@ fn undo_log_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -
     Ok((rows, true))
 }
 
-/// Returns the blobs of a layout that are in the chunk store. For an inline body, checks that it can be read from the
-/// index and returns no blobs.
+/// Returns those blobs of an object's layout that are in the chunk store. For an inline body, checks that it can be
+/// read from the index and returns no blobs.
 fn stored_blobs(view: &IndexView, layout: Option<Layout>) -> Result<Vec<Blob>, StoreError> {
     let segments = match layout {
         Some(Layout::Segments(segments)) => segments,

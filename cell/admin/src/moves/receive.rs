@@ -11,10 +11,10 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    epochs::BlobLease,
     format::V14,
     move_state::{self, CopyPosition, MoveCommand},
     record::BlobId,
+    upload_epochs::BlobLease,
 };
 use bulkhead_cell_limits::moves::CLOCK_WAIT_MAX;
 use bulkhead_cell_ops::{OpError, range::chunk_id};
@@ -25,8 +25,8 @@ use bulkhead_transfer::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The position from which a page was exported, and the id of the pending import that stored the page's blobs in
-/// advance.
+/// The position in the account's change feed and scan from which a page was exported, and the id of the pending import
+/// that stored the page's blobs in advance.
 pub(super) struct PageImportContext {
     pub expected_position: CopyPosition,
     pub staged_import_id: Option<u64>,
@@ -57,7 +57,7 @@ impl TransferService {
         // Reject the import, because the remaining disk space is reserved for the index, the Raft log and the cell's
         // existing tenants.
         if self.node.chunks.is_space_scarce() {
-            return Err(TransferError::DiskFull);
+            return Err(TransferError::DisksNearlyFull);
         }
 
         let mut leases = Vec::new();
@@ -80,18 +80,18 @@ impl TransferService {
             }
         }
 
-        let base_position = import_context.as_ref().map(|import_context| import_context.expected_position.clone());
+        let required_position = import_context.as_ref().map(|import_context| import_context.expected_position.clone());
         let ((TranslatedPage { mut page, needed_blobs }, can_share_blobs), view) = self
-            .query(move |view| {
+            .run_linearizable_read(move |view| {
                 let move_state = move_state::load(view.reader(), account)?;
                 if move_state.presence != (AccountPresence::Copy { start_epoch }) {
                     return Err(Rejection::UnexpectedAccountState(move_state.presence).into());
                 }
 
-                // Translating the page to local blob ids depends on the copy's current rows, so the copy must be
-                // exactly at the preceding step and position.
+                // Translating the page to local blob ids depends on the current rows of this cell's copy of the
+                // account, so the copy must be exactly at the preceding step and position.
                 if move_state.import_step + 1 != step
-                    || base_position.is_some_and(|expected_position| expected_position != move_state.position)
+                    || required_position.is_some_and(|expected_position| expected_position != move_state.position)
                 {
                     return Err(TransferError::CopyPositionChanged);
                 }
@@ -122,7 +122,7 @@ impl TransferService {
         self.reencrypt_for_cell(&view, account, &mut page).await?;
         self.wait_for_clock_to_reach(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
-        self.spill_page(account, &mut page).await?;
+        self.spill_page_inline_bodies(account, &mut page).await?;
 
         let page = Box::new(page);
         let command = Command::Move(match (can_share_blobs, import_context) {
@@ -152,8 +152,8 @@ impl TransferService {
     }
 
     /// Checks that the cell has space for `len` bytes. In an erasure-coded cell, transfers are throttled at a lower
-    /// usage than tenants' writes, and wait for the coding job to free space. This keeps transfers from causing those
-    /// writes to be throttled.
+    /// usage than tenants' writes, and wait for erasure coding to free space. This keeps transfers from causing
+    /// tenants' writes to be throttled.
     pub(super) fn check_space(&self, kind: WriteKind, len: u64) -> Result<(), TransferError> {
         match (self.node.check_raw_space(kind, len), self.node.raw_space_budget) {
             (Err(OpError::Overloaded(_) | OpError::Rejected(_)), Some(budget)) => {
@@ -211,41 +211,44 @@ impl TransferService {
         &self,
         account: AccountId,
         import_id: u64,
-        chunk_position: (u32, u32),
+        blob_and_chunk_index: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), TransferError> {
         if chunk.is_unrecoverable_placeholder() {
             let blob = self.pending_imports.skip_unrecoverable_chunk(
                 account,
                 import_id,
-                chunk_position,
+                blob_and_chunk_index,
                 self.node.env.clock.now(),
             )?;
-            self.node.chunks.record_lost(chunk_id(blob, chunk_position.1), false);
+            self.node.chunks.record_lost(chunk_id(blob, blob_and_chunk_index.1), false);
             return Ok(());
         }
 
-        let (blob, reencryptor) =
-            self.pending_imports.blob_for_chunk(account, import_id, chunk_position, chunk.bytes.len())?;
+        let (blob, decryptor) =
+            self.pending_imports.blob_for_chunk(account, import_id, blob_and_chunk_index, chunk.bytes.len())?;
         if !chunk.is_intact() {
             return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }
 
         // Check the space again, because other writes may have used it up since the import started.
-        self.check_space(WriteKind::InProgress, self.pending_imports.total_bytes(account, import_id)?)?;
-        let bytes = match reencryptor {
-            Some(reencryptor) => {
+        self.check_space(WriteKind::TenantWriteInProgress, self.pending_imports.total_bytes(account, import_id)?)?;
+        let bytes = match decryptor {
+            Some(decryptor) => {
                 self.node
                     .env
                     .tasks
-                    .run_blocking_work(move || reencryptor.process_chunk(chunk_position, chunk.bytes))
+                    .run_blocking_work(move || decryptor.reencrypt_or_verify_chunk(blob_and_chunk_index, chunk.bytes))
                     .await??
             }
             None => chunk.bytes,
         };
 
-        self.node.chunks.put(chunk_id(blob, chunk_position.1), account, bytes, self.node.chunk_deadline()).await?;
-        self.pending_imports.record_stored(account, import_id, chunk_position, self.node.env.clock.now())
+        self.node
+            .chunks
+            .put(chunk_id(blob, blob_and_chunk_index.1), account, bytes, self.node.chunk_deadline())
+            .await?;
+        self.pending_imports.record_stored(account, import_id, blob_and_chunk_index, self.node.env.clock.now())
     }
 
     pub(super) async fn commit_import(
@@ -267,7 +270,7 @@ impl TransferService {
             return Err(TransferError::CopyPositionChanged);
         }
         if let Err(TransferError::Rejected(Rejection::UploadEpochClosed { blob })) = &result {
-            self.node.index.on_epoch_closed(blob.epoch);
+            self.node.index.on_upload_epoch_closed(blob.epoch);
         }
 
         result?;

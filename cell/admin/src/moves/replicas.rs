@@ -51,7 +51,7 @@ pub(super) struct OutgoingObject {
     pub source_blob_ids: Vec<BlobId>,
     #[serde(rename = "body")]
     pub inline_body: Option<Bytes>,
-    /// The object's secret, encrypted for transit.
+    /// The secret that decrypts the object's data, itself encrypted for transit.
     #[serde(rename = "secret")]
     pub wrapped_secret: Option<Vec<u8>>,
 }
@@ -75,7 +75,7 @@ struct SourceBucket {
 
 /// Returns the non-empty replication queues of all accounts that the cell serves.
 pub fn all_replication_queues(view: &IndexView) -> Result<Vec<ReplicationQueue>, StoreError> {
-    let mut cursor = view.reader().cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.reader().cursor(keys::shared_family::SHARED_FAMILY);
     let mut replication_queues = Vec::new();
     cursor.seek(&queues::PREFIX)?;
     while let Some((rest, _)) =
@@ -94,7 +94,7 @@ pub fn all_replication_queues(view: &IndexView) -> Result<Vec<ReplicationQueue>,
     Ok(replication_queues)
 }
 
-fn may_replicate_queue(
+fn may_send_queued_versions(
     ownership_gate: &OwnershipGate,
     view: &IndexView,
     queue: ReplicationQueue,
@@ -113,7 +113,7 @@ fn may_replicate_queue(
 
 fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
     let prefix = queues::queue_prefix(BucketId(queue.bucket_id), queue.is_failed_queue);
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let mut positions = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
     while let Some((position, _)) =
@@ -127,8 +127,8 @@ fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]
 
 impl TransferService {
     /// Lists the replication queues whose versions may be sent now. The special id [`AccountId::PROBE`] selects the
-    /// queues of all accounts. Uses a local, possibly stale view: a worker polls continuously, so the next poll finds
-    /// any queue that was missed.
+    /// queues of all accounts. Uses a local, possibly stale view: a transfer worker polls continuously, so the next
+    /// poll finds any queue that was missed.
     pub(super) async fn list_replication_queues(
         &self,
         account: AccountId,
@@ -147,7 +147,7 @@ impl TransferService {
             };
             let mut sendable_queues = Vec::new();
             for queue in candidate_queues? {
-                sendable_queues.extend(may_replicate_queue(&ownership_gate, &view, queue)?.then_some(queue));
+                sendable_queues.extend(may_send_queued_versions(&ownership_gate, &view, queue)?.then_some(queue));
             }
             Ok::<_, StoreError>(sendable_queues)
         };
@@ -166,11 +166,11 @@ impl TransferService {
         Ok(keys::meta::latest_replication_job(account).get(view.reader())?.unwrap_or_default().0)
     }
 
-    pub(super) async fn replication_sources(
+    pub(super) async fn list_replication_sources(
         &self,
         after: Option<AccountId>,
     ) -> Result<ReplicationSources, TransferError> {
-        Ok(self.query(move |view| Ok(replication_sources::list_page(view, after)?)).await?.0)
+        Ok(self.run_linearizable_read(move |view| Ok(replication_sources::list_page(view, after)?)).await?.0)
     }
 
     pub(super) async fn list_queued_versions(
@@ -179,12 +179,12 @@ impl TransferService {
         after: Bytes,
     ) -> Result<Vec<QueuedVersion>, TransferError> {
         let (queue_positions, view) =
-            self.query(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
+            self.run_linearizable_read(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
         let bucket_id = BucketId(queue.bucket_id);
         let state = view.bucket_state(bucket_id)?.filter(|state| state.owner == queue.account);
         let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
         let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if !may_replicate_queue(self.node.index.ownership_gate(), &view, queue)? {
+        if !may_send_queued_versions(self.node.index.ownership_gate(), &view, queue)? {
             return Ok(Vec::new());
         }
 
@@ -216,7 +216,7 @@ impl TransferService {
     /// Builds the signed replica of a version for each of its destinations.
     async fn build_replicas(
         &self,
-        SourceBucket { view, name, bucket, rule_history: rules }: &SourceBucket,
+        SourceBucket { view, name, bucket, rule_history }: &SourceBucket,
         (key, version): (String, VersionId),
         object: Option<Object>,
     ) -> Result<Vec<(String, Bytes)>, TransferError> {
@@ -224,13 +224,13 @@ impl TransferService {
             object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
                 ReplicationCandidate::object(&key, object)
             });
-        let destinations = rules
+        let destinations = rule_history
             .as_ref()
             .map(|rules| rules.destinations(replication_candidate, version.written_at()))
             .unwrap_or_default();
 
-        let Some(rules) = rules.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
-        let role = ReplicationRole::assume(&self.node, view, (name, bucket), &rules.current.role_arn)?;
+        let Some(rules) = rule_history.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
+        let role = ReplicationRole::assume(&self.node, view, (name, bucket), &rules.current_config.role_arn)?;
         let mut outgoing_object = None;
         if let Some(mut object) = object {
             let caller = role.to_caller(&self.node, bucket.owner)?;
@@ -288,7 +288,7 @@ impl TransferService {
                 .and_then(StoredVersion::into_object))
         };
 
-        let (stored_object, view) = self.query(find_version).await?;
+        let (stored_object, view) = self.run_linearizable_read(find_version).await?;
         self.read_flattened_chunk((&view, account), stored_object, object.ok_or(Rejection::InvalidImport)?, chunk).await
     }
 
@@ -299,7 +299,7 @@ impl TransferService {
     ) -> Result<ImportReceipt, TransferError> {
         let ReplicatedVersion { role, destination, key, version, object: outgoing } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         let role_caller = role.to_caller(&self.node, account)?;
         let object =
             outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.encoded_record)).transpose()?;
@@ -322,7 +322,7 @@ impl TransferService {
             None => IncomingVersion::DeleteMarker(version),
             // The destination already has this version, so update only its tags and locks, and transfer no data.
             Some((mut object, _)) if existing_version.is_some() => {
-                // Format 13 does not record who placed a legal hold, so an existing hold is never removed.
+                // Storage format 13 does not record who placed a legal hold, so an existing hold is never removed.
                 object.attributes.has_legal_hold |= !tracks_legal_hold_owner
                     && existing_version
                         .and_then(StoredVersion::into_object)
@@ -367,7 +367,7 @@ impl TransferService {
         bucket: BucketId,
         versions: Vec<VersionReplicationOutcome>,
     ) -> Result<(), TransferError> {
-        let to_status_update = |VersionReplicationOutcome { position, revision: attributes_hash, outcome }| {
+        let to_status_update = |VersionReplicationOutcome { position, attributes_hash, outcome }| {
             let status = match outcome {
                 ReplicationOutcome::Completed => Some(ReplicationStatus::Completed),
                 ReplicationOutcome::Failed => Some(ReplicationStatus::Failed),

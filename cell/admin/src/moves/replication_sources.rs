@@ -11,7 +11,8 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader as _, StoreError};
 use bulkhead_transfer::replication::{self, ReplicationQueue, ReplicationSources};
 
-/// Returns the served accounts that have replication rules or queued versions.
+/// Returns the accounts that this cell serves and that have replication rules or versions queued for replication, each
+/// with its destination buckets.
 fn all_sources(view: &IndexView) -> Result<ReplicationSources, StoreError> {
     let mut sources: ReplicationSources =
         all_replication_queues(view)?.into_iter().map(|queue| (queue.account, [].into())).collect();
@@ -61,7 +62,7 @@ pub(super) fn account_queues(view: &IndexView, account: AccountId) -> Result<Vec
     }
 
     let mut bucket_cursor = view.reader().cursor(buckets::FAMILY);
-    let mut queue_cursor = view.reader().cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut queue_cursor = view.reader().cursor(keys::shared_family::SHARED_FAMILY);
     bucket_cursor.seek(&owner_prefix)?;
     while let Some((name, _)) =
         entry_with_prefix(&*bucket_cursor, &owner_prefix).filter(|_| queues.len() < LISTED_QUEUES_MAX)

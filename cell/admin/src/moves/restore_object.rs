@@ -8,7 +8,7 @@ use super::{TransferService, encode_response, error::TransferError, objects::Inc
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Rejection,
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     format::{self, V14, V15},
     manifest::Run,
     named_key::KeyState,
@@ -21,8 +21,8 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::VERIFY_BYTES_PER_CALL;
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, reencryption_key, secret_bypassing_policies},
-    encryption::{Secret, UnwrappedAccountKey, roots::account_key_id},
+    data_keys::{DataKey, object_secret_for_internal_use, reencryption_key},
+    encryption::{Secret, UnwrappedAccountKey, root_keys::account_key_id},
     range::{ChunkSlice, ChunkSlices, chunk_id},
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -33,9 +33,10 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A restore verifies data in two phases, and [`RestoreObject::verify_cursor`] records the progress of both. A value
-/// below this base is an offset in the bucket's current object. A larger or equal value is the base plus an offset in
-/// the backup's object, whose existing local blobs are being checked for reuse.
+/// A restore verifies data in two phases, and [`RestoreObject::verify_cursor`] records the progress of both. In the
+/// first phase, the cursor is below this base and is an offset in the bucket's current object. In the second phase,
+/// which checks whether existing local blobs can be reused, the cursor is this base plus an offset in the backup's
+/// object.
 const REUSE_CHECK_CURSOR_BASE: u64 = 1 << 63;
 
 /// Whether a restore keeps the retention and legal hold that an object has in the backup.
@@ -115,7 +116,7 @@ impl TransferService {
     }
 
     async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), TransferError> {
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         if self.node.index.replica().format_version() < V15 {
             let message = format!("restoring locks needs index format {V15}; finish upgrading the cell");
             return Err(TransferFailure::Permanent(message).into());
@@ -154,7 +155,7 @@ impl TransferService {
             .map(|blob| parse_blob_id(&blob.id).map(BlobId::from).ok_or_else(decode_error));
         let source_blob_ids = source_blob_ids.collect::<Result<_, _>>()?;
 
-        let mut view = self.serving_view(account).await?;
+        let mut view = self.view_if_account_is_served(account).await?;
         let mut rekey = None;
         if sealed_backup_key.is_some()
             && let Some(lost_key) = self.lost_account_key(&view, account, &object, &catalogue_object.encryption_key)?
@@ -207,7 +208,7 @@ impl TransferService {
 
             let segments = segments.clone();
             let (mut blobs_by_origin, view) =
-                self.query(move |view| local_blobs_by_origin(view, account, &segments)).await?;
+                self.run_linearizable_read(move |view| local_blobs_by_origin(view, account, &segments)).await?;
             let local_id = |origin: BlobId| blobs_by_origin.get(&origin).copied();
             match self
                 .verify_object(&view, &incoming.object, verify_cursor.saturating_sub(REUSE_CHECK_CURSOR_BASE), local_id)
@@ -245,7 +246,7 @@ impl TransferService {
         };
         let Some(encryption) = &object.encryption else { return Ok(None) };
         let id = encryption.account_key_id;
-        if encryption.key_kind != KeyKind::Account
+        if encryption.key_kind != EncryptionKeyKind::Account
             || view.account_key(account)?.is_some_and(|local_key| local_key.id == id)
         {
             return Ok(None);
@@ -258,8 +259,8 @@ impl TransferService {
         Ok((account_key_id(&secret) == id).then_some(UnwrappedAccountKey { account, id, secret }))
     }
 
-    /// If the account has no key, reinstates its lost key. If it has a different key, returns the lost secret and the
-    /// new key with which to re-encrypt the object.
+    /// If the account has no key, makes `lost_key` its key again. If it has a different key, returns the secret of
+    /// `lost_key` and the new key with which to re-encrypt the object.
     async fn reinstate_key_or_prepare_rekey(
         &self,
         lost_key: UnwrappedAccountKey,
@@ -269,11 +270,12 @@ impl TransferService {
             return Ok((view, None));
         }
 
-        let new_key = reencryption_key(&view, (&lost_key, &local_key), &KeyKind::Account)?;
+        let new_key = reencryption_key(&view, (&lost_key, &local_key), &EncryptionKeyKind::Account)?;
         Ok((view, Some((lost_key.secret, new_key))))
     }
 
-    /// Handles the restore call of older control planes, which can neither skip an object nor continue a verification.
+    /// Handles the restore call of older control planes, which support neither skipped objects nor verification over
+    /// several calls.
     pub(super) async fn restore_object_legacy(
         &self,
         account: AccountId,
@@ -307,7 +309,7 @@ impl TransferService {
             ));
         };
 
-        let KeyKind::Named(named_key) = &encryption.key_kind else { return Ok(None) };
+        let EncryptionKeyKind::Named(named_key) = &encryption.key_kind else { return Ok(None) };
         let id = named_key.key_id;
         let account_key = self.node.keyring.unwrap_account_key(account, &wrapped_key).await?;
         if view.named_key(account, id)?.is_some_and(|key| key.wrapped_versions.len() <= named_key.version as usize) {
@@ -316,7 +318,7 @@ impl TransferService {
             )));
         }
 
-        if secret_bypassing_policies(view, &account_key, &encryption.key_kind)?.is_none() {
+        if object_secret_for_internal_use(view, &account_key, &encryption.key_kind)?.is_none() {
             return Ok(Some(format!(
                 "its KMS key {id} has been destroyed, or was lost in a recovery; if it was lost, restore the whole \
                  account in another fleet"
@@ -328,9 +330,9 @@ impl TransferService {
             .then(|| format!("its KMS key {id} is disabled or pending deletion; enable the key and restore again")))
     }
 
-    /// Reads the next part of an object, starting at byte `from` and skipping the blobs for which `to_local_id` returns
-    /// no id. Returns the offset at which to continue, if any, and the number of bytes read. Returns `None` if every
-    /// node reports a chunk as missing or damaged.
+    /// Reads the next range of an object, starting at byte `from` and skipping the blobs for which `to_local_id`
+    /// returns no id. Returns the offset at which to continue, if any, and the number of bytes read. Returns `None` if
+    /// every node reports a chunk as missing or damaged.
     async fn verify_object(
         &self,
         view: &IndexView,

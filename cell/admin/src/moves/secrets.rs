@@ -1,5 +1,6 @@
 //! Re-encrypts the secrets in a page (a batch of an account's index rows), first for transit and then for the importing
-//! cell. The secrets are the access keys, the account secret and the account key.
+//! cell. The secrets are the secret access keys, the account key, and the account secret, from which sessions and
+//! upload ids are derived.
 //!
 //! A cell's own keys never leave the cell. Objects need no re-encryption, because their keys derive from the account
 //! key, which stays the same.
@@ -23,7 +24,7 @@ use bytes::Bytes;
 
 const OBJECT_ASSOCIATED_DATA: &[u8] = b"object";
 
-/// The key that encrypts secrets in transit between cells.
+/// The keys that protect secrets and messages in transit to another cell or a backup.
 #[derive(Clone)]
 pub struct TransferKey {
     wrapping_key: Secret,
@@ -42,8 +43,8 @@ pub enum MessageKind {
 }
 
 impl TransferKey {
-    pub fn new(fleet_token: &Token) -> Self {
-        Self::from_bytes(blake3::derive_key("Bulkhead: secrets of accounts that move", fleet_token.as_bytes()))
+    pub fn new(machine_token: &Token) -> Self {
+        Self::from_bytes(blake3::derive_key("Bulkhead: secrets of accounts that move", machine_token.as_bytes()))
     }
 
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
@@ -67,7 +68,7 @@ impl TransferKey {
         }
     }
 
-    /// Appends a MAC, so that a worker cannot alter the message.
+    /// Appends a MAC, so that the transfer worker that carries the message cannot alter it.
     pub fn sign(&self, kind: MessageKind, message: impl Into<Bytes>) -> Bytes {
         let message: Bytes = message.into();
         let Some(key) = &self.signing_key else { return message };
@@ -82,7 +83,8 @@ impl TransferKey {
         if mac(key, kind, message) == *received_mac { Ok(message) } else { Err(TicketError::NotAuthentic) }
     }
 
-    /// Encrypts the secret of an object. The result is stored in backups, so its format must not change.
+    /// Encrypts the secret that decrypts an object's data. The result is stored in backups, so its format must not
+    /// change.
     pub fn wrap_secret(&self, rng: &Rng, secret: &Secret) -> Vec<u8> {
         self.wrapping_key.wrap_key(rng, secret, OBJECT_ASSOCIATED_DATA)
     }
@@ -102,7 +104,7 @@ impl TransferService {
     ) -> Result<(), TransferError> {
         let cell_key = &self.node.cell_key;
         let rng = &self.node.env.rng;
-        // An account that has never moved has no row for its secret. Add that row to any page that contains the
+        // An account that has never moved has no row for its account secret. Add that row to any page that contains the
         // account's record.
         let secret_row = accounts::secret(account);
 

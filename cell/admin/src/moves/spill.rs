@@ -7,8 +7,9 @@
 
 use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
+    account_scan,
     command::Rejection,
-    copy, format, keys,
+    format, keys,
     move_state::ImportPage,
     record::{BlobId, Layout, Object, Segment},
     undo::transfer::UndoLogPage,
@@ -22,11 +23,11 @@ use std::collections::BTreeMap;
 
 /// The chunk size of a spilled body. It is the same in all cells, because all copies of a blob must have the same
 /// sizes.
-const CHUNK_BYTES: u32 = INLINE_BYTES_MAX as u32;
+const SPILLED_BODY_CHUNK_BYTES: u32 = INLINE_BYTES_MAX as u32;
 
 /// Returns the segment that replaces an inline body of `len` plaintext bytes.
 pub(super) fn single_chunk_segment(blob: BlobId, len: u64) -> Segment {
-    Segment { blob, len, chunk_bytes: CHUNK_BYTES }
+    Segment { blob, len, chunk_bytes: SPILLED_BODY_CHUNK_BYTES }
 }
 
 /// The inline bodies that are to be stored as chunks.
@@ -47,7 +48,7 @@ impl SpilledBodies {
         let Some(body) = self.0.get(&blob) else { return Ok(false) };
         let segment = single_chunk_segment(blob, len);
         let stored_segment = if object.encryption.is_some() { segment.with_encrypted_sizes() } else { segment };
-        if len > CHUNK_BYTES.into() || stored_segment.len != body.len() as u64 {
+        if len > SPILLED_BODY_CHUNK_BYTES.into() || stored_segment.len != body.len() as u64 {
             return Err(Rejection::InvalidImport);
         }
 
@@ -69,7 +70,11 @@ impl SpilledBodies {
 }
 
 impl TransferService {
-    pub(super) async fn spill_page(&self, account: AccountId, page: &mut ImportPage) -> Result<(), TransferError> {
+    pub(super) async fn spill_page_inline_bodies(
+        &self,
+        account: AccountId,
+        page: &mut ImportPage,
+    ) -> Result<(), TransferError> {
         if self.node.has_inline_capacity()? {
             return Ok(());
         }
@@ -78,7 +83,7 @@ impl TransferService {
         let mut bodies = page.inline_bodies.drain(..).collect::<BTreeMap<_, _>>();
         for row in page.buckets.iter_mut().flat_map(|bucket| &mut bucket.rows) {
             if let Some(value) = &mut row.value
-                && copy::is_object_row(keys::family_by_index(row.family_index)?, &row.key)?
+                && account_scan::is_object_row(keys::family_by_index(row.family_index)?, &row.key)?
             {
                 spilled_bodies.add_encoded_object(value, |blob| bodies.remove(&blob))?;
             }
@@ -107,7 +112,7 @@ impl TransferService {
         self.store_spilled(account, spilled_bodies).await
     }
 
-    pub(super) async fn spill_object(
+    pub(super) async fn spill_object_inline_body(
         &self,
         account: AccountId,
         object: &mut Object,

@@ -1,10 +1,10 @@
-//! Handles the transfer calls that only standbys and failovers need. A standby is a continuously updated copy of an
-//! account in another region.
+//! Handles the transfer calls that are needed mainly for standbys and failovers. A standby is a continuously updated
+//! copy of an account in another region.
 
 use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
+    account_scan,
     command::{Command, Rejection},
-    copy,
     feed::{self, FeedCommand, FeedEntry, FeedPage, RowChange},
     format, inventory,
     keys::{
@@ -30,12 +30,12 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, backup,
-    call::{self, AccountInventory, AccountStatus, Chunk, CopyLag, PresenceOrderParams, UnsentChanges},
+    call::{self, AccountInventory, AccountStatus, Chunk, CopyLag, PresenceCommandParams, UnsentChanges},
 };
 
 impl TransferService {
     pub(super) async fn record_key_region(&self, account: AccountId) -> Result<(), TransferError> {
-        self.execute(Command::Move(MoveCommand::RecordKeyRegion { account, region: self.node.region.to_string() }))
+        self.execute(Command::Move(MoveCommand::RecordKmsKeyRegion { account, region: self.node.region.to_string() }))
             .await
     }
 
@@ -47,15 +47,16 @@ impl TransferService {
         self.record_key_region(account).await?;
         self.ensure_account_key(account).await?;
         if feed_consumer.starts_with(backup::FEED_CONSUMER_PREFIX) {
-            let (feed, _) = self.query(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
+            let (feed, _) =
+                self.run_linearizable_read(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
             let names = feed.into_iter().flat_map(|feed| feed.consumers).map(|existing| existing.name);
-            let earlier_consumers: Vec<_> =
+            let earlier_backup_consumers: Vec<_> =
                 names.filter(|name| name.starts_with(backup::FEED_CONSUMER_PREFIX) && *name != feed_consumer).collect();
 
             // Add the new feed consumer before removing the earlier ones. Bucket digests are maintained only while the
             // feed has a consumer.
             self.execute(Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer })).await?;
-            for feed_consumer in earlier_consumers {
+            for feed_consumer in earlier_backup_consumers {
                 self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await?;
             }
             return Ok(());
@@ -64,8 +65,9 @@ impl TransferService {
         self.execute(Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer })).await
     }
 
-    /// Creates the account key, if there is none yet, before the account is copied. Otherwise the two cells could
-    /// create different keys, and an SSE-C object that had not reached the standby could not be saved after a failover.
+    /// Creates the account key, if there is none yet, before the account is copied. Otherwise the source and target
+    /// cells could create different keys, and an SSE-C object that had not reached the standby could not be saved after
+    /// a failover.
     pub(super) async fn ensure_account_key(&self, account: AccountId) -> Result<(), TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         if view.account_epoch(account)?.is_some() && view.account_key(account)?.is_none() {
@@ -77,22 +79,18 @@ impl TransferService {
     pub(super) async fn change_standby_source(
         &self,
         account: AccountId,
-        step: u64,
-        parameters: PresenceOrderParams,
+        expected_import_step: u64,
+        parameters: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferError> {
         if self.node.index.replica().format_version() < format::V15 {
             return Err(TransferError::UnsupportedByOlderNodes);
         }
 
-        let PresenceOrderParams { feed_consumer, first_feed_entry_as_owner: first_served_feed_entry, .. } = parameters;
+        let PresenceCommandParams { feed_consumer, first_feed_entry_as_owner: first_served_feed_entry, .. } =
+            parameters;
         self.execute_and_get_status(
             account,
-            MoveCommand::ChangeStandbySource {
-                account,
-                expected_import_step: step,
-                feed_consumer,
-                first_served_feed_entry,
-            },
+            MoveCommand::ChangeStandbySource { account, expected_import_step, feed_consumer, first_served_feed_entry },
         )
         .await
     }
@@ -107,7 +105,7 @@ impl TransferService {
         if self.node.index.replica().format_version() < format::V14 {
             return Ok(status);
         }
-        self.execute_and_get_status(account, MoveCommand::StartImportSeries { account, copy_start_epoch }).await
+        self.execute_and_get_status(account, MoveCommand::StartImportSession { account, copy_start_epoch }).await
     }
 
     pub(super) async fn copy_lag(&self, account: AccountId, position: &[u8]) -> Result<CopyLag, TransferError> {
@@ -124,7 +122,7 @@ impl TransferService {
             })
         };
 
-        Ok(self.query(move |view| compute_lag(view.reader())).await?.0)
+        Ok(self.run_linearizable_read(move |view| compute_lag(view.reader())).await?.0)
     }
 
     pub(super) async fn write_and_read_canary(&self, account: AccountId, chunk: Chunk) -> Result<Chunk, TransferError> {
@@ -137,24 +135,26 @@ impl TransferService {
     pub(super) async fn account_inventory(&self, account: AccountId) -> Result<AccountInventory, TransferError> {
         let read_inventory = move |view: &dyn StateReader| {
             let record = accounts::record(account).get(view)?.ok_or(Rejection::NoSuchAccount)?;
-            let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden_bucket(name));
+            let buckets = account_scan::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden_bucket(name));
             let buckets = buckets.map(|(name, bucket)| (name, bucket.claim_id)).collect();
             Ok(AccountInventory {
                 account: inventory::describe_account(view, &Quota::default(), account, record)?,
                 buckets,
             })
         };
-        Ok(self.query(move |view| read_inventory(view.reader())).await?.0)
+        Ok(self.run_linearizable_read(move |view| read_inventory(view.reader())).await?.0)
     }
 
-    /// Imports a page that deletes the given buckets and access keys, and leaves the copy's position unchanged.
+    /// Deletes the given buckets and access keys from this cell's copy of an account, by importing a page (a batch of
+    /// index rows) of deletions. The copy's position in the source's change feed does not change.
     pub(super) async fn delete_from_copy(
         &self,
         account: AccountId,
         buckets: Vec<String>,
         keys: &[AccessKeyId],
     ) -> Result<AccountStatus, TransferError> {
-        let (move_state, _) = self.query(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
+        let (move_state, _) =
+            self.run_linearizable_read(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
         let AccountPresence::Copy { start_epoch: copy_start_epoch } = move_state.presence else {
             return self.status(account).await;
         };
@@ -189,44 +189,46 @@ impl TransferService {
         position: &[u8],
     ) -> Result<UnsentChanges, TransferError> {
         let from = call::decode(position)?;
-        Ok(self.query(move |view| unsent_changes(view.reader(), account, from)).await?.0)
+        Ok(self.run_linearizable_read(move |view| unsent_changes(view.reader(), account, from)).await?.0)
     }
 }
 
-/// Returns the next changes that a copy at position `from` is missing.
+/// Returns the next changes in the account's change feed that a copy at position `from` is missing.
 pub fn unsent_changes(
     view: &dyn StateReader,
     account: AccountId,
     from: CopyPosition,
 ) -> Result<UnsentChanges, TransferError> {
-    let (mut next_entry, mut rows_done) = from.feed_position.ok_or(TransferError::TooFarBehindFeed)?;
+    let (mut next_entry, mut processed_row_count) = from.feed_position.ok_or(TransferError::TooFarBehindFeed)?;
     let FeedPage::Entries(entries) = feed::read_page(view, account, next_entry, PAGE_FEED_BYTES)? else {
         return Err(TransferError::TooFarBehindFeed);
     };
     let mut changes = Vec::new();
 
     'entries: for (entry_number, entry) in &entries {
-        for row in entry.rows.iter().skip(rows_done as usize) {
+        for row in entry.rows.iter().skip(processed_row_count as usize) {
             if changes.len() >= UNSENT_WRITES_PER_CALL {
                 break 'entries;
             }
-            if !entry.is_relocation || copy::is_queue_message_row(keys::family_by_index(row.family_index)?, &row.key) {
+            if !entry.is_storage_maintenance
+                || account_scan::is_queue_message_row(keys::family_by_index(row.family_index)?, &row.key)
+            {
                 changes.extend(describe_change(view, entry, row)?);
             }
-            rows_done += 1;
+            processed_row_count += 1;
         }
 
         next_entry = entry_number + 1;
-        rows_done = 0;
+        processed_row_count = 0;
     }
 
     let next = (!entries.is_empty())
-        .then(|| call::encode(&CopyPosition { feed_position: Some((next_entry, rows_done)), ..from }));
+        .then(|| call::encode(&CopyPosition { feed_position: Some((next_entry, processed_row_count)), ..from }));
     Ok(UnsentChanges { changes, next })
 }
 
-/// Describes a changed row in terms that a tenant understands. Returns `None` for internal rows, and for rows that
-/// another entry already describes.
+/// Describes a changed row in terms that a tenant understands. Returns `None` for internal rows, and for rows whose
+/// change is already described by another row.
 fn describe_change(
     view: &dyn StateReader,
     entry: &FeedEntry,
@@ -238,7 +240,7 @@ fn describe_change(
     let mut version = None;
     let (description, name) = match owner_from_key(family, &row.key)? {
         RowOwner::Cell => return Ok(None),
-        RowOwner::Account(_) if copy::is_queue_message_row(family, &row.key) => {
+        RowOwner::Account(_) if account_scan::is_queue_message_row(family, &row.key) => {
             return describe_message(view, entry, row).map(Some);
         }
         RowOwner::Account(_) => match AccountTag::of(&row.key)
@@ -299,7 +301,7 @@ fn describe_message(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) 
     Ok(UnsentChange { at: entry.time, description: description.into(), bucket: None, name, version: message_id })
 }
 
-/// The kind of a bucket's row, with its object key and version.
+/// The kind of a bucket's row, its object key (or the name of the bucket setting), and its version id.
 type BucketRowDescription = (String, Option<String>, Option<ClientVersionId>);
 
 fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<BucketRowDescription>, StoreError> {

@@ -1,5 +1,5 @@
 //! Authenticates transfer calls. A transfer worker presents a [ticket](bulkhead_transfer::ticket), a temporary
-//! permission to make certain calls for one account, and this module confines the worker to those.
+//! permission to make certain calls for one account, and this module rejects all of the worker's other calls.
 //!
 //! Most calls can access only the account in their URL path. The calls whose body contains the id of a blob, a bucket
 //! or an account need an additional ownership check, which is also done here.
@@ -26,7 +26,7 @@ use bulkhead_service::{
 use bulkhead_transfer::{
     backup::ObjectLockCall,
     call::{Call, TransferFailure},
-    discard::RESTORE_FEED_CONSUMER,
+    copy_deletion::RESTORE_FEED_CONSUMER,
     ticket::{
         EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey,
     },
@@ -133,7 +133,7 @@ impl TransferService {
             if !grant.allows(&call) {
                 return Err(TicketError::NotGranted.into());
             }
-            if self.is_revoked(account, grant, &call).await? {
+            if self.is_ticket_revoked(account, grant, &call).await? {
                 return Err(TicketError::Revoked.into());
             }
             if !self.is_confined_to_account(account, &call).await? {
@@ -182,7 +182,12 @@ impl TransferService {
         })
     }
 
-    async fn is_revoked(&self, account: AccountId, grant: &TicketGrant, call: &Call) -> Result<bool, TransferError> {
+    async fn is_ticket_revoked(
+        &self,
+        account: AccountId,
+        grant: &TicketGrant,
+        call: &Call,
+    ) -> Result<bool, TransferError> {
         let TicketGrant::SendReplicas { job_number } = grant else { return Ok(false) };
         // A stale view is good enough for polls and chunk reads. Listing queued versions and updating their status need
         // a linearizable read, so that a revoked worker cannot do either through a lagging node.
@@ -282,7 +287,6 @@ fn blob_owner(view: &IndexView, blob: BlobId) -> Result<Option<AccountId>, Store
 
     // Fall back to the account in the sharing records, because a shared blob can outlive the bucket in which it was
     // first stored.
-    let shared_blob_owner =
-        keys::sharing::shared_blob(blob).get(view.reader())?.map(|shared_blob_owner| shared_blob_owner.account);
+    let shared_blob_owner = keys::sharing::shared_blob(blob).get(view.reader())?.map(|shared_blob| shared_blob.account);
     Ok(shared_blob_owner.or(keys::undo::ref_counts(blob).get(view.reader())?.map(|ref_counts| ref_counts.account)))
 }

@@ -8,7 +8,7 @@
 
 use super::{export::TransferPage, origins::ReusableBlobs};
 use bulkhead_cell_index::{
-    copy,
+    account_scan,
     feed::RowChange,
     format,
     keys::{self, buckets, parts, uploads},
@@ -37,8 +37,10 @@ pub fn new_blob_ids_max(transfer_page: &TransferPage) -> Result<usize, StoreErro
     for RowChange { family_index: family, key, value } in
         transfer_page.page.buckets.iter().flat_map(|bucket| &bucket.rows)
     {
-        let layout =
-            value.as_ref().map(|value| copy::row_layout(keys::family_by_index(*family)?, key, value)).transpose()?;
+        let layout = value
+            .as_ref()
+            .map(|value| account_scan::row_layout(keys::family_by_index(*family)?, key, value))
+            .transpose()?;
         count += layout.flatten().map_or(0, |layout| layout.blob_count());
     }
     Ok(count)
@@ -154,7 +156,7 @@ impl Translator<'_> {
 
                 self.translate_segments(&mut part.segments, origins, &mut replaced_blobs)?;
                 *value = format::encode(&part).into();
-            } else if copy::is_object_row(family, key)? {
+            } else if account_scan::is_object_row(family, key)? {
                 let mut object: Object = format::decode(value)?;
                 let origins = object.encryption.as_mut().map(|encryption| &mut encryption.origin_blob_ids);
                 match &mut object.layout {
@@ -171,7 +173,7 @@ impl Translator<'_> {
         Ok(())
     }
 
-    /// Translates an inline body. `origins` is `None` for an unencrypted record.
+    /// Assigns a local blob id to an inline body. `origins` is `None` if the object is not encrypted.
     fn translate_inline(
         &mut self,
         blob: &mut BlobId,
@@ -273,14 +275,14 @@ fn find_replaced_blobs(
             let Some(origins) = replaced_blobs.origins_by_upload.get_mut(parts::upload_key(&row.key)) else { continue };
             let part: Part = format::decode(&value)?;
             for Segment { blob, .. } in part.segments {
-                // If blobs can be shared, keep the entry, because another part of the upload may reference the same
-                // blob.
+                // If blobs can be shared, keep the blob's entry in the upload's origins, because another part of the
+                // upload may reference the same blob.
                 let upload_origin = if can_share_blobs { origins.get(&blob).copied() } else { origins.remove(&blob) };
                 replaced_blobs
                     .local_ids_by_origin
                     .insert(part.origin_blob_ids.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);
             }
-        } else if copy::is_object_row(family, &row.key)?
+        } else if account_scan::is_object_row(family, &row.key)?
             && let Object { layout: Layout::Segments(segments), encryption: Some(encryption), .. } =
                 format::decode(&value)?
         {

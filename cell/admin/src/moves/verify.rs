@@ -5,16 +5,16 @@
 
 use super::{TransferService, error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
+    account_scan,
     apply::checksum,
-    copy, format,
-    hasher::ChecksumHasher,
-    keys,
+    checksum_hasher::ChecksumHasher,
+    format, keys,
     record::{ChecksumKind, Layout, Object},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{PAGE_BYTES_MAX, VERIFY_BYTES_PER_CALL, VERIFY_ROWS_PER_CALL};
 use bulkhead_cell_ops::{
-    data_keys::secret_bypassing_policies,
+    data_keys::object_secret_for_internal_use,
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPosition},
@@ -33,8 +33,8 @@ struct VerifyPosition {
     bucket: String,
     /// The column family and key of the last row that was verified.
     after: Option<(u8, Bytes)>,
-    /// The number of verified bytes of the next row. `checksum` covers the verified bytes of the current part, or of
-    /// the object if it has no parts.
+    /// The number of verified bytes of the object in the next row. `checksum` covers the verified bytes of the current
+    /// part, or of the object if it has no parts.
     offset: u64,
     checksum: Option<Vec<u8>>,
 }
@@ -42,7 +42,7 @@ struct VerifyPosition {
 impl TransferService {
     /// Verifies the next batch of object versions. Returns the position at which to continue (`None` when finished),
     /// and the number of bytes read.
-    pub(super) async fn verify(
+    pub(super) async fn verify_next_versions(
         &self,
         account: AccountId,
         from: Option<Bytes>,
@@ -56,16 +56,23 @@ impl TransferService {
             let after = start.after.as_ref().map(|(family, key)| (*family, &key[..]));
             Ok(Some((
                 name,
-                copy::bucket_content_page(view.reader(), bucket.id, after, (VERIFY_ROWS_PER_CALL, PAGE_BYTES_MAX))?,
+                account_scan::bucket_content_page(
+                    view.reader(),
+                    bucket.id,
+                    after,
+                    (VERIFY_ROWS_PER_CALL, PAGE_BYTES_MAX),
+                )?,
             )))
         };
 
-        let (Some((bucket, (rows, is_end))), view) = self.query(read_next_rows).await? else { return Ok((None, 0)) };
+        let (Some((bucket, (rows, is_end))), view) = self.run_linearizable_read(read_next_rows).await? else {
+            return Ok((None, 0));
+        };
 
         let mut verified_bytes = 0;
         for row in rows {
             let family = keys::family_by_index(row.family_index)?;
-            if copy::is_object_row(family, &row.key)? {
+            if account_scan::is_object_row(family, &row.key)? {
                 let object: Object = format::decode(&row.value.unwrap_or_default())?;
                 let object_path = format!("{bucket}/{}", keys::parse_version_row(family, &row.key)?.1);
                 while position.offset < object.len {
@@ -109,7 +116,7 @@ impl TransferService {
         let mut secret = None;
         if let Some(encryption) = &object.encryption {
             let wrapped_key = view.account_key(account)?.ok_or(TransferError::UndecryptableChunks)?;
-            secret = secret_bypassing_policies(
+            secret = object_secret_for_internal_use(
                 view,
                 &self.node.keyring.unwrap_account_key(account, &wrapped_key).await?,
                 &encryption.key_kind,
@@ -169,7 +176,8 @@ impl TransferService {
 
         let mut body = view.inline_body(blob)?;
         if let Some((secret, encryption)) = secret.zip(object.encryption.as_ref()) {
-            let chunk = ChunkPosition::single(u32::try_from(object.len).or(Err(TransferError::UndecryptableChunks))?);
+            let chunk =
+                ChunkPosition::only_chunk(u32::try_from(object.len).or(Err(TransferError::UndecryptableChunks))?);
             let cipher = BlobCipher::new(secret, encryption.origin_blob_id(blob));
             body = cipher.decrypt(chunk, &(0..chunk.len), body).or(Err(TransferError::UndecryptableChunks))?;
         }

@@ -1,11 +1,12 @@
-//! Keeps version histories consistent in a lagging copy of an account. These functions have no side effects.
+//! Keeps version histories consistent in a lagging copy of an account, which receives the account's index rows in
+//! batches called pages. These functions have no side effects.
 //!
 //! A version moves to a different row when it becomes current or noncurrent. If pages simply contained the latest value
 //! of each row, a copy could receive a new current version long before the row that preserves its predecessor. A
 //! failover in between would lose a version that had already been copied.
 //!
-//! Each exported row therefore holds the version that the feed entry put there, with that version's latest metadata.
-//! Versions that have since been deleted are omitted.
+//! Each exported row therefore holds the version that the change feed's entry put there, with that version's latest
+//! metadata. Versions that have since been deleted are omitted.
 
 use bulkhead_cell_index::{
     feed::RowChange,
@@ -65,7 +66,7 @@ pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Re
             (VersionRowKind::Object(_), Some(_)) => &mut replaced_version_row,
             (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut promoted_version_row,
             (VersionRowKind::DeleteMarker(_), _) => &mut delete_marker_row,
-            (VersionRowKind::Object(_) | VersionRowKind::NullVersion, _) => continue,
+            (VersionRowKind::Object(_) | VersionRowKind::NullVersionPointer, _) => continue,
         };
         matching_row.get_or_insert(other);
     }

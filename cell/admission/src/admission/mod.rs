@@ -111,12 +111,12 @@ struct State {
     queue: FairQueue<Waiter>,
     concurrency_limit: ConcurrencyLimit,
     codel: CoDel,
-    /// The units held, in total and by account. Accounts that hold none are absent.
+    /// The units of the concurrency limit that are held, in total and by account. Accounts that hold none are absent.
     held_units: u64,
-    held_by_account: HashMap<AccountId, u64>,
+    held_units_by_account: HashMap<AccountId, u64>,
     top_accounts: TopAccounts,
-    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Computing a shuffle shard takes
-    /// a third of the time of an admission.
+    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Without it, computing the
+    /// shuffle shard would take a third of the time needed to admit a request.
     shuffle_shard_cache: HashMap<AccountId, [usize; QUEUES_PER_ACCOUNT]>,
     rejection_counts: [u64; 3],
     /// The number of requests rejected before they reached the gate, by the account limit that they exceeded.
@@ -137,7 +137,7 @@ impl State {
     fn acquire_units(&mut self, shared: &Arc<Shared>, queued_work: &QueuedWork) -> AdmissionPermit {
         let units = units_to_hold(queued_work.cost);
         self.held_units += units;
-        *self.held_by_account.entry(queued_work.account).or_default() += units;
+        *self.held_units_by_account.entry(queued_work.account).or_default() += units;
         // Do not count probe requests. The control plane treats this count as tenant load, and its own probes must not
         // make it close the cell to new accounts.
         self.admitted_count += u64::from(queued_work.account != AccountId::PROBE);
@@ -155,12 +155,13 @@ fn queueing_account(account: AccountId) -> AccountId {
     }
 }
 
-/// Returns the units of the limit that work of this cost holds.
+/// Returns the units of the concurrency limit that work of this cost holds.
 fn units_to_hold(cost: u64) -> u64 {
     Cost::from_units(cost).held_units()
 }
 
-/// Checks whether one more stage fits within the limit, given the units held in total and by its account.
+/// Checks whether one more stage fits within the concurrency limit, given the units held in total and by its account.
+/// One account may hold at most `ACCOUNT_SHARE_PERCENT` of the limit, which is called its share.
 ///
 /// `AccountShareExhausted` takes precedence over `Exhausted`. The queue can then skip an account that has used its
 /// share, instead of blocking on a request that could not start anyway.
@@ -175,7 +176,7 @@ fn check_capacity(limit: u64, total_held: u64, account_held: u64, cost: u64) -> 
     }
 }
 
-/// The units of the limit that a stage holds. Released on drop.
+/// The units of the concurrency limit that a request or stage holds. They are released on drop.
 #[derive(Debug)]
 pub struct AdmissionPermit {
     shared: Weak<Shared>,
@@ -219,10 +220,10 @@ impl Drop for AdmissionPermit {
 
         state.codel.record_completion(now);
         state.held_units -= self.units;
-        if let Some(units) = state.held_by_account.get_mut(&self.account) {
+        if let Some(units) = state.held_units_by_account.get_mut(&self.account) {
             *units -= self.units;
             if *units == 0 {
-                state.held_by_account.remove(&self.account);
+                state.held_units_by_account.remove(&self.account);
             }
         }
 
@@ -230,7 +231,7 @@ impl Drop for AdmissionPermit {
     }
 }
 
-/// The current load of a node.
+/// The current state and the counters of a node's admission gate.
 #[derive(Debug, Clone)]
 pub struct AdmissionLoad {
     pub enabled: bool,
@@ -254,7 +255,7 @@ impl AdmissionGate {
             concurrency_limit: ConcurrencyLimit::new(now),
             codel: CoDel::default(),
             held_units: 0,
-            held_by_account: HashMap::new(),
+            held_units_by_account: HashMap::new(),
             top_accounts: TopAccounts::new(now),
             shuffle_shard_cache: HashMap::new(),
             rejection_counts: [0; 3],
@@ -275,8 +276,8 @@ impl AdmissionGate {
         self.wait_for_admission(request).await
     }
 
-    /// Rejects a request that [`AdmissionGate::admit`] would reject immediately, without counting it. This is for
-    /// requests whose signature has not been verified yet.
+    /// Rejects a request that [`AdmissionGate::admit`] would reject immediately, without counting the rejection. This
+    /// is for requests whose signature has not been verified yet.
     ///
     /// # Errors
     /// Fails if the deadline has passed, or if the account's queues are full.
@@ -386,7 +387,8 @@ impl AdmissionGate {
         }
     }
 
-    /// Counts requests that were rejected before they reached the gate because their account was over `limit`.
+    /// Counts requests that were rejected before they reached the gate because their account exceeded the account limit
+    /// named `limit`.
     pub fn record_account_limit_rejections(&self, account: AccountId, limit: &'static str, requests: u64) {
         let now = self.0.clock.now();
         let mut state = self.0.state.lock();
@@ -400,7 +402,7 @@ impl AdmissionGate {
         self.0.failed.fetch_add(has_failed.into(), Ordering::Relaxed);
     }
 
-    /// Returns the used percentage of the limit, or 100 while any request is waiting.
+    /// Returns the percentage of the concurrency limit that is in use, or 100 while any request is waiting.
     pub fn utilisation_percent(&self) -> u64 {
         let now = self.0.clock.now();
         let state = self.0.state.lock();
@@ -512,8 +514,8 @@ impl Shared {
         }
 
         while let Some((queued_work, waiter)) = {
-            let State { queue, held_units, held_by_account, .. } = &mut *state;
-            let held_by = |account| held_by_account.get(&account).copied().unwrap_or(0);
+            let State { queue, held_units, held_units_by_account, .. } = &mut *state;
+            let held_by = |account| held_units_by_account.get(&account).copied().unwrap_or(0);
             queue.pop_next(|queued_work| {
                 check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost)
             })

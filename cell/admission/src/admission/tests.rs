@@ -30,7 +30,7 @@ fn new_request(gate: &AdmissionGate, account: u64, cost: u64) -> AdmissionReques
     }
 }
 
-/// Admits requests of one account until it may hold no more units, and returns their permits.
+/// Admits requests of one account until it holds its maximum share of the concurrency limit, and returns their permits.
 async fn exhaust_account_share(gate: &AdmissionGate, account: u64) -> Vec<AdmissionPermit> {
     let mut permits = Vec::new();
     while let Some(Ok(permit)) = gate.admit(new_request(gate, account, 4)).now_or_never() {
@@ -275,7 +275,7 @@ async fn request_holds_only_the_cost_of_its_current_stage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_request_is_not_sampled() {
+async fn latency_of_failed_request_is_not_sampled() {
     let gate = new_gate();
     for succeeded in [false, true] {
         let admitted_request =
@@ -330,14 +330,14 @@ async fn stall_without_completions_rejects_no_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
+async fn overload_keeps_waits_short_and_rejects_nothing_of_light_account() {
     let gate = new_gate();
     // The gate admits 64 requests at a time, for 50 ms each, which is 1,280 per second. Two busy accounts send 2,000
     // per second.
     let work_time = Duration::from_millis(50);
     let started_at = gate.now();
     let mut busy_requests = JoinSet::new();
-    let mut quiet_requests = JoinSet::new();
+    let mut light_account_requests = JoinSet::new();
 
     for millisecond in 0..5_000_u64 {
         for account in [1, 3] {
@@ -347,13 +347,13 @@ async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
         }
 
         if millisecond % 20 == 0 {
-            quiet_requests.spawn(run_request(&gate, 2, work_time));
+            light_account_requests.spawn(run_request(&gate, 2, work_time));
         }
         sleep(Duration::from_millis(1)).await;
     }
 
-    let quiet_results = quiet_requests.join_all().await;
-    assert!(quiet_results.iter().all(Result::is_ok), "{quiet_results:?}");
+    let light_account_results = light_account_requests.join_all().await;
+    assert!(light_account_results.iter().all(Result::is_ok), "{light_account_results:?}");
     let busy_results = busy_requests.join_all().await;
     let served_count = busy_results.iter().filter(|(_, result)| result.is_ok()).count();
     assert!(served_count >= 960 * 4, "{served_count} were served");
@@ -420,8 +420,8 @@ async fn single_account_on_slow_disk_is_not_rejected_and_blocks_no_others() {
     let slow_work_time = Duration::from_millis(300);
     run_clients(&gate, 1, 64, fast_work_time, gate.now() + Duration::from_secs(5)).await;
 
-    // The work is now ten times slower. The limit shrinks to its minimum, three requests execute at a time, and the
-    // last of the 64 clients waits for 6 s.
+    // The work is now ten times slower. The concurrency limit shrinks to its minimum, three requests execute at a time,
+    // and the last of the 64 clients waits for 6 s.
     let single_account_results = run_clients(&gate, 1, 64, slow_work_time, gate.now() + Duration::from_secs(30)).await;
     let rejected_count = single_account_results.iter().filter(|result| result.is_err()).count();
     assert_eq!(rejected_count, 0, "of {}", single_account_results.len());

@@ -45,8 +45,8 @@ pub fn detect_crash_and_reset_indicators(dir: &Path) -> io::Result<bool> {
     Ok(did_abort || was_oom_killed)
 }
 
-/// Saves the current count of out-of-memory kills. This process is alive, so all of those kills ended other processes,
-/// and they must not count as a crash if another process later kills this one.
+/// Saves the current count of out-of-memory kills. This process is alive, so all of those kills ended other processes.
+/// Saving the count keeps them from being taken for a crash if this process is later killed from outside.
 ///
 /// # Errors
 /// Fails if the file cannot be written.

@@ -38,7 +38,8 @@ pub struct CrashLog {
     #[serde(rename = "deaths")]
     pub crashes: Vec<Crash>,
     /// The shape hashes that are no longer suspected of causing crashes, because an operator lifted their quarantine or
-    /// they were executed without a crash. Each has the time of that event. Earlier crashes do not count against them.
+    /// a request with that hash was executed without a crash. Each has the time of that event. Earlier crashes do not
+    /// count against them.
     #[serde(rename = "lifted")]
     pub cleared_suspects: Vec<(u64, Timestamp)>,
 }
@@ -139,19 +140,21 @@ impl CrashLog {
         for (hash, tally) in &exact_tallies {
             let crashed_here_recently =
                 tally.nodes.contains(&node) && now < tally.last_crash_at.plus(LOCAL_QUARANTINE_DURATION);
-            let is_repeated = tally.crash_count >= REQUEST_CRASH_THRESHOLD;
-            if crashed_here_recently && (!is_repeated || tally.nodes.len() < CRASHED_NODES_FOR_ONE_AT_A_TIME) {
+            let was_in_multiple_crashes = tally.crash_count >= REQUEST_CRASH_THRESHOLD;
+            if crashed_here_recently
+                && (!was_in_multiple_crashes || tally.nodes.len() < CRASHED_NODES_FOR_ONE_AT_A_TIME)
+            {
                 quarantined
                     .insert(*hash, tally.to_quarantine(*hash, EnforcementScope::ThisNode, LOCAL_QUARANTINE_DURATION));
-            } else if is_repeated {
+            } else if was_in_multiple_crashes {
                 quarantined
                     .insert(*hash, tally.to_quarantine(*hash, EnforcementScope::OneAtATime, QUARANTINE_DURATION));
             }
         }
 
-        // A poison request may vary, for example in its key. If exactly one similarity hash is common to three or more
-        // of the remaining crashes, quarantine that hash. If several are, quarantine none, because one of them may be
-        // ordinary traffic.
+        // A poison request may vary between attempts, for example in its object key. If exactly one similarity hash is
+        // common to three or more of the remaining crashes, quarantine that hash. If several are, quarantine none,
+        // because one of them may be ordinary traffic.
         let has_repeated_exact_hash = |shape: &RequestShape| {
             exact_tallies.get(&shape.exact_hash).is_some_and(|tally| tally.crash_count >= REQUEST_CRASH_THRESHOLD)
         };
@@ -186,7 +189,8 @@ impl CrashTally {
     }
 }
 
-/// Returns the single request that was in flight at more crashes than any other, provided that there were at least two.
+/// Returns the single request that was in flight at more crashes than any other, provided that it was in flight at two
+/// or more.
 fn find_crash_cause(exact_tallies: &BTreeMap<u64, CrashTally>) -> Option<QuarantinedShape> {
     let max_crashes = exact_tallies
         .values()

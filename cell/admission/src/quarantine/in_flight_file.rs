@@ -2,11 +2,11 @@
 //! may have caused a crash. Each request's fingerprint ([`RequestShape`]) is written to a fixed-size entry of the file
 //! before the request executes, and is cleared afterwards.
 //!
-//! The file is not synced, because it must survive a process crash but not a machine crash. Recording and clearing each
-//! take one write of less than 100 bytes.
+//! The file is not synced, because it must survive a process crash but need not survive a machine crash. Recording and
+//! clearing each take one write of less than 100 bytes.
 //!
-//! An entry contains the sequence number (0 if the entry is free), the account, the exact hash, the similarity hash,
-//! the operation (32 bytes, padded with zeros), and a checksum of these fields.
+//! An entry contains the sequence number (0 if the entry is free), the account, the fingerprint's two hashes, the name
+//! of the S3 operation (32 bytes, padded with zeros), and a checksum of these fields.
 
 use super::shape::RequestShape;
 use bulkhead_cell_limits::TRACKED_REQUESTS_MAX;

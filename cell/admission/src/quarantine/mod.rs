@@ -47,8 +47,9 @@ struct Shared {
     /// State that outlives the process; `None` if its files cannot be used.
     persistent: Option<PersistentState>,
     crash_log: Mutex<CrashLog>,
-    /// A single permit, so that suspected requests with [`EnforcementScope::OneAtATime`] are executed one at a time.
-    suspect_permit: Arc<Semaphore>,
+    /// A semaphore with a single permit, so that suspected requests with [`EnforcementScope::OneAtATime`] are executed
+    /// one at a time.
+    suspect_semaphore: Arc<Semaphore>,
     /// The quarantined shapes by hash. Read for each request, and rarely changed.
     quarantined_shapes: ArcSwap<HashMap<u64, QuarantinedShape>>,
     /// The hashes of the shapes that were in flight at a crash. A shape stops being a suspect once it is executed
@@ -123,7 +124,8 @@ impl Quarantine {
             save_lock: Mutex::new(()),
         };
         let text = std::fs::read_to_string(persistent.crash_log_path()).unwrap_or_default();
-        // The saved log is only a hint. Without it, a poison request may crash this node once more.
+        // An unreadable crash log is ignored. The only consequence is that a poison request may crash this node once
+        // more.
         Self::new(Some(persistent), serde_json::from_str(&text).unwrap_or_default(), node, clock)
     }
 
@@ -133,13 +135,13 @@ impl Quarantine {
             clock,
             persistent,
             crash_log: Mutex::new(crash_log),
-            suspect_permit: Arc::new(Semaphore::new(1)),
+            suspect_semaphore: Arc::new(Semaphore::new(1)),
             quarantined_shapes: ArcSwap::default(),
             suspects: ArcSwap::default(),
         };
 
         let quarantine = Self(Arc::new(shared));
-        quarantine.update_quarantine();
+        quarantine.recompute_from_crash_log();
         quarantine
     }
 
@@ -172,7 +174,7 @@ impl Quarantine {
         {
             suspect_permit = match quarantined_shape.scope {
                 EnforcementScope::ThisNode | EnforcementScope::Cell => None,
-                EnforcementScope::OneAtATime => Arc::clone(&self.0.suspect_permit).try_acquire_owned().ok(),
+                EnforcementScope::OneAtATime => Arc::clone(&self.0.suspect_semaphore).try_acquire_owned().ok(),
             };
             if suspect_permit.is_none() {
                 return Err(quarantined_shape.clone());
@@ -195,15 +197,15 @@ impl Quarantine {
         self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall_time())
     }
 
-    /// Lifts the quarantine of a shape, immediately on this node and in the next round of reports on the others.
-    /// Returns whether the shape was quarantined.
+    /// Lifts the quarantine of a shape, immediately on this node, and on the other nodes at the next exchange of crash
+    /// logs. Returns whether the shape was quarantined.
     pub fn lift(&self, hash: u64) -> bool {
         let was_quarantined = self.quarantined_shapes().iter().any(|shape| shape.hash == hash);
         if was_quarantined {
             let now = self.0.clock.wall_time();
             self.0.crash_log.lock().clear_suspect(hash, now);
-            self.update_quarantine();
-            self.save();
+            self.recompute_from_crash_log();
+            self.save_crash_log();
         }
         was_quarantined
     }
@@ -221,8 +223,8 @@ impl Quarantine {
             crash_log.prune(now);
         }
 
-        self.update_quarantine();
-        self.save();
+        self.recompute_from_crash_log();
+        self.save_crash_log();
     }
 
     fn crash_log(&self) -> CrashLog {
@@ -231,18 +233,18 @@ impl Quarantine {
 
     fn merge(&self, other: CrashLog) {
         if self.0.crash_log.lock().merge(other, self.0.clock.wall_time()) {
-            self.update_quarantine();
-            self.save();
+            self.recompute_from_crash_log();
+            self.save_crash_log();
         }
     }
 
     /// Removes expired crashes.
     fn prune_crashes(&self, now: Timestamp) {
         self.0.crash_log.lock().prune(now);
-        self.update_quarantine();
+        self.recompute_from_crash_log();
     }
 
-    fn update_quarantine(&self) {
+    fn recompute_from_crash_log(&self) {
         let quarantined_shapes: HashMap<u64, QuarantinedShape> =
             self.quarantined_shapes().into_iter().map(|quarantined| (quarantined.hash, quarantined)).collect();
         self.0.suspects.store(Arc::new(self.0.crash_log.lock().suspects()));
@@ -264,8 +266,9 @@ impl Quarantine {
         }
     }
 
-    /// Saves the crash log. The file is not synced, because it must survive a process crash but not a machine crash.
-    fn save(&self) {
+    /// Saves the crash log. The file is not synced, because it must survive a process crash but need not survive a
+    /// machine crash.
+    fn save_crash_log(&self) {
         let Some(persistent) = &self.0.persistent else { return };
         let _save_guard = persistent.save_lock.lock();
         let text = serde_json::to_string(&self.crash_log())
@@ -364,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn harmless_execution_clears_suspect() {
+    fn execution_without_crash_clears_suspect() {
         let clock = Clock::manual(START);
         let dirs = [temp_dir(), temp_dir()];
         let first_node = open(&dirs[0], 1, &clock, false);
@@ -418,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn node_without_persistence_applies_crashes_of_other_nodes() {
+    fn node_without_persistence_acts_on_crashes_of_other_nodes() {
         let node = Quarantine::without_persistence(NodeId(1), Clock::manual(START));
         let crashes = [2, 3].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1)] });
         node.merge(CrashLog { crashes: crashes.to_vec(), cleared_suspects: Vec::new() });

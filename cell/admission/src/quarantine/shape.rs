@@ -117,7 +117,7 @@ mod tests {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let account = AccountId::new(AccountId::FIRST + account_number).expect("in range");
-        RequestShape::for_request(account, operation, &uri.parse().expect("a target"), &headers.collect())
+        RequestShape::for_request(account, operation, &uri.parse().expect("the URI is valid"), &headers.collect())
     }
 
     #[test]

@@ -49,8 +49,8 @@ pub struct QueuedWork {
 /// memory available for request bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// The first stage of a request that released its units because its client was slow. It is served like
-    /// `EarlyStage`, but is not charged, because its cost was charged when the request was admitted.
+    /// The first stage of a request that gave up its units of the concurrency limit because its client was slow. It is
+    /// served like `EarlyStage`, but is not charged, because its cost was charged when the request was admitted.
     PrepaidStage,
     /// One of the first stages of a request, or a retry of a request that may have been executed. It is served as soon
     /// as there is capacity, and its queue is charged the cost.
@@ -62,7 +62,7 @@ pub enum Priority {
 
 impl Priority {
     /// Whether a stage with this priority goes ahead of everything else in all queues.
-    fn is_early(self) -> bool {
+    fn is_prepaid_or_early(self) -> bool {
         matches!(self, Self::PrepaidStage | Self::EarlyStage)
     }
 
@@ -83,7 +83,7 @@ pub struct QueuePosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CapacityStatus {
     Available,
-    /// The account has used its share, so other accounts may go first.
+    /// The account has used its maximum share of the concurrency limit, so other accounts may go first.
     AccountShareExhausted,
     /// The whole concurrency limit is used up. If the request is next in line, no other request may overtake it.
     Exhausted,
@@ -108,7 +108,7 @@ struct Entry<T> {
 
 struct Queue<T> {
     entries: VecDeque<Entry<T>>,
-    /// The credit that the queue may still spend in this round, or its debt if negative. One unit is
+    /// The credit that the queue may still spend in this round, or its debt if negative. One cost unit is
     /// [`DEFAULT_SCHEDULING_WEIGHT`] credits.
     credit: i64,
     /// The last round for which this queue has received its credit.
@@ -149,8 +149,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Returns the credit that the queue will have in `round`. Each round adds one quantum, even while the queue is
-    /// empty, so debts are paid off over time. Credit is capped at one quantum.
+    /// Returns the credit that the queue will have in `round`. Each round adds [`CREDIT_PER_ROUND`], even while the
+    /// queue is empty, so debts are paid off over time. Credit never exceeds [`CREDIT_PER_ROUND`].
     fn credit_in_round(&self, round: u64) -> i64 {
         let rounds = i64::try_from(round - self.last_credited_round).unwrap_or(i64::MAX);
         match rounds {
@@ -304,10 +304,10 @@ impl<T> FairQueue<T> {
 
         let stage_increment = usize::from(work.priority != Priority::NewRequest);
         self.stage_count += stage_increment;
-        self.early_stage_count += usize::from(work.priority.is_early());
+        self.early_stage_count += usize::from(work.priority.is_prepaid_or_early());
 
         let account_queues = self.queues_by_account.entry(work.account).or_default();
-        let is_accounts_only_request = account_queues.is_empty();
+        let account_had_no_waiting_request = account_queues.is_empty();
         match account_queues.iter_mut().find(|(queue_index, _)| *queue_index == queue) {
             Some((_, count)) => *count += 1,
             None => account_queues.push((queue, 1)),
@@ -318,7 +318,7 @@ impl<T> FairQueue<T> {
             target_queue.credit = target_queue.credit_in_round(self.round);
             target_queue.last_credited_round = self.round;
             // Only an account with no other waiting request goes to the front of the round robin.
-            if is_accounts_only_request {
+            if account_had_no_waiting_request {
                 self.round_robin.push_front(queue)
             } else {
                 self.round_robin.push_back(queue)
@@ -343,7 +343,7 @@ impl<T> FairQueue<T> {
         let stage_decrement = usize::from(entry.work.priority != Priority::NewRequest);
         self.queues[queue].stage_count -= stage_decrement;
         self.stage_count -= stage_decrement;
-        self.early_stage_count -= usize::from(entry.work.priority.is_early());
+        self.early_stage_count -= usize::from(entry.work.priority.is_prepaid_or_early());
         self.len -= 1;
         if self.queues[queue].entries.is_empty() {
             self.round_robin.retain(|queue_index| *queue_index != queue);
@@ -431,7 +431,7 @@ impl<T> FairQueue<T> {
         }
 
         let early_stage_at_front = |queue: &usize| {
-            let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_early())?;
+            let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_prepaid_or_early())?;
             let capacity_status = check_capacity(&head.work);
             (capacity_status != CapacityStatus::AccountShareExhausted).then_some((
                 head.sequence,
@@ -453,7 +453,7 @@ impl<T> FairQueue<T> {
         let charged_queue = &mut self.queues[queue_index];
 
         // An early stage does not affect the alternation between later stages and new requests.
-        if !work.priority.is_early() {
+        if !work.priority.is_prepaid_or_early() {
             charged_queue.new_request_is_next = work.priority == Priority::LaterStage;
         }
 
@@ -464,8 +464,8 @@ impl<T> FairQueue<T> {
         self.take(queue_index, entry_index).map(|entry| (entry.work, entry.waiter))
     }
 
-    /// Advances the round counter, and gives each non-empty queue one quantum of credit per round. Credit never exceeds
-    /// one quantum.
+    /// Advances the round counter, and gives each non-empty queue its credit for those rounds. Credit never exceeds
+    /// [`CREDIT_PER_ROUND`].
     fn advance_rounds(&mut self, rounds: u64) {
         self.round += rounds;
         for queue in &self.round_robin {

@@ -1,7 +1,8 @@
 //! Tests of fair queueing. Each account uses a few of the queues (its *shuffle shard*). A queue receives credit in each
-//! round and goes into *debt* if a request costs more. A *stage* is a further step of a request that was already
-//! admitted. *Early* stages are served before everything else, and *later* stages alternate with new requests. A
-//! *prepaid* stage is served like an early stage, but was already charged when its request was admitted.
+//! round and goes into *debt* if a request costs more than its credit. A *stage* is a further step of a request that
+//! was already admitted. *Early* stages are served before everything else, and *later* stages alternate with new
+//! requests. A *prepaid* stage is served like an early stage, but its cost was already charged when its request was
+//! admitted.
 
 use super::*;
 use proptest::prelude::*;
@@ -96,7 +97,7 @@ fn quiet_account_does_not_wait_behind_backlog() {
 }
 
 #[test]
-fn account_at_its_share_is_skipped_but_exhausted_capacity_blocks_all() {
+fn exhausted_share_blocks_one_account_and_exhausted_capacity_blocks_all() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
     for account in [accounts[1], accounts[0]] {
@@ -245,7 +246,7 @@ fn prepaid_stage_is_not_charged_again() {
 }
 
 #[test]
-fn queued_stages_do_not_lock_out_new_requests() {
+fn stages_at_the_queue_limit_do_not_cause_new_requests_to_be_rejected() {
     let mut queue = FairQueue::default();
     let mut n = 0;
     while queue.stage_count < QUEUED_REQUESTS_MAX {
@@ -274,10 +275,10 @@ fn later_stages_go_first_and_alternate_with_new_requests() {
         assert!(matches!(queue.enqueue(new_request(1, 1), n), EnqueueResult::Queued(_)));
     }
 
-    let stage_id = |n: usize| 1_000 + n;
+    let stage_waiter_id = |n: usize| 1_000 + n;
     for n in 0..QUEUES_PER_ACCOUNT * 2 {
         assert!(matches!(
-            queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_request(1, 1) }, stage_id(n)),
+            queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_request(1, 1) }, stage_waiter_id(n)),
             EnqueueResult::Queued(_)
         ));
     }
@@ -288,14 +289,14 @@ fn later_stages_go_first_and_alternate_with_new_requests() {
     }
 
     assert_eq!(served.len(), QUEUES_PER_ACCOUNT * 22);
-    // The account's requests and stages were distributed over its queues in the same order, so their ids show which
-    // queue they are in. Within each queue, stages and new requests must alternate.
+    // The account's requests and stages were distributed over its queues in the same order, so the id with which each
+    // was enqueued shows which queue it is in. Within each queue, stages and new requests must alternate.
     let serve_position = |n: usize| served.iter().position(|waiter| *waiter == n).expect("every request was served");
     for queue_index in 0..QUEUES_PER_ACCOUNT {
         let positions = [
-            stage_id(queue_index),
+            stage_waiter_id(queue_index),
             queue_index,
-            stage_id(queue_index + QUEUES_PER_ACCOUNT),
+            stage_waiter_id(queue_index + QUEUES_PER_ACCOUNT),
             queue_index + QUEUES_PER_ACCOUNT,
         ]
         .map(serve_position);
@@ -422,7 +423,7 @@ proptest! {
     /// Accounts that always have requests waiting receive capacity in proportion to their weights, regardless of the
     /// costs and of how many queues they fill. Each account may deviate by one round's credit and one request per
     /// queue. A workload is an account's weight, the cost of each of its requests, and the number of requests that it
-    /// keeps waiting.
+    /// keeps waiting (`depth`). `turns` is the total number of requests that are served.
     #[test]
     fn backlogged_accounts_share_by_weight(
         workloads in prop::collection::vec((1_u32..=4, 1_u64..=40, 1_usize..=100), 2..=5),

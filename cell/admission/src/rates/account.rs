@@ -1,11 +1,11 @@
 //! The rate-limit state of one account on this node: token buckets, requests in flight, recent demand and loans. The
 //! nodes of a cell periodically exchange their demand (a *round*), and lend each other shares of the account's limits
-//! (*loans*). A *dimension* is one limited quantity, such as writes per second or bytes in. This module reads no clock;
-//! the caller passes the time.
+//! (*loans*). A *dimension* is one limited quantity, such as writes per second or uploaded bytes per second. This
+//! module reads no clock; the caller passes the time.
 
 use super::{
-    bucket::{Rate, TokenBucket},
     share::{DIMENSION_COUNT, LimitDimension, LoanLedger, PerDimension},
+    token_bucket::{Rate, TokenBucket},
 };
 use bulkhead_cell_limits::{BYTES_PER_DEMAND_UNIT, RETRY_AFTER_MAX};
 use bulkhead_model::EffectiveLimits;
@@ -27,8 +27,8 @@ pub struct AccountRates {
     pub limits_read_at: Instant,
     pub loan_ledger: LoanLedger,
     /// The token buckets by dimension. The bucket for concurrency is unused.
-    buckets: [TokenBucket; DIMENSION_COUNT],
-    in_flight: u32,
+    token_buckets: [TokenBucket; DIMENSION_COUNT],
+    in_flight_count: u32,
     /// Counts since the last round: requests received, bytes transferred, and the maximum number of concurrent
     /// requests.
     current_round_counts: [u64; DIMENSION_COUNT],
@@ -36,18 +36,22 @@ pub struct AccountRates {
     demand: PerDimension,
 }
 
-/// The minimum capacity of a bucket, which is one request. Bytes are admitted while any token is left, so byte buckets
-/// need no larger minimum.
+/// The minimum capacity of a token bucket, which is enough for one request. A request is admitted as long as its byte
+/// bucket is not empty, whatever its size, so those buckets need no larger minimum.
 const MIN_BUCKET_CAPACITY: u64 = 1;
 
 impl AccountRates {
     /// Creates the state of an account, with full token buckets.
     pub fn new(limits: EffectiveLimits, node_count: u32, now: Instant) -> Self {
         let ledger = LoanLedger::default();
-        let buckets = LimitDimension::ALL.map(|dimension| {
+        let token_buckets = LimitDimension::ALL.map(|dimension| {
             let share = ledger.share(dimension, node_count, now);
             TokenBucket::full(
-                Rate { cell_per_second: limits.get(dimension.limit_kind()), share, min_capacity: MIN_BUCKET_CAPACITY },
+                Rate {
+                    cell_tokens_per_second: limits.get(dimension.limit_kind()),
+                    share,
+                    min_capacity: MIN_BUCKET_CAPACITY,
+                },
                 now,
             )
         });
@@ -56,8 +60,8 @@ impl AccountRates {
             limits,
             limits_read_at: now,
             loan_ledger: ledger,
-            buckets,
-            in_flight: 0,
+            token_buckets,
+            in_flight_count: 0,
             current_round_counts: [0; DIMENSION_COUNT],
             demand: [0; DIMENSION_COUNT],
         }
@@ -76,7 +80,7 @@ impl AccountRates {
     ) -> Result<(), LimitExceeded> {
         self.current_round_counts[request_dimension.index()] += 1;
         let peak_concurrency = &mut self.current_round_counts[LimitDimension::ConcurrentRequests.index()];
-        *peak_concurrency = (*peak_concurrency).max(u64::from(self.in_flight) + 1);
+        *peak_concurrency = (*peak_concurrency).max(u64::from(self.in_flight_count) + 1);
         self.check_concurrency_and_bytes(request_dimension, node_count, now)?;
 
         let (bucket, rate) = self.refilled_bucket(request_dimension, node_count, now);
@@ -84,7 +88,7 @@ impl AccountRates {
             return Err(limit_exceeded(request_dimension, bucket.time_until_available(rate, 1)));
         }
 
-        self.in_flight += 1;
+        self.in_flight_count += 1;
         Ok(())
     }
 
@@ -125,9 +129,9 @@ impl AccountRates {
     ) -> Result<(), LimitExceeded> {
         let concurrency_limit = self.rate(LimitDimension::ConcurrentRequests, node_count, now);
         // Round up, so that the shares of three nodes add up to the whole limit.
-        let max_in_flight = (u64::from(concurrency_limit.share) * concurrency_limit.cell_per_second)
+        let max_in_flight = (u64::from(concurrency_limit.share) * concurrency_limit.cell_tokens_per_second)
             .div_ceil(u64::from(super::share::FULL_SHARE));
-        if u64::from(self.in_flight) >= max_in_flight.max(MIN_BUCKET_CAPACITY) {
+        if u64::from(self.in_flight_count) >= max_in_flight.max(MIN_BUCKET_CAPACITY) {
             return Err(LimitExceeded {
                 dimension: LimitDimension::ConcurrentRequests,
                 retry_after: Duration::from_secs(1),
@@ -151,34 +155,34 @@ impl AccountRates {
     pub fn admit_retry(&mut self, request_dimension: LimitDimension, node_count: u32, now: Instant) {
         self.current_round_counts[request_dimension.index()] += 1;
         self.refilled_bucket(request_dimension, node_count, now).0.charge(1);
-        self.in_flight += 1;
+        self.in_flight_count += 1;
     }
 
-    /// Charges the additional items of a batch as requests. A batch may be larger than the burst, so the account can go
-    /// into debt by one batch.
+    /// Charges each additional item of a batch request, such as a key of a multi-object delete, as a separate request.
+    /// A batch may be larger than the token bucket, so the account can go into debt by one batch.
     ///
     /// # Errors
     /// Fails if the account is already in debt for requests, unless this is a retry. Nothing is charged in that case.
     pub fn charge_batch_items(
         &mut self,
         request_dimension: LimitDimension,
-        items: u64,
+        item_count: u64,
         is_retry: bool,
         node_count: u32,
         now: Instant,
     ) -> Result<(), LimitExceeded> {
-        self.current_round_counts[request_dimension.index()] += items;
+        self.current_round_counts[request_dimension.index()] += item_count;
         let (bucket, rate) = self.refilled_bucket(request_dimension, node_count, now);
         if !is_retry && !bucket.try_take(0) {
             return Err(limit_exceeded(request_dimension, bucket.time_until_available(rate, 1)));
         }
-        bucket.charge(items);
+        bucket.charge(item_count);
         Ok(())
     }
 
     /// Stops counting a request as in flight.
     pub fn release_concurrency_slot(&mut self) {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.in_flight_count = self.in_flight_count.saturating_sub(1);
     }
 
     /// Charges `byte_count` transferred bytes, of which `prepaid_bytes` were already charged by
@@ -194,7 +198,7 @@ impl AccountRates {
         self.current_round_counts[byte_dimension.index()] += byte_count;
         let (bucket, rate) = self.refilled_bucket(byte_dimension, node_count, now);
         bucket.charge(byte_count.saturating_sub(prepaid_bytes));
-        rate.node_per_second()
+        rate.node_tokens_per_second()
     }
 
     /// Charges for a body before it arrives, so that uploads that start at the same time cannot all be admitted against
@@ -213,7 +217,8 @@ impl AccountRates {
         &self.demand
     }
 
-    /// Returns the demand that determines loans: that of the last round, or the count since then if it is higher.
+    /// Returns the demand that determines loans: the demand as of the last round, or the count in the current round if
+    /// that is higher.
     pub fn current_demand(&self) -> PerDimension {
         let mut current_demand = self.demand;
         for (demand, count) in current_demand.iter_mut().zip(self.current_round_counts) {
@@ -232,11 +237,11 @@ impl AccountRates {
     /// Ends a round that lasted `duration`. The new demand is the mean of the old demand and this round's.
     pub fn finish_round(&mut self, duration: Duration) {
         let milliseconds = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
-        let in_flight = u64::from(self.in_flight);
+        let in_flight_count = u64::from(self.in_flight_count);
         for dimension in LimitDimension::ALL {
             let count = std::mem::take(&mut self.current_round_counts[dimension.index()]);
             let round_demand = match dimension {
-                LimitDimension::ConcurrentRequests => count.max(in_flight),
+                LimitDimension::ConcurrentRequests => count.max(in_flight_count),
                 LimitDimension::BytesIn | LimitDimension::BytesOut => {
                     count.div_ceil(BYTES_PER_DEMAND_UNIT).saturating_mul(1_000) / milliseconds
                 }
@@ -258,12 +263,12 @@ impl AccountRates {
     pub fn is_idle(&self, node_count: u32, now: Instant) -> bool {
         let is_full = |dimension: LimitDimension| {
             let rate = self.rate(dimension, node_count, now);
-            let mut bucket = self.buckets[dimension.index()];
+            let mut bucket = self.token_buckets[dimension.index()];
             bucket.refill(rate, now);
             bucket.is_full(rate)
         };
 
-        self.in_flight == 0
+        self.in_flight_count == 0
             && self.demand == [0; DIMENSION_COUNT]
             && self.current_round_counts == [0; DIMENSION_COUNT]
             && self.loan_ledger.has_no_active_loans(now)
@@ -272,7 +277,11 @@ impl AccountRates {
 
     fn rate(&self, dimension: LimitDimension, node_count: u32, now: Instant) -> Rate {
         let share = self.loan_ledger.share(dimension, node_count, now);
-        Rate { cell_per_second: self.limits.get(dimension.limit_kind()), share, min_capacity: MIN_BUCKET_CAPACITY }
+        Rate {
+            cell_tokens_per_second: self.limits.get(dimension.limit_kind()),
+            share,
+            min_capacity: MIN_BUCKET_CAPACITY,
+        }
     }
 
     fn refilled_bucket(
@@ -282,7 +291,7 @@ impl AccountRates {
         now: Instant,
     ) -> (&mut TokenBucket, Rate) {
         let rate = self.rate(dimension, node_count, now);
-        let bucket = &mut self.buckets[dimension.index()];
+        let bucket = &mut self.token_buckets[dimension.index()];
         bucket.refill(rate, now);
         (bucket, rate)
     }

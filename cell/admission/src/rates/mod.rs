@@ -8,10 +8,10 @@
 //! HTTP or on where the limits are stored.
 
 mod account;
-mod bucket;
 pub mod exchange;
-mod pace;
 mod share;
+mod token_bucket;
+mod upload_pacer;
 
 pub use account::LimitExceeded;
 pub use share::LimitDimension;
@@ -23,7 +23,6 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{AccountId, EffectiveLimits, NodeId};
 use bulkhead_service::env::Clock;
-use pace::UploadPacer;
 use parking_lot::Mutex;
 use share::{DIMENSION_COUNT, FULL_SHARE, PerDimension};
 use std::{
@@ -35,6 +34,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
+use upload_pacer::UploadPacer;
 
 /// Reads an account's current limits.
 pub type LimitsSource = Arc<dyn Fn(AccountId) -> EffectiveLimits + Send + Sync>;
@@ -57,7 +57,7 @@ struct LimiterInner {
     started_at: Instant,
     /// Number of nodes in the cell.
     node_count: AtomicU32,
-    table: Mutex<AccountTable>,
+    account_table: Mutex<AccountTable>,
 }
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ impl RateLimiter {
             limits_source,
             started_at,
             node_count: AtomicU32::new(1),
-            table: Mutex::default(),
+            account_table: Mutex::default(),
         }))
     }
 
@@ -112,7 +112,7 @@ impl RateLimiter {
         request_dimension: LimitDimension,
     ) -> Result<(), LimitError> {
         // An account that is not in the table has sent no requests recently, so it cannot be over a limit.
-        if !self.0.table.lock().accounts.contains_key(&account) {
+        if !self.0.account_table.lock().accounts.contains_key(&account) {
             return Ok(());
         }
 
@@ -120,8 +120,8 @@ impl RateLimiter {
         self.ensure_account_loaded(account)?;
         let now = self.0.clock.now();
         let node_count = self.node_count();
-        let mut table = self.0.table.lock();
-        let Some(account_rates) = table.accounts.get_mut(&account) else { return Ok(()) };
+        let mut account_table = self.0.account_table.lock();
+        let Some(account_rates) = account_table.accounts.get_mut(&account) else { return Ok(()) };
         account_rates.check_before_authentication(request_dimension, node_count, now).map_err(LimitError::LimitExceeded)
     }
 
@@ -129,7 +129,7 @@ impl RateLimiter {
     /// determines how the nodes lend each other shares. Their signatures were not verified, so the caller counts them
     /// only after an authenticated request has been rejected too.
     pub fn count_early_rejections(&self, account: AccountId, request_dimension: LimitDimension, requests: u64) {
-        if let Some(account_rates) = self.0.table.lock().accounts.get_mut(&account) {
+        if let Some(account_rates) = self.0.account_table.lock().accounts.get_mut(&account) {
             account_rates.count_early_rejections(request_dimension, requests);
         }
     }
@@ -143,15 +143,15 @@ impl RateLimiter {
         &self,
         account: AccountId,
         request_dimension: LimitDimension,
-        items: u64,
+        item_count: u64,
         is_retry: bool,
     ) -> Result<(), LimitError> {
         let now = self.0.clock.now();
         let node_count = self.node_count();
-        let mut table = self.0.table.lock();
-        let account_rates = table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
+        let mut account_table = self.0.account_table.lock();
+        let account_rates = account_table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
         account_rates
-            .charge_batch_items(request_dimension, items, is_retry, node_count, now)
+            .charge_batch_items(request_dimension, item_count, is_retry, node_count, now)
             .map_err(LimitError::LimitExceeded)
     }
 
@@ -183,10 +183,10 @@ impl RateLimiter {
             self.ensure_account_loaded(account)?;
             let now = self.0.clock.now();
             let node_count = self.node_count();
-            let mut table = self.0.table.lock();
+            let mut account_table = self.0.account_table.lock();
 
             // Try again if `finish_demand_round` removed the account as idle after it was loaded.
-            let Some(account_rates) = table.accounts.get_mut(&account) else { continue };
+            let Some(account_rates) = account_table.accounts.get_mut(&account) else { continue };
             admit(account_rates, request_dimension, node_count, now).map_err(LimitError::LimitExceeded)?;
 
             let prepaid_bytes = if request_dimension == LimitDimension::Writes { body_len } else { 0 };
@@ -194,12 +194,12 @@ impl RateLimiter {
                 account_rates.prepay_upload_bytes(prepaid_bytes, node_count, now);
             }
 
-            let weight = account_rates.limits.weight;
+            let scheduling_weight = account_rates.limits.weight;
             let upload = Mutex::new(UploadState { prepaid_bytes, pacer: UploadPacer::new(now) });
             return Ok(Permit {
                 limiter: self.clone(),
                 account,
-                weight,
+                scheduling_weight,
                 upload,
                 is_concurrency_slot_released: AtomicBool::new(false),
             });
@@ -215,7 +215,7 @@ impl RateLimiter {
 
     /// Returns the number of accounts that are tracked.
     pub fn active_account_count(&self) -> usize {
-        self.0.table.lock().accounts.len()
+        self.0.account_table.lock().accounts.len()
     }
 
     fn node_count(&self) -> u32 {
@@ -227,8 +227,8 @@ impl RateLimiter {
         let now = self.0.clock.now();
         let mut is_new = false;
         {
-            let mut table = self.0.table.lock();
-            match table.accounts.get_mut(&account) {
+            let mut account_table = self.0.account_table.lock();
+            match account_table.accounts.get_mut(&account) {
                 Some(existing) if now < existing.limits_read_at + RATE_LIMITS_POLL_INTERVAL => return Ok(()),
                 // Update the timestamp now, so that concurrent requests keep using the cached limits while this request
                 // reloads them.
@@ -236,25 +236,25 @@ impl RateLimiter {
                 None => is_new = true,
             }
 
-            if is_new && table.accounts.len() >= ACCOUNTS_ACTIVE_MAX {
+            if is_new && account_table.accounts.len() >= ACCOUNTS_ACTIVE_MAX {
                 return Err(LimitError::TooManyAccounts);
             }
         }
 
         let limits = (self.0.limits_source)(account);
-        let mut table = self.0.table.lock();
-        self.insert_or_update_account(&mut table, account, limits, now);
+        let mut account_table = self.0.account_table.lock();
+        self.insert_or_update_account(&mut account_table, account, limits, now);
         Ok(())
     }
 
     fn insert_or_update_account<'t>(
         &self,
-        table: &'t mut AccountTable,
+        account_table: &'t mut AccountTable,
         account: AccountId,
         limits: EffectiveLimits,
         now: Instant,
     ) -> &'t mut AccountRates {
-        match table.accounts.entry(account) {
+        match account_table.accounts.entry(account) {
             Entry::Occupied(existing) => {
                 let existing = existing.into_mut();
                 existing.limits = limits;
@@ -264,9 +264,9 @@ impl RateLimiter {
             Entry::Vacant(vacant) => {
                 let node_count = self.node_count();
                 let account_rates = vacant.insert(AccountRates::new(limits, node_count, now));
-                // After a restart, this node does not know which of its earlier loans are still active. Record a loan
-                // of everything that it can lend to a dummy peer, so that it uses only its minimum share until those
-                // loans have expired.
+                // After a restart, this node does not know which of its earlier loans are still active. Record that it
+                // has lent as much as it can to a dummy peer, so that it uses only its minimum share until those loans
+                // have expired.
                 if node_count > 1 && now < self.0.started_at + LENT_RATE_RECLAIM_DELAY {
                     let full_shares = [FULL_SHARE; DIMENSION_COUNT];
                     account_rates.loan_ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
@@ -276,19 +276,20 @@ impl RateLimiter {
         }
     }
 
-    /// Ends a round. Returns the demand of the accounts closest to a limit, and forgets idle accounts.
+    /// Ends a round of the demand exchange. Returns the demand of the accounts that are closest to a limit, and forgets
+    /// idle accounts.
     fn finish_demand_round(&self) -> Vec<(AccountId, PerDimension)> {
         let now = self.0.clock.now();
         let node_count = self.node_count();
-        let mut table = self.0.table.lock();
-        let elapsed = table
+        let mut account_table = self.0.account_table.lock();
+        let elapsed = account_table
             .last_round_at
             .map_or(Duration::from_secs(1), |last_round_at| now.saturating_duration_since(last_round_at));
-        table.last_round_at = Some(now);
-        table.peer_demands.retain(|_, (reported_at, _)| now < *reported_at + LENT_RATE_RECLAIM_DELAY);
+        account_table.last_round_at = Some(now);
+        account_table.peer_demands.retain(|_, (reported_at, _)| now < *reported_at + LENT_RATE_RECLAIM_DELAY);
 
         let mut demands = Vec::new();
-        table.accounts.retain(|account, account_rates| {
+        account_table.accounts.retain(|account, account_rates| {
             account_rates.finish_round(elapsed);
             if *account_rates.demand() != [0; DIMENSION_COUNT] {
                 demands.push((
@@ -317,25 +318,25 @@ impl RateLimiter {
                 continue;
             }
 
-            let mut table = self.0.table.lock();
-            let desired_loan = compute_desired_loan(&table, *account, (peer, demand), node_count, now);
-            let Some(account_rates) = table.accounts.get_mut(account) else { continue };
+            let mut account_table = self.0.account_table.lock();
+            let desired_loan = compute_desired_loan(&account_table, *account, (peer, demand), node_count, now);
+            let Some(account_rates) = account_table.accounts.get_mut(account) else { continue };
             let lent_shares = account_rates.loan_ledger.lend(peer, desired_loan, node_count, now);
             if lent_shares != [0; DIMENSION_COUNT] {
                 loans.push((*account, lent_shares));
             }
         }
 
-        self.0.table.lock().peer_demands.insert(peer, (now, demands.into_iter().collect()));
+        self.0.account_table.lock().peer_demands.insert(peer, (now, demands.into_iter().collect()));
         loans
     }
 
     /// Records the loans that a peer granted in response to a request sent at `requested_at`.
     fn record_borrowed_shares(&self, peer: NodeId, loans: Vec<(AccountId, PerDimension)>, requested_at: Instant) {
-        let mut table = self.0.table.lock();
-        for (account, amounts) in loans {
-            if let Some(account_rates) = table.accounts.get_mut(&account) {
-                account_rates.loan_ledger.record_borrowed(peer, amounts, requested_at);
+        let mut account_table = self.0.account_table.lock();
+        for (account, borrowed_shares) in loans {
+            if let Some(account_rates) = account_table.accounts.get_mut(&account) {
+                account_rates.loan_ledger.record_borrowed(peer, borrowed_shares, requested_at);
             }
         }
     }
@@ -343,32 +344,32 @@ impl RateLimiter {
 
 /// Returns the shares that this node should lend a peer for one account, given all reported demand.
 fn compute_desired_loan(
-    table: &AccountTable,
+    account_table: &AccountTable,
     account: AccountId,
     (peer, demand): (NodeId, &PerDimension),
     node_count: u32,
     now: Instant,
 ) -> PerDimension {
-    let Some(account_rates) = table.accounts.get(&account) else { return [0; DIMENSION_COUNT] };
+    let Some(account_rates) = account_table.accounts.get(&account) else { return [0; DIMENSION_COUNT] };
     let own_demand = account_rates.current_demand();
-    let recent_reports = table
+    let recent_reports = account_table
         .peer_demands
         .iter()
         .filter(|(other, (reported_at, _))| **other != peer && now < *reported_at + LENT_RATE_RECLAIM_DELAY);
 
     let other_demands: Vec<PerDimension> =
         recent_reports.filter_map(|(_, (_, demands))| demands.get(&account).copied()).collect();
-    let mut amounts = [0; DIMENSION_COUNT];
+    let mut shares_to_lend = [0; DIMENSION_COUNT];
     for dimension in LimitDimension::ALL {
         let index = dimension.index();
         let demands: Vec<u32> =
             std::iter::once(demand[index]).chain(other_demands.iter().map(|other| other[index])).collect();
         let limit = account_rates.limits.get(dimension.limit_kind()) / demand_unit(dimension);
-        amounts[index] =
+        shares_to_lend[index] =
             share::compute_loans(node_count, own_demand[index], &demands, limit).first().copied().unwrap_or(0);
     }
 
-    amounts
+    shares_to_lend
 }
 
 /// Returns the account's highest ratio of demand to limit, in millionths. Accounts with the highest ratios are reported
@@ -381,7 +382,7 @@ fn max_demand_to_limit_ratio(account_rates: &AccountRates) -> u64 {
     LimitDimension::ALL.map(ratio).into_iter().max().unwrap_or_default()
 }
 
-/// Returns the amount of a limit that corresponds to one unit of demand.
+/// Returns the size of the unit in which demand is reported for a dimension: a number of bytes, or one request.
 fn demand_unit(dimension: LimitDimension) -> u64 {
     match dimension {
         LimitDimension::BytesIn | LimitDimension::BytesOut => BYTES_PER_DEMAND_UNIT,
@@ -397,7 +398,7 @@ fn demand_unit(dimension: LimitDimension) -> u64 {
 pub struct Permit {
     limiter: RateLimiter,
     account: AccountId,
-    weight: u64,
+    scheduling_weight: u64,
     upload: Mutex<UploadState>,
     is_concurrency_slot_released: AtomicBool,
 }
@@ -411,8 +412,8 @@ struct UploadState {
 
 impl Permit {
     /// The account's weight in the admission queue, relative to other accounts.
-    pub fn weight(&self) -> u64 {
-        self.weight
+    pub fn scheduling_weight(&self) -> u64 {
+        self.scheduling_weight
     }
 
     /// Charges received bytes. Returns how long to wait before reading more, so that a large body stays within the
@@ -422,7 +423,7 @@ impl Permit {
         let mut upload = self.upload.lock();
         let prepaid_bytes = bytes.min(upload.prepaid_bytes);
         upload.prepaid_bytes -= prepaid_bytes;
-        match self.charge(LimitDimension::BytesIn, bytes, prepaid_bytes) {
+        match self.charge_bytes(LimitDimension::BytesIn, bytes, prepaid_bytes) {
             Some(bytes_per_second) => upload.pacer.record_received(bytes, bytes_per_second, self.limiter.0.clock.now()),
             None => Duration::ZERO,
         }
@@ -432,7 +433,7 @@ impl Permit {
     /// separate limit.
     pub fn exclude_from_concurrency_limit(&self) {
         if !self.is_concurrency_slot_released.swap(true, Ordering::Relaxed)
-            && let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account)
+            && let Some(account_rates) = self.limiter.0.account_table.lock().accounts.get_mut(&self.account)
         {
             account_rates.release_concurrency_slot();
         }
@@ -440,15 +441,15 @@ impl Permit {
 
     /// Charges sent bytes.
     pub fn record_sent(&self, bytes: u64) {
-        self.charge(LimitDimension::BytesOut, bytes, 0);
+        self.charge_bytes(LimitDimension::BytesOut, bytes, 0);
     }
 
     /// Charges transferred bytes. Returns the number of bytes per second that the account may use on this node.
-    fn charge(&self, dimension: LimitDimension, bytes: u64, prepaid_bytes: u64) -> Option<u64> {
+    fn charge_bytes(&self, dimension: LimitDimension, bytes: u64, prepaid_bytes: u64) -> Option<u64> {
         let now = self.limiter.0.clock.now();
         let node_count = self.limiter.node_count();
-        let mut table = self.limiter.0.table.lock();
-        let account_rates = table.accounts.get_mut(&self.account)?;
+        let mut account_table = self.limiter.0.account_table.lock();
+        let account_rates = account_table.accounts.get_mut(&self.account)?;
         Some(account_rates.charge_bytes(dimension, bytes, prepaid_bytes, node_count, now))
     }
 }
@@ -458,7 +459,7 @@ impl Drop for Permit {
         let unused_prepaid_bytes = std::mem::take(&mut self.upload.get_mut().prepaid_bytes);
         let now = self.limiter.0.clock.now();
         let node_count = self.limiter.node_count();
-        if let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account) {
+        if let Some(account_rates) = self.limiter.0.account_table.lock().accounts.get_mut(&self.account) {
             if !*self.is_concurrency_slot_released.get_mut() {
                 account_rates.release_concurrency_slot();
             }

@@ -1,13 +1,12 @@
-//! A node's share of an account's limits. Each node starts with an equal share and lends some of it to nodes that
-//! receive more of the traffic.
+//! A node's share of an account's rate limits. Each node starts with an equal share. In periodic rounds, the nodes
+//! report their demand to each other and lend shares to the nodes that receive more of the traffic.
 //!
 //! The shares of all nodes never sum to more than the whole limit, even if messages are lost or late. A lender uses
 //! less from the moment it lends, and a loan ends at the borrower before it ends at the lender. A node that receives no
 //! responses keeps its equal share. This module reads no clock; the caller passes the time.
 //!
 //! - The lender's share is reduced from the time of the loan until `LENT_RATE_RECLAIM_DELAY` has passed.
-//! - The borrower's share is increased until `BORROWED_RATE_TTL` after it sent its request, which was before the
-//!   loan.
+//! - The borrower's share is increased until `BORROWED_RATE_TTL` after it sent its request, which was before the loan.
 
 use bulkhead_cell_limits::{
     BORROWED_RATE_TTL, LENT_RATE_RECLAIM_DELAY, LOANS_PER_PEER_MAX, RETAINED_RATE_SHARE_DIVISOR,
@@ -101,7 +100,8 @@ pub fn min_share(node_count: u32) -> Share {
     equal_share(node_count) / RETAINED_RATE_SHARE_DIVISOR
 }
 
-/// Returns the share that serves 1.5 times `demand`. The margin is needed because demand is reported one round late.
+/// Returns the share that is needed to serve 1.5 times `demand`. The margin is needed because demand is reported one
+/// round late.
 fn needed_share(demand: u32, limit: u64) -> u64 {
     u64::from(FULL_SHARE) * u64::from(demand) * 3 / limit.max(1).saturating_mul(2)
 }

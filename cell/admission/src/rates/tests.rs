@@ -21,9 +21,9 @@ impl TestCell {
         let limits = Arc::new(Mutex::new(limits));
         let new_limiter = |_| {
             let limits = Arc::clone(&limits);
-            let source =
+            let limits_source =
                 move |account_id| if account_id == account(1) { *limits.lock() } else { EffectiveLimits::default() };
-            let limiter = RateLimiter::new(Arc::new(source), Clock::system());
+            let limiter = RateLimiter::new(Arc::new(limits_source), Clock::system());
             limiter.0.node_count.store(node_count, Ordering::Relaxed);
             limiter
         };
@@ -47,15 +47,15 @@ impl TestCell {
         }
     }
 
-    /// Sends `per_second[node]` evenly spaced writes per second to each node, for `seconds` seconds. Returns how many
-    /// writes each node admitted.
-    async fn send_writes(&self, per_second: &[u64], seconds: u64) -> Vec<u64> {
+    /// Sends `writes_per_second[node]` evenly spaced writes per second to each node, for `seconds` seconds. Returns how
+    /// many writes each node admitted.
+    async fn send_writes(&self, writes_per_second: &[u64], seconds: u64) -> Vec<u64> {
         const STEPS_PER_SECOND: u64 = 50;
         let mut admitted = vec![0; self.nodes.len()];
         for step in 0..seconds * STEPS_PER_SECOND {
             for (node, limiter) in self.nodes.iter().enumerate() {
-                let request_count =
-                    per_second[node] * (step + 1) / STEPS_PER_SECOND - per_second[node] * step / STEPS_PER_SECOND;
+                let request_count = writes_per_second[node] * (step + 1) / STEPS_PER_SECOND
+                    - writes_per_second[node] * step / STEPS_PER_SECOND;
                 // Some requests are rejected early, before their signature is verified. Like the S3 front end, pass one
                 // in `EARLY_REJECTIONS_PER_SAMPLE` of them on to `admit` as a sample. If the sample is rejected there
                 // too, add the other early rejections to the demand.
@@ -110,7 +110,7 @@ async fn share_follows_traffic_and_resets_when_peers_stop_responding() {
     cell.send_writes(&[500, 0, 0], 5).await;
     let share = |cell: &TestCell| {
         let now = cell.nodes[0].0.clock.now();
-        let table = cell.nodes[0].0.table.lock();
+        let table = cell.nodes[0].0.account_table.lock();
         table.accounts[&account(1)].loan_ledger.share(LimitDimension::Writes, 3, now)
     };
 
@@ -137,7 +137,7 @@ async fn account_gets_its_limit_despite_busier_accounts_with_higher_limits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changed_limit_applies_within_one_refresh_interval() {
+async fn changed_limit_applies_within_one_poll_interval() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     cell.send_writes(&[500], 2).await;
     cell.limits.lock().write_requests = 200;
@@ -147,33 +147,33 @@ async fn changed_limit_applies_within_one_refresh_interval() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn early_rejection_applies_only_over_limit_and_takes_no_tokens() {
+async fn check_before_authentication_rejects_only_over_limit_and_takes_no_tokens() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     let node = &cell.nodes[0];
-    let early_rejections = |count: usize| {
+    let count_early_rejections = |count: usize| {
         (0..count).filter(|_| node.check_before_authentication(account(1), LimitDimension::Writes).is_err()).count()
     };
-    assert_eq!(early_rejections(1_000), 0, "an account without requests is not rejected");
+    assert_eq!(count_early_rejections(1_000), 0, "an account without requests is not rejected");
 
     let admitted = (0..1_000).take_while(|_| node.admit(account(1), LimitDimension::Writes, 0).is_ok()).count();
-    assert_eq!((admitted, early_rejections(1_000)), (50, 1_000));
+    assert_eq!((admitted, count_early_rejections(1_000)), (50, 1_000));
     tokio::time::advance(Duration::from_millis(20)).await;
-    assert_eq!(early_rejections(1_000), 0, "early checks do not consume the available token");
+    assert_eq!(count_early_rejections(1_000), 0, "checks before authentication do not consume the available token");
     assert!(node.admit(account(1), LimitDimension::Writes, 0).is_ok());
     cell.limits.lock().write_requests = 50_000;
     tokio::time::advance(RATE_LIMITS_POLL_INTERVAL).await;
-    assert_eq!(early_rejections(1), 0, "the limit was raised");
+    assert_eq!(count_early_rejections(1), 0, "the limit was raised");
 }
 
 #[tokio::test(start_paused = true)]
-async fn unverified_requests_do_not_move_shares_between_nodes() {
+async fn unauthenticated_requests_do_not_move_shares_between_nodes() {
     let cell = TestCell::new(3, fifty_writes_per_second()).await;
     let mut admitted = 0;
     for _ in 0..10 {
         while cell.nodes[0].admit(account(1), LimitDimension::Writes, 0).is_ok() {}
-        let unverified_rejections = (0..10_000)
+        let early_rejections = (0..10_000)
             .filter(|_| cell.nodes[0].check_before_authentication(account(1), LimitDimension::Writes).is_err());
-        assert_eq!(unverified_rejections.count(), 10_000, "the account is over its limit on this node");
+        assert_eq!(early_rejections.count(), 10_000, "the account is over its limit on this node");
         admitted += cell.send_writes(&[0, 12, 12], 1).await.into_iter().sum::<u64>();
     }
 

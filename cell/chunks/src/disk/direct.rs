@@ -43,11 +43,11 @@ impl StagingBuffer {
         // Map twice the size of a huge page, so that the mapping contains an aligned one. Only that part is ever
         // touched.
         let bytes = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
-        let start = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
-        if let Err(error) = bytes.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE_BYTES) {
+        let aligned_offset = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
+        if let Err(error) = bytes.advise_range(memmap2::Advice::HugePage, aligned_offset, HUGE_PAGE_BYTES) {
             tracing::debug!(%error, "the kernel has no huge pages: chunks are written from ordinary ones");
         }
-        Ok(Arc::new(Mutex::new(Self { bytes, aligned_offset: start })))
+        Ok(Arc::new(Mutex::new(Self { bytes, aligned_offset })))
     }
 
     fn aligned_bytes(&mut self) -> &mut [u8] {
@@ -55,10 +55,10 @@ impl StagingBuffer {
     }
 }
 
-/// A file's second descriptor, for direct reads and writes of whole pages.
+/// A descriptor for direct reads and writes of whole pages. It is opened in addition to the file's ordinary descriptor.
 pub struct DirectFile {
     file: File,
-    staging: Arc<Mutex<StagingBuffer>>,
+    staging_buffer: Arc<Mutex<StagingBuffer>>,
     /// Whether the file system has rejected a direct write.
     is_unsupported: AtomicBool,
 }
@@ -68,10 +68,14 @@ impl DirectFile {
     ///
     /// # Errors
     /// Fails if the file cannot be opened.
-    pub fn open(path: &Path, staging: &Arc<Mutex<StagingBuffer>>) -> io::Result<Option<Self>> {
+    pub fn open(path: &Path, staging_buffer: &Arc<Mutex<StagingBuffer>>) -> io::Result<Option<Self>> {
         let flags = i32::try_from(OFlags::DIRECT.bits()).expect("the O_DIRECT flag fits in an i32");
         match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
-            Ok(file) => Ok(Some(Self { file, staging: Arc::clone(staging), is_unsupported: AtomicBool::new(false) })),
+            Ok(file) => Ok(Some(Self {
+                file,
+                staging_buffer: Arc::clone(staging_buffer),
+                is_unsupported: AtomicBool::new(false),
+            })),
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(None),
             Err(error) => Err(error),
         }
@@ -89,8 +93,8 @@ impl DirectFile {
             return Ok(false);
         }
 
-        let mut staging = self.staging.lock();
-        let staging_bytes = staging.aligned_bytes();
+        let mut staging_buffer = self.staging_buffer.lock();
+        let staging_bytes = staging_buffer.aligned_bytes();
         let mut filled_len = 0;
         let mut position = offset;
         for buffer in buffers {
@@ -101,7 +105,7 @@ impl DirectFile {
                 filled_len += fitting_part.len();
                 rest = remainder;
                 if filled_len == staging_bytes.len() {
-                    if !self.write(staging_bytes, position, position == offset)? {
+                    if !self.write_aligned(staging_bytes, position, position == offset)? {
                         return Ok(false);
                     }
                     (filled_len, position) = (0, position + filled_len as u64);
@@ -109,7 +113,7 @@ impl DirectFile {
             }
         }
 
-        self.write(&staging_bytes[..filled_len], position, position == offset)
+        self.write_aligned(&staging_bytes[..filled_len], position, position == offset)
     }
 
     /// Reads `len` bytes at `offset`. Returns `None` if the caller must read through the page cache instead.
@@ -129,7 +133,7 @@ impl DirectFile {
 
     /// Writes all of `bytes` at `position`. Returns `false`, with nothing written, if `is_first_write` is set and the
     /// file system turns out not to support direct I/O.
-    fn write(&self, bytes: &[u8], position: u64, is_first_write: bool) -> io::Result<bool> {
+    fn write_aligned(&self, bytes: &[u8], position: u64, is_first_write: bool) -> io::Result<bool> {
         let mut written_len = 0;
         while written_len < bytes.len() {
             match rustix::io::pwrite(&self.file, &bytes[written_len..], position + written_len as u64) {

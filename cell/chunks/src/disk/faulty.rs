@@ -20,7 +20,7 @@ use std::{
 /// The size in bytes of a sector, which a crash keeps or loses as a unit.
 const SECTOR_BYTES: usize = 512;
 
-/// A scheduled fault. Each fault happens once.
+/// A scheduled fault. Each fault happens once. Its value, `n`, is the number of operations that run before it happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
     /// The `n`th write from now (0 is the next) writes part of its data and fails with EIO.
@@ -165,8 +165,8 @@ impl FaultyDisk {
         self.state.lock().faults.retain(|fault| !matches!(fault, DiskFault::SilentCorruption(_)));
     }
 
-    /// Returns whether a read failure or a power failure is still scheduled.
-    pub fn will_fail_a_read(&self) -> bool {
+    /// Returns whether a read error or a power failure, either of which can make a read fail, is still scheduled.
+    pub fn may_fail_a_read(&self) -> bool {
         self.state.lock().faults.iter().any(|fault| {
             matches!(fault, DiskFault::ReadError(_) | DiskFault::ReadNoMemory(_) | DiskFault::PowerLoss(_))
         })
@@ -198,9 +198,9 @@ impl FaultyDisk {
         self.state.lock().sync_count
     }
 
-    /// Fails if this handle predates a crash, or if a fault that applies to the current operation is due. For such a
-    /// fault, `countdown_and_error` returns the number of operations until it is due and the error that it causes.
-    /// Decrements that number for the applicable faults that are not due yet.
+    /// Fails if this handle predates a crash, or if a fault that applies to the current operation is due. For each
+    /// fault that applies, `countdown_and_error` must return the number of operations left until it is due and the
+    /// error that it causes. This function decrements the countdowns of those that are not due yet.
     fn check_faults(
         &self,
         countdown_and_error: impl Fn(&mut DiskFault) -> Option<(&mut u64, io::ErrorKind)>,
@@ -210,12 +210,12 @@ impl FaultyDisk {
             return Err(io::Error::other("the disk is gone"));
         }
 
-        let power_countdown = state
+        let power_loss_countdown = state
             .faults
             .iter_mut()
             .find_map(|fault| if let DiskFault::PowerLoss(countdown) = fault { Some(countdown) } else { None });
 
-        if let Some(countdown) = power_countdown {
+        if let Some(countdown) = power_loss_countdown {
             if *countdown == 0 {
                 state.faults.retain(|fault| !matches!(fault, DiskFault::PowerLoss(_)));
                 state.generation += 1;

@@ -1,8 +1,8 @@
 //! Simulates the timing and faults of a spinning disk with a known speed, for tests and fault injection.
 //!
 //! A single disk head serves accesses in the order of their arrival. An access costs a seek unless it starts where the
-//! previous one ended. A wait blocks the calling thread. In a simulation, it is instead recorded with the
-//! [`simulated_wait`] module and takes simulated time.
+//! previous one ended. A delay normally blocks the calling thread. If the whole process runs in simulated time, the
+//! delay is instead recorded with the [`simulated_wait`] module.
 
 use bulkhead_service::{Env, env::Clock, simulated_wait};
 use parking_lot::Mutex;

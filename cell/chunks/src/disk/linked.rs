@@ -1,5 +1,5 @@
 //! An additional disk of a node. Its extent files (append-only files of chunks) have random names. For each file, the
-//! chunk directory on the node's first disk has a symbolic link with the extent's real name.
+//! chunk directory on the node's first disk has a symbolic link that is named after the extent's id.
 //!
 //! The links make it possible to tell an unmounted disk from a new, empty one. A link is created before its file and
 //! removed after it. A file that has lost its link, because its disk was replaced or mounted elsewhere, gets a new one.
@@ -32,7 +32,7 @@ use std::{
 const LOCK_LINK_SUFFIX: &str = ".disk";
 const OWNER_MARKER_PREFIX: &str = "owner-";
 
-/// Maps the name of each link into one directory to the name of the file that it points to.
+/// The links that point into one directory. Maps the name of each link to the name of its target file.
 type LinkTargets = BTreeMap<String, String>;
 
 /// The symbolic links in the chunk directory of a node's first disk.
@@ -136,8 +136,8 @@ impl ExtentSymlinks {
         source.sync_directory().map(|()| failed_count)
     }
 
-    /// Rewrites an extent's header to make this node its owner. A file with neither a valid header nor a footer is left
-    /// unchanged, because it has no readable chunks.
+    /// Rewrites an extent's header to make this node its owner. A file with neither a valid header nor a valid footer
+    /// is left unchanged, because it has no readable chunks.
     fn set_owner_in_header(&self, file: &dyn DiskFile) -> io::Result<()> {
         let len = file.len()?;
         let header = match ExtentHeader::decode(&extent_contents::read(file, 0, PAGE_BYTES.min(len))?) {
@@ -190,9 +190,9 @@ impl LinkedDisk {
         self.link_targets.lock().get(name).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn link(&self, name: &str, file: &str) -> io::Result<()> {
-        symlink(self.dir.join(file), self.links.dir.join(name))?;
-        self.link_targets.lock().insert(name.to_owned(), file.to_owned());
+    fn create_link(&self, link_name: &str, target_name: &str) -> io::Result<()> {
+        symlink(self.dir.join(target_name), self.links.dir.join(link_name))?;
+        self.link_targets.lock().insert(link_name.to_owned(), target_name.to_owned());
         Ok(())
     }
 
@@ -207,7 +207,8 @@ impl LinkedDisk {
     }
 
     /// Creates the owner marker on the disk if it is missing. `files` names the disk's extent files. Fails if the disk
-    /// has such files but neither the marker nor a link to any of them, because they then belong to another node.
+    /// has such files but no marker, and this node has no link to any of them, because they then belong to another
+    /// node.
     fn ensure_owner_marker(&self, disk: &RealDisk, files: &BTreeSet<String>) -> io::Result<()> {
         let owner_marker = self.dir.join(self.links.owner_marker_name()?);
         if owner_marker.try_exists()? {
@@ -244,10 +245,11 @@ impl LinkedDisk {
         }
 
         for file in files {
-            let page = disk.open(&file).and_then(|extent_file| extent_contents::read(&*extent_file, 0, PAGE_BYTES));
-            match page.map(|page| ExtentHeader::decode(&page).map(|header| header.node)) {
+            let header_page =
+                disk.open(&file).and_then(|extent_file| extent_contents::read(&*extent_file, 0, PAGE_BYTES));
+            match header_page.map(|page| ExtentHeader::decode(&page).map(|header| header.node)) {
                 Ok(Ok(node)) if node == self.links.node => {
-                    self.link(&self.links.extent_id_allocator.next().to_string(), &file)?
+                    self.create_link(&self.links.extent_id_allocator.next().to_string(), &file)?
                 }
                 owner_result => {
                     tracing::warn!(dir = %self.dir.display(), file, owner = ?owner_result, "ignoring a file without a link")
@@ -262,8 +264,8 @@ impl LinkedDisk {
 impl Disk for LinkedDisk {
     fn attach(&self, create_if_missing: bool) -> io::Result<()> {
         let link_targets = self.links.take_or_scan_links_to(&self.dir)?;
-        // The disk has links but none of its files, so it is probably unmounted. Fail, because new files would be
-        // created on the file system below the mount point.
+        // Links point to the disk but none of their targets exist, so it is probably unmounted. Fail, because new files
+        // would be created on the file system that contains the mount point.
         if !create_if_missing && !link_targets.is_empty() && !self.has_lock_or_linked_file(&link_targets)? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted"));
         }
@@ -307,11 +309,11 @@ impl Disk for LinkedDisk {
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let disk = self.disk()?;
-        let file = format!("{:032x}", self.links.rng.u128());
+        let target_name = format!("{:032x}", self.links.rng.u128());
         disk.check_present()?;
-        self.link(name, &file)?;
+        self.create_link(name, &target_name)?;
         self.links.sync()?;
-        let result = disk.create(&file, len).and_then(|result| disk.sync_directory().map(|()| result));
+        let result = disk.create(&target_name, len).and_then(|result| disk.sync_directory().map(|()| result));
         result.or_else(|error| self.remove(name).and(Err(error)))
     }
 
@@ -324,14 +326,14 @@ impl Disk for LinkedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let file = self.target_file_name(from)?;
+        let target_name = self.target_file_name(from)?;
         if none_if_not_found(fs::rename(self.links.dir.join(from), self.links.dir.join(to)))?.is_none() {
-            self.link(to, &file)?;
+            self.create_link(to, &target_name)?;
         }
 
         let mut link_targets = self.link_targets.lock();
         link_targets.remove(from);
-        link_targets.insert(to.to_owned(), file);
+        link_targets.insert(to.to_owned(), target_name);
         drop(link_targets);
         self.links.sync()
     }

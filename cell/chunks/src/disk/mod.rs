@@ -51,7 +51,7 @@ pub trait Disk: Send + Sync {
         Ok(())
     }
 
-    /// Releases the directory. Afterwards, [`Disk::check_present`] reports whether it can be attached again.
+    /// Closes and unlocks the directory. Afterwards, [`Disk::check_present`] reports whether it can be attached again.
     fn detach(&self) {}
 
     /// Whether the file system was read-only when the disk was attached. Does not block.

@@ -107,8 +107,8 @@ impl Disk for RealDisk {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(!self.is_read_only()).open(self.dir.join(name))?;
-        // Do not open a descriptor for direct I/O. The only later write to an existing extent file is its footer, which
-        // goes through the page cache.
+        // Do not open a descriptor for direct I/O. Only one more write is ever made to an existing file of chunks. It
+        // adds the footer that lists them, and goes through the page cache.
         Ok(Arc::new(RealFile { file, direct_file: RwLock::default() }))
     }
 
@@ -143,8 +143,8 @@ impl Disk for RealDisk {
 
 struct RealFile {
     file: File,
-    /// The descriptor for direct I/O. It is closed when the file is truncated to its final length, so that a finished
-    /// (sealed) file uses only one descriptor.
+    /// The descriptor for direct I/O. `set_len` closes it, because a file is truncated when it is finished (sealed),
+    /// and a finished file should use only one descriptor.
     direct_file: RwLock<Option<DirectFile>>,
 }
 
@@ -264,12 +264,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(dir.path()).expect("the directory is not locked");
         let file = disk.create("a", 1 << 20).expect("created");
-        let segments: Vec<Vec<u8>> =
+        let buffer_contents: Vec<Vec<u8>> =
             (0..3_000_usize).map(|i| vec![u8::try_from(i % 251).expect("below 251"); i % 7]).collect();
-        let mut buffers: Vec<_> = segments.iter().map(|segment| IoSlice::new(segment)).collect();
+        let mut buffers: Vec<_> = buffer_contents.iter().map(|segment| IoSlice::new(segment)).collect();
         file.write_at(&mut buffers, 17).expect("written");
 
-        let expected = segments.concat();
+        let expected = buffer_contents.concat();
         let mut buffer = b"before".to_vec();
         disk.open("a").expect("there").read_at(&mut buffer, expected.len(), 17).expect("read");
         assert_eq!(&buffer[6..], expected);
@@ -339,7 +339,8 @@ mod tests {
         }
     }
 
-    /// Chunks are written with direct I/O and footers through the page cache. Both are read through the page cache.
+    /// The store writes chunks with direct I/O, and the footer of their file through the page cache. It reads both
+    /// through the page cache.
     #[test]
     fn direct_and_buffered_writes_to_one_file_are_both_readable() {
         const PAGE: usize = 4096;

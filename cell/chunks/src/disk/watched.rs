@@ -1,8 +1,8 @@
 //! Tracks the calls that are running on a disk, so that a hang is detected without accessing the disk. A disk whose
 //! calls make no progress counts as *stalled* after a short time, and as *hung* after a longer time.
 //!
-//! Time is counted in ticks (iterations) of the disk's monitor, so that pausing the process does not make its disks
-//! appear hung.
+//! Time is counted in ticks, the iterations of the task that monitors the disk, so that pausing the process does not
+//! make its disks appear hung.
 
 use super::{Disk, DiskFile};
 use bulkhead_cell_limits::{DISK_HUNG_TICKS, DISK_IO_CALL_TICKS_MAX, DISK_STALLED_TICKS};
@@ -82,7 +82,8 @@ impl WatchedDisk {
                 .is_some_and(|oldest_start_tick| state.tick - oldest_start_tick >= DISK_IO_CALL_TICKS_MAX)
     }
 
-    /// Rejects all later calls, including those on open files. Once the disk is idle, another store may open it.
+    /// Rejects all later calls, including those on open files. Once the running calls have finished, the underlying
+    /// disk may be opened again.
     pub fn close(&self) {
         self.state.lock().is_closed = true;
     }

@@ -1,7 +1,7 @@
 //! Bounds the memory used to reconstruct erasure-coded chunks for reads (invariant P4), and caches each result briefly.
 //!
-//! A download reads a chunk in several ranges (slices), but only a complete chunk can be verified against its checksum.
-//! Without the cache, each slice would decode the whole chunk again.
+//! A download reads a chunk in several byte ranges, but only a complete chunk can be verified against its checksum.
+//! Without the cache, the read of each range would decode the whole chunk again.
 
 use super::Stripe;
 use crate::ChunkId;
@@ -30,7 +30,7 @@ struct Entry {
     /// The lowest offset that was read, and the total length of all reads.
     lowest_read_offset: u32,
     read_bytes: u32,
-    chunk: Arc<OnceCell<Vec<Bytes>>>,
+    chunk_parts: Arc<OnceCell<Vec<Bytes>>>,
 }
 
 impl Default for ReconstructionCache {
@@ -49,24 +49,24 @@ impl ReconstructionCache {
     pub(super) fn find(&self, id: ChunkId, now: Instant) -> Option<Arc<OnceCell<Vec<Bytes>>>> {
         let mut recent = self.recent.lock();
         recent.retain(|entry| entry.expires_at > now);
-        recent.iter().find(|entry| entry.stripe.chunk_id == id).map(|entry| Arc::clone(&entry.chunk))
+        recent.iter().find(|entry| entry.stripe.chunk_id == id).map(|entry| Arc::clone(&entry.chunk_parts))
     }
 
     /// Returns the `OnceCell` in which all readers of this chunk share the result, and creates it if necessary.
     pub(super) fn get_or_insert(&self, stripe: Stripe, now: Instant) -> Arc<OnceCell<Vec<Bytes>>> {
         let mut recent = self.recent.lock();
         if let Some(entry) = recent.iter().find(|entry| entry.stripe.chunk_id == stripe.chunk_id) {
-            return Arc::clone(&entry.chunk);
+            return Arc::clone(&entry.chunk_parts);
         }
 
-        let chunk = Arc::new(OnceCell::new());
+        let chunk_parts = Arc::new(OnceCell::new());
         let expires_at = now + RECONSTRUCTED_CACHE_TTL;
         recent.push_back(Entry {
             stripe,
             expires_at,
             lowest_read_offset: stripe.chunk_len,
             read_bytes: 0,
-            chunk: Arc::clone(&chunk),
+            chunk_parts: Arc::clone(&chunk_parts),
         });
 
         while recent.len() > RECONSTRUCTED_CACHE_CHUNKS_MAX
@@ -75,11 +75,11 @@ impl ReconstructionCache {
             recent.pop_front();
         }
 
-        chunk
+        chunk_parts
     }
 
     /// Records a read, and evicts the chunk once everything from the lowest offset read to the end of the chunk has
-    /// been read. The bytes are counted because slices may be read out of order.
+    /// been read. The bytes are counted because the ranges may be read out of order.
     pub(super) fn record_read(&self, id: ChunkId, range: &Range<u32>) {
         let mut recent = self.recent.lock();
         let Some(position) = recent.iter().position(|entry| entry.stripe.chunk_id == id) else { return };

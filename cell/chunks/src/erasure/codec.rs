@@ -80,7 +80,8 @@ impl Stripe {
         is_valid.then(|| ShardBody { shard_number: number, chunk_crc, bytes: shard.data().slice(..body.len()) })
     }
 
-    /// Decodes the chunk and verifies it against its checksum. Returns its consecutive parts, without padding.
+    /// Decodes the chunk and verifies it against its checksum. Returns the chunk as consecutive parts, one for each
+    /// data shard, without padding.
     pub(super) fn decode_parts(self, bodies: &[ShardBody]) -> Result<Vec<Bytes>, DecodeError> {
         let (chunk_crc, _) = most_common_chunk_crc(bodies).ok_or(DecodeError::TooFewShards)?;
         let mut present_bodies: Vec<Option<&[u8]>> = vec![None; self.scheme.total_shards()];

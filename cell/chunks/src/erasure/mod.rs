@@ -52,7 +52,7 @@ pub trait ErasureLayoutSource: Send + Sync {
     /// Fails if the index cannot be read.
     fn local_layout(&self, id: ChunkId) -> Result<Option<ErasureLayout>, String>;
 
-    /// Returns the layout according to a linearizable read.
+    /// Returns the current layout, according to a linearizable read of the index.
     ///
     /// # Errors
     /// Fails if the index cannot be read or has no quorum.

@@ -1,6 +1,7 @@
-//! Reads a range of a chunk in a cell that uses erasure coding.
+//! Reads a range of a chunk in a cell that uses erasure coding. The *layout* of a chunk says whether it is stored as
+//! full copies, as shards or as both.
 //!
-//! A healthy read fetches only the data shards that cover the range, and decodes nothing. If one of them is missing,
+//! A read normally fetches only the data shards that cover the range, and decodes nothing. If one of them is missing,
 //! damaged or slow, the chunk is reconstructed.
 
 use super::{
@@ -8,7 +9,7 @@ use super::{
     codec::crc_of_parts,
     reconstruct::{read_shard_body, reconstruct_parts},
 };
-use crate::{ChunkId, ChunkRepairError, GetError, ReplicaReadError, pace::IoClass, replicate::ChunkStoreInner};
+use crate::{ChunkId, ChunkRepairError, GetError, ReplicaReadError, chunk_store::ChunkStoreInner, io_pacer::IoClass};
 use bulkhead_model::api::cell::Member;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -90,8 +91,8 @@ struct ShardRead<'a> {
     deadline: Instant,
 }
 
-/// The part of a read that one data shard serves.
-struct ShardPart {
+/// The byte range that a read needs from one data shard.
+struct ShardRange {
     shard_number: usize,
     member: Member,
     /// The byte range within the shard.
@@ -105,15 +106,17 @@ impl ShardRead<'_> {
             return Ok(vec![bytes]);
         }
 
-        let Some(parts) = self.plan_parts(self.store.env.clock.now()) else { return self.reconstruct(&[]).await };
-        let mut data_shard_read = pin!(self.read_parts(&parts));
+        let Some(shard_ranges) = self.plan_shard_ranges(self.store.env.clock.now()) else {
+            return self.reconstruct(&[]).await;
+        };
+        let mut data_shard_read = pin!(self.read_shard_ranges(&shard_ranges));
         match timeout(self.store.hedge_delay.get(), &mut data_shard_read).await {
             Ok(Ok(bytes)) => return Ok(bytes),
             Ok(Err(failed_shard)) => return self.reconstruct(&[failed_shard]).await,
             Err(_) => metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1),
         }
 
-        let slow_shards = self.record_slow_shards(&parts);
+        let slow_shards = self.record_slow_shards(&shard_ranges);
         let mut hedged_read = pin!(self.reconstruct(&slow_shards));
         tokio::select! {
             biased;
@@ -135,8 +138,8 @@ impl ShardRead<'_> {
         let shared_reconstruction = cached.filter(|_| !self.covers_entire_chunk())?;
         // Wait for a running reconstruction. The initializer fails immediately, so this never starts a new one.
         let completion = shared_reconstruction.get_or_try_init(|| ready(Err(())));
-        let chunk = timeout(self.store.hedge_delay.get(), completion).await.ok()?.ok()?;
-        Some(self.copy_range(chunk))
+        let chunk_parts = timeout(self.store.hedge_delay.get(), completion).await.ok()?.ok()?;
+        Some(self.copy_range(chunk_parts))
     }
 
     /// Returns whether the read covers the entire chunk. Such reads bypass the cache, because integrity checks use them
@@ -145,17 +148,17 @@ impl ShardRead<'_> {
         self.range == (0..self.stripe.chunk_len)
     }
 
-    /// Returns the data shards that cover the range. Returns `None` if the node of any of them is unknown or has
-    /// stopped responding.
-    fn plan_parts(&self, now: Instant) -> Option<Vec<ShardPart>> {
+    /// Returns the ranges of the data shards that the read needs. Returns `None` if the node of any of these shards is
+    /// unknown or has stopped responding.
+    fn plan_shard_ranges(&self, now: Instant) -> Option<Vec<ShardRange>> {
         let body_len = self.stripe.shard_body_len();
-        let part_for_shard = |shard_index: u32| {
-            let number = shard_index as usize;
-            let start = shard_index * body_len;
+        let range_for_shard = |data_shard_number: u32| {
+            let number = data_shard_number as usize;
+            let start = data_shard_number * body_len;
             let member = self.store.replica_nodes(self.stripe.shard_id(number)).pop()?;
             let range = self.range.start.saturating_sub(start)..body_len.min(self.range.end - start);
-            let is_suspect = self.store.peer_breakers.is_suspect(member.node, now);
-            (!is_suspect).then(|| ShardPart {
+            let is_suspect = self.store.circuit_breakers.is_suspect(member.node, now);
+            (!is_suspect).then(|| ShardRange {
                 shard_number: number,
                 member,
                 range,
@@ -163,69 +166,79 @@ impl ShardRead<'_> {
             })
         };
 
-        (self.range.start / body_len..self.range.end.div_ceil(body_len)).map(part_for_shard).collect()
+        (self.range.start / body_len..self.range.end.div_ceil(body_len)).map(range_for_shard).collect()
     }
 
     /// Returns the numbers of the shards that are still being read, and records a timeout in the circuit breakers of
-    /// their nodes. These reads are cancelled if the hedged read wins, so they would never time out, and every later
-    /// read would wait for a hung node again.
-    fn record_slow_shards(&self, parts: &[ShardPart]) -> Vec<usize> {
-        let slow_parts = parts.iter().filter(|part| !part.has_been_read.load(Relaxed));
-        for part in slow_parts.clone().filter(|part| part.member.node != self.store.node) {
-            self.store.peer_breakers.record_timeout(part.member.node, self.store.env.clock.now());
+    /// their nodes. These reads are cancelled if the reconstruction finishes first, so they would never time out, and
+    /// every later read would wait for a hung node again.
+    fn record_slow_shards(&self, shard_ranges: &[ShardRange]) -> Vec<usize> {
+        let slow_ranges = shard_ranges.iter().filter(|shard_range| !shard_range.has_been_read.load(Relaxed));
+        for shard_range in slow_ranges.clone().filter(|shard_range| shard_range.member.node != self.store.node) {
+            self.store.circuit_breakers.record_timeout(shard_range.member.node, self.store.env.clock.now());
         }
-        slow_parts.map(|part| part.shard_number).collect()
+        slow_ranges.map(|shard_range| shard_range.shard_number).collect()
     }
 
-    /// Reads the parts. The error value is the number of a shard that could not be read or may be wrong.
-    async fn read_parts(&self, parts: &[ShardPart]) -> Result<Vec<Bytes>, usize> {
+    /// Reads the ranges from their shards. The error value is the number of a shard that could not be read or may be
+    /// wrong.
+    async fn read_shard_ranges(&self, shard_ranges: &[ShardRange]) -> Result<Vec<Bytes>, usize> {
         let started_at = self.store.env.clock.now();
-        let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
-        let (part_bytes, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
+        let reads: Vec<_> = shard_ranges.iter().map(|shard_range| self.read_shard_range(shard_range)).collect();
+        let (buffers, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
         self.store.hedge_delay.record(self.store.env.clock.now().saturating_duration_since(started_at));
 
         // Verify a complete chunk against its checksum. Account moves and backups copy whole chunks without decrypting
         // them, so nothing else would detect wrong bytes.
-        if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&part_bytes)) {
+        if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&buffers)) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             tracing::error!(chunk = %self.stripe.chunk_id, "the data shards do not match the chunk's checksum");
             return Err(0);
         }
 
-        Ok(part_bytes)
+        Ok(buffers)
     }
 
-    async fn read_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), usize> {
-        let id = self.stripe.shard_id(part.shard_number);
-        let node = part.member.node;
+    async fn read_shard_range(&self, shard_range: &ShardRange) -> Result<(Bytes, Option<u32>), usize> {
+        let id = self.stripe.shard_id(shard_range.shard_number);
+        let node = shard_range.member.node;
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
-        let outcome = self.fetch_part(part).instrument(span).await;
-        part.has_been_read.store(outcome.is_ok(), Relaxed);
+        let outcome = self.fetch_shard_range(shard_range).instrument(span).await;
+        shard_range.has_been_read.store(outcome.is_ok(), Relaxed);
 
         outcome.map_err(|error| {
             if matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) {
                 self.store.report_missing(id, node);
             }
             tracing::debug!(chunk = %id, %node, %error, "a shard could not serve a read");
-            part.shard_number
+            shard_range.shard_number
         })
     }
 
-    /// Fetches one part from its node. Every read is verified by its record's id and block CRCs. If the whole shard is
-    /// read, it is also checked against its trailer, and the chunk's CRC from the trailer is returned too.
-    async fn fetch_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReplicaReadError> {
+    /// Fetches a range of one shard from its node. The chunk id and block CRCs that are stored with the shard are
+    /// always verified. If the whole shard is read, it is also checked against its trailer, and the chunk's CRC from
+    /// the trailer is returned too.
+    async fn fetch_shard_range(&self, shard_range: &ShardRange) -> Result<(Bytes, Option<u32>), ReplicaReadError> {
         let store = self.store;
         let stripe = self.stripe;
         let deadline = self.deadline;
-        if self.covers_entire_chunk() || part.range == (0..stripe.shard_body_len()) {
-            let body =
-                read_shard_body(store, stripe, part.shard_number, &part.member, IoClass::Foreground, deadline).await?;
-            return Ok((body.bytes.slice(..part.range.end as usize), Some(body.chunk_crc)));
+        if self.covers_entire_chunk() || shard_range.range == (0..stripe.shard_body_len()) {
+            let body = read_shard_body(
+                store,
+                stripe,
+                shard_range.shard_number,
+                &shard_range.member,
+                IoClass::Foreground,
+                deadline,
+            )
+            .await?;
+            return Ok((body.bytes.slice(..shard_range.range.end as usize), Some(body.chunk_crc)));
         }
 
-        let id = stripe.shard_id(part.shard_number);
-        let blocks = store.read_from(&part.member, id, part.range.clone(), IoClass::Foreground, deadline).await?;
-        let requested_bytes = blocks.slice_range(&part.range).map(|bytes| (bytes, None));
+        let id = stripe.shard_id(shard_range.shard_number);
+        let blocks =
+            store.read_from(&shard_range.member, id, shard_range.range.clone(), IoClass::Foreground, deadline).await?;
+        let requested_bytes = blocks.slice_range(&shard_range.range).map(|bytes| (bytes, None));
         requested_bytes.ok_or_else(|| ReplicaReadError::Protocol("bytes that were not requested".to_owned()))
     }
 
@@ -235,8 +248,8 @@ impl ShardRead<'_> {
         }
         let shared_reconstruction =
             self.store.reconstruction_cache.get_or_insert(self.stripe, self.store.env.clock.now());
-        let chunk = shared_reconstruction.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
-        Ok(vec![self.copy_range(chunk)])
+        let chunk_parts = shared_reconstruction.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
+        Ok(vec![self.copy_range(chunk_parts)])
     }
 
     async fn reconstruct_whole(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
@@ -244,8 +257,8 @@ impl ShardRead<'_> {
         let outcome =
             reconstruct_parts(self.store, self.stripe, shards_to_avoid, IoClass::Foreground, self.deadline).await;
         if let Err(ChunkRepairError::SourceUnavailable(_)) = &outcome {
-            // Report all shards that are not on this node. The repair job finds out which of them are really missing,
-            // and reports the chunk for as long as it is unreadable.
+            // Report every shard that is not on this node as missing. The repair job finds out which of them are really
+            // missing, and reports the chunk as unavailable for as long as it cannot be read.
             for shard in self
                 .stripe
                 .chunk_id
@@ -265,11 +278,11 @@ impl ShardRead<'_> {
 
     /// Copies the requested range out of a reconstructed chunk, so that a slow client does not keep the whole chunk in
     /// memory.
-    fn copy_range(&self, chunk: &[Bytes]) -> Bytes {
+    fn copy_range(&self, chunk_parts: &[Bytes]) -> Bytes {
         self.store.reconstruction_cache.record_read(self.stripe.chunk_id, &self.range);
         let mut bytes = Vec::with_capacity(self.range.len());
         let mut offset = 0;
-        for part in chunk {
+        for part in chunk_parts {
             let offset_in_part = |chunk_offset: u32| (chunk_offset as usize).saturating_sub(offset).min(part.len());
             bytes.extend_from_slice(&part[offset_in_part(self.range.start)..offset_in_part(self.range.end)]);
             offset += part.len();

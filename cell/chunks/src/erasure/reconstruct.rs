@@ -1,7 +1,8 @@
-//! Reconstructs a whole chunk from any sufficient set of its shards.
+//! Reconstructs a whole chunk from any sufficient set of its shards. A shard consists of a *body* (data or parity) and
+//! a *trailer* with the chunk's length and checksum.
 
 use super::codec::{ShardBody, Stripe, concat_parts, most_common_chunk_crc, shard_len};
-use crate::{ChunkRepairError, ReplicaReadError, pace::IoClass, replicate::ChunkStoreInner};
+use crate::{ChunkRepairError, ReplicaReadError, chunk_store::ChunkStoreInner, io_pacer::IoClass};
 use bulkhead_cell_limits::REBUILD_HEDGE_DELAY;
 use bulkhead_model::api::cell::Member;
 use bytes::Bytes;
@@ -13,8 +14,8 @@ use tokio::time::{Instant, sleep};
 struct ShardSource {
     shard_number: usize,
     member: Member,
-    /// Whether the topology assigns the shard to this node. False for the other nodes of the AZ, which may still have
-    /// the shard after the cell's membership has changed.
+    /// Whether the topology assigns the shard to this node. False for the other nodes in the assigned node's AZ, which
+    /// may still have the shard after the cell's membership has changed.
     is_assigned: bool,
 }
 
@@ -32,7 +33,7 @@ pub(crate) async fn reconstruct(
     reconstruct_parts(store, stripe, shards_to_avoid, class, deadline).await.map(|parts| concat_parts(&parts))
 }
 
-/// Like [`reconstruct`], but does not copy the parts of the chunk into one buffer.
+/// Like [`reconstruct`], but returns the chunk as one buffer per data shard instead of concatenating them.
 pub(super) async fn reconstruct_parts(
     store: &ChunkStoreInner,
     stripe: Stripe,
@@ -54,7 +55,7 @@ pub(super) async fn reconstruct_parts(
 
         let decode_result = store.env.tasks.run_blocking_work(move || stripe.decode_parts(&bodies)).await;
         let error = match decode_result.map_err(|error| ChunkRepairError::SourceUnavailable(error.to_string()))? {
-            Ok(chunk) => return Ok(chunk),
+            Ok(chunk_parts) => return Ok(chunk_parts),
             Err(error) => error,
         };
 
@@ -95,7 +96,7 @@ fn ranked_sources(store: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[us
     }
 
     let now = store.env.clock.now();
-    let is_suspect = |member: &Member| store.peer_breakers.is_suspect(member.node, now);
+    let is_suspect = |member: &Member| store.circuit_breakers.is_suspect(member.node, now);
     // Avoid the AZ of any node that has stopped responding, because the whole AZ may be down.
     let unresponsive_members: Vec<_> = topology.members().filter(|member| is_suspect(member)).collect();
     sources.sort_by_cached_key(|ShardSource { shard_number: number, member, is_assigned }| {
@@ -188,13 +189,13 @@ impl<'a> ShardCollector<'a> {
                 return Err(self.final_error(usable_count));
             }
 
-            let can_hedge = self.is_next_source_assigned_node();
+            let can_hedge = self.is_next_source_assigned();
             tokio::select! {
                 biased;
                 Some((source, outcome)) = self.running_reads.next() => self.record_result(&source, outcome),
                 () = sleep(hedge_delay), if can_hedge => {
                     // Request all remaining shards at once, because the next ones may be on the same slow node.
-                    while self.is_next_source_assigned_node() {
+                    while self.is_next_source_assigned() {
                         self.start_next_read();
                     }
                 }
@@ -202,7 +203,7 @@ impl<'a> ShardCollector<'a> {
         }
     }
 
-    fn is_next_source_assigned_node(&self) -> bool {
+    fn is_next_source_assigned(&self) -> bool {
         self.untried_sources.front().is_some_and(|source| source.is_assigned)
     }
 

@@ -1,14 +1,14 @@
-//! Tests of erasure-coded chunks on nine nodes, in simulated time. A tenth store that has no chunks makes the calls, so
-//! that every read crosses the fake network and can be observed.
+//! Tests of erasure-coded chunks on nine nodes, in simulated time. The tests make their calls on a tenth node that has
+//! no chunks, so that every read crosses the fake network and can be observed.
 
 use super::{ErasureCodeError, ErasureLayout, ErasureLayoutSource, encode};
 use crate::{
     ChunkId, ChunkRepairError, ChunkStore, CopyHealth, GetError, LocalStore, PutError, RepairRequest, ReplicaReadError,
     ReplicaWriteError, Topology,
     disk::FaultyDisk,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{Chunk, Payload, VerifiedBlocks},
-    remote::{LoopbackTransport, PeerTransport},
+    peer_transport::{LoopbackTransport, PeerTransport},
     tests::{account, chunk, chunk_data, chunk_id, config, deadline, new_disk},
 };
 use async_trait::async_trait;
@@ -28,15 +28,16 @@ const CHUNK_LEN: u32 = 5 * SHARD_BODY_LEN - 2;
 const SHARDS_AND_COPIES: ErasureLayout = ErasureLayout { scheme: SCHEME, chunk_len: CHUNK_LEN, has_full_copies: true };
 const SHARDS_ONLY: ErasureLayout = ErasureLayout { has_full_copies: false, ..SHARDS_AND_COPIES };
 
-/// A fake network and a fake index.
+/// A fake network that records reads and can make nodes hang, and a fake index that reports how the test chunk is
+/// stored.
 #[derive(Default)]
 struct FakeNetworkAndIndex {
     transport: LoopbackTransport,
     hung_nodes: Mutex<Vec<NodeId>>,
-    reads: Mutex<Vec<ChunkId>>,
+    read_chunk_ids: Mutex<Vec<ChunkId>>,
     local_layout: Mutex<Option<ErasureLayout>>,
     /// The layout that a linearizable read returns. `None` while there is no quorum.
-    up_to_date_layout: Mutex<Option<ErasureLayout>>,
+    linearizable_layout: Mutex<Option<ErasureLayout>>,
 }
 
 #[async_trait]
@@ -68,7 +69,7 @@ impl PeerTransport for FakeNetworkAndIndex {
         class: IoClass,
         deadline: Instant,
     ) -> Result<VerifiedBlocks, ReplicaReadError> {
-        self.reads.lock().push(id);
+        self.read_chunk_ids.lock().push(id);
         let is_hung = self.hung_nodes.lock().contains(&peer.node);
         if is_hung { pending().await } else { self.transport.get(peer, id, range, class, deadline).await }
     }
@@ -100,7 +101,7 @@ impl ErasureLayoutSource for FakeNetworkAndIndex {
     }
 
     async fn linearizable_layout(&self, _id: ChunkId, _deadline: Instant) -> Result<Option<ErasureLayout>, String> {
-        self.up_to_date_layout.lock().map(Some).ok_or_else(|| "no quorum".to_owned())
+        self.linearizable_layout.lock().map(Some).ok_or_else(|| "no quorum".to_owned())
     }
 }
 
@@ -136,7 +137,7 @@ impl TestCell {
             nodes.insert(NodeId(node), (local_store, disk));
             members.push(Member {
                 node: NodeId(node),
-                az: az.parse().expect("a label"),
+                az: az.parse().expect("a valid name"),
                 peer_address: ([127, 0, 0, 1], 1).into(),
             });
         }
@@ -153,12 +154,12 @@ impl TestCell {
 
         cell.erasure_code(CHUNK_LEN).await.expect("coded");
         *cell.network_and_index.local_layout.lock() = Some(layout);
-        *cell.network_and_index.up_to_date_layout.lock() = Some(layout);
+        *cell.network_and_index.linearizable_layout.lock() = Some(layout);
         if !layout.has_full_copies {
             cell.free_on_all_nodes([chunk_id(1)]);
         }
 
-        cell.take_reads();
+        cell.take_read_chunk_ids();
         cell
     }
 
@@ -177,15 +178,15 @@ impl TestCell {
         }
     }
 
-    /// Stores shard `number` on the node to which shard `host_shard_number` is assigned.
-    async fn store_shard_on_node_of(&self, number: usize, host_shard_number: usize) {
+    /// Stores shard `number` on the node to which shard `other_shard_number` is assigned.
+    async fn store_shard_on_node_of(&self, number: usize, other_shard_number: usize) {
         let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(1, CHUNK_LEN)).remove(number));
         let record = Chunk { id: shard(number), account: account(), payload };
-        self.store_for_shard(host_shard_number).put(record, deadline()).await.expect("stored");
+        self.store_for_shard(other_shard_number).put(record, deadline()).await.expect("stored");
     }
 
-    fn take_reads(&self) -> Vec<ChunkId> {
-        take(&mut *self.network_and_index.reads.lock())
+    fn take_read_chunk_ids(&self) -> Vec<ChunkId> {
+        take(&mut *self.network_and_index.read_chunk_ids.lock())
     }
 
     async fn erasure_code(&self, len: u32) -> Result<(), ErasureCodeError> {
@@ -222,7 +223,7 @@ async fn healthy_read_fetches_only_shards_in_its_range() {
         (CHUNK_LEN - 1..CHUNK_LEN, 4..5),
     ] {
         cell.read(range).await.expect("read");
-        assert_eq!(cell.take_reads(), numbers.map(shard).collect::<Vec<_>>());
+        assert_eq!(cell.take_read_chunk_ids(), numbers.map(shard).collect::<Vec<_>>());
     }
     assert!(
         matches!(cell.read(1..CHUNK_LEN + 1).await, Err(GetError::InvalidRange { len: CHUNK_LEN, .. })),
@@ -246,31 +247,31 @@ async fn any_four_lost_shards_are_reconstructed_and_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slices_of_a_download_share_one_reconstruction() {
+async fn range_reads_of_one_chunk_share_one_reconstruction() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     cell.free_on_all_nodes([shard(0)]);
     assert_eq!(tokio::join!(cell.read(0..10), cell.read(10..20)), (Ok(()), Ok(())));
     cell.read(20..CHUNK_LEN).await.expect("read");
-    assert_eq!(cell.take_reads().into_iter().filter(|read| *read != shard(0)).count(), SCHEME.data_shards());
+    assert_eq!(cell.take_read_chunk_ids().into_iter().filter(|read| *read != shard(0)).count(), SCHEME.data_shards());
     assert_eq!(cell.store.repair_queue().list()[0].chunk_id, shard(0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn reconstruction_is_cached_until_all_slices_are_read_in_any_order() {
+async fn reconstruction_is_cached_until_all_ranges_are_read_in_any_order() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     cell.free_on_all_nodes([shard(0)]);
     cell.read(0..10).await.expect("read");
-    cell.take_reads();
+    cell.take_read_chunk_ids();
     for (range, expected_reads) in
         [(SHARD_BODY_LEN + 1..CHUNK_LEN, 0), (10..SHARD_BODY_LEN + 1, 0), (CHUNK_LEN - 1..CHUNK_LEN, 1)]
     {
         cell.read(range).await.expect("read");
-        assert_eq!(cell.take_reads().len(), expected_reads);
+        assert_eq!(cell.take_read_chunk_ids().len(), expected_reads);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn slice_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
+async fn range_read_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
     for (delay, succeeds, expected_reads) in
         [(READ_HEDGE_DELAY / 2, true, 0), (READ_HEDGE_DELAY / 2, false, 1), (READ_HEDGE_DELAY * 2, true, 1)]
     {
@@ -282,7 +283,7 @@ async fn slice_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
             succeeds.then(|| vec![chunk_data(1, CHUNK_LEN)]).ok_or(())
         });
         assert_eq!(tokio::join!(reconstruction, cell.read(0..10)).1, Ok(()));
-        assert_eq!(cell.take_reads().len(), expected_reads);
+        assert_eq!(cell.take_read_chunk_ids().len(), expected_reads);
     }
 }
 
@@ -381,7 +382,7 @@ async fn node_with_stale_index_still_reads_an_erasure_coded_chunk() {
     let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
     assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
     assert!(!cell.store.repair_queue().is_lost(chunk_id(1)) && !cell.nodes[&target.node].0.has_chunk(chunk_id(1)));
-    *cell.network_and_index.up_to_date_layout.lock() = None;
+    *cell.network_and_index.linearizable_layout.lock() = None;
     assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
 }
 
@@ -428,7 +429,7 @@ async fn encoding_succeeds_only_if_every_shard_is_intact_on_disk() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
     assert_eq!(cell.erasure_code(64 << 10).await, Err(ErasureCodeError::ChunkLongerThanDeclared { len: 64 << 10 }));
     let (local_store, disk) = &cell.nodes[&cell.node_for_shard(8)];
-    let location = local_store.first_disk().components.index.get(shard(8)).expect("stored");
+    let location = local_store.first_disk().components.chunk_index.get(shard(8)).expect("stored");
     disk.flip_bit_on_medium_only(&location.extent_id.to_string(), (location.offset() as usize + 1_000) * 8);
     assert!(matches!(
         cell.erasure_code(CHUNK_LEN).await,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     ChunkId, ChunkRepairError, ChunkStore, CopyHealth, LocalStore, PutError, RepairRequest, ReplicaReadError,
-    ReplicaWriteError, pace::IoClass, payload::Chunk,
+    ReplicaWriteError, io_pacer::IoClass, payload::Chunk,
 };
 use bulkhead_model::{AccountId, api::cell::Member, erasure::ErasureScheme};
 use bytes::Bytes;
@@ -45,8 +45,9 @@ impl ChunkStore {
         deadline: Instant,
     ) -> Result<(), ErasureCodeError> {
         let (source, copy) = self.find_copy(request, None, class, deadline).await?;
-        // Check that the chunk is no longer than `request.chunk_len`, by trying to read one more byte. The first read
-        // cannot show this if it ends on a block boundary.
+        // Check that the chunk is no longer than `request.chunk_len`, by trying to read one more byte. Reads return
+        // whole 64 KiB blocks, so the read above reveals a longer chunk only if `request.chunk_len` is not on a block
+        // boundary.
         match self
             .inner
             .read_from(&source, request.chunk_id, request.chunk_len..request.chunk_len + 1, IoClass::Urgent, deadline)
@@ -82,7 +83,7 @@ impl ChunkStore {
     ) -> Result<Vec<Result<(), ReplicaWriteError>>, ChunkRepairError> {
         let request = RepairRequest { chunk_id: request.chunk_id.whole_chunk_id(), ..request };
         let read_result = self.read_for_rebuild(request, scheme, shard_numbers, class, deadline).await;
-        let chunk = self.record_found_or_lost(request, read_result)?;
+        let chunk = self.record_available_or_lost(request, read_result)?;
         let shards = self.encode_shards(request, scheme, chunk).await.map_err(ChunkRepairError::SourceUnavailable)?;
         let writes: Vec<_> =
             shard_numbers.iter().map(|number| self.store_shard(&shards[*number], class, deadline)).collect();
@@ -102,7 +103,7 @@ impl ChunkStore {
         deadline: Instant,
     ) -> Result<(), PutError> {
         let not_stored_error =
-            |reason| PutError::NotEnoughReplicas { durable: 0, needed: crate::replicate::WRITE_QUORUM, reason };
+            |reason| PutError::NotEnoughReplicas { durable: 0, needed: crate::chunk_store::WRITE_QUORUM, reason };
         let Some(layout) = self.inner.linearizable_layout(id, deadline).await.map_err(not_stored_error)? else {
             return self.put(id, account, data, deadline).await;
         };
@@ -201,7 +202,7 @@ impl ChunkStore {
     }
 
     /// Stores a shard and verifies it by reading it back from disk. The bytes need not be compared, because a node
-    /// rejects a put if it already has that id with other CRCs.
+    /// rejects a put if it already has a shard with the same id and different CRCs.
     async fn store_and_read_back(
         &self,
         shard: &Chunk,
@@ -229,7 +230,7 @@ impl LocalStore {
         deadline: Instant,
     ) -> Result<(), ReplicaReadError> {
         let disk = self.disk_of(id).ok_or(ReplicaReadError::Missing)?;
-        let len = disk.components.index.get(id).ok_or(ReplicaReadError::Missing)?.len;
+        let len = disk.components.chunk_index.get(id).ok_or(ReplicaReadError::Missing)?.len;
         let _permit = timeout_at(deadline, disk.pacer().acquire(class, len.into()))
             .await
             .map_err(|_| ReplicaReadError::DeadlineExceeded)?;

@@ -1,5 +1,6 @@
-//! Encodes and decodes the header page and the footer of an extent (an append-only file of chunks). The footer is
-//! written when the extent is sealed. It consists of one entry per record, followed by a trailer page.
+//! Encodes and decodes the header page and the footer of an extent (an append-only file with one record per chunk). The
+//! footer is written when the extent is sealed. It consists of one entry per record, followed by a trailer page. The
+//! *nonce* is a random number that identifies the extent's own records.
 
 use super::{
     FORMAT_VERSION, FormatError, HEADER_BYTES, PAGE_BYTES, RecordHeader, record_bytes, round_up_to_page, u32_at,
@@ -58,7 +59,8 @@ impl ExtentHeader {
 }
 
 /// The footer's entry for one record of a sealed extent. Its 44 bytes hold the blob id, the chunk's position in the
-/// blob, the payload length, the account, the record's offset, and the CRC of the record's table of block CRCs.
+/// blob, the payload length, the account, the record's offset, and the checksum of the record's CRC table (one CRC per
+/// block of the payload).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterEntry {
     pub header: RecordHeader,
@@ -85,14 +87,14 @@ pub struct Trailer {
 
 impl Trailer {
     fn encode(&self) -> Vec<u8> {
-        let mut header = [0; HEADER_BYTES];
-        header[..8].copy_from_slice(TRAILER_MAGIC);
-        header[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        header[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
-        header[16..24].copy_from_slice(&self.nonce.to_le_bytes());
-        header[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
-        header[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
-        pad_to_page(with_header_checksum(header))
+        let mut trailer_bytes = [0; HEADER_BYTES];
+        trailer_bytes[..8].copy_from_slice(TRAILER_MAGIC);
+        trailer_bytes[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        trailer_bytes[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
+        trailer_bytes[16..24].copy_from_slice(&self.nonce.to_le_bytes());
+        trailer_bytes[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
+        trailer_bytes[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
+        pad_to_page(with_header_checksum(trailer_bytes))
     }
 
     /// Decodes the trailer at the start of `page`, which was read at `offset`.
@@ -100,12 +102,12 @@ impl Trailer {
     /// # Errors
     /// Returns [`FormatError::WrongLocation`] if the entries do not lie directly before the trailer.
     pub fn decode(page: &[u8], offset: u64) -> Result<Self, FormatError> {
-        let header = validate_header(page, TRAILER_MAGIC, VERSION_OFFSET)?;
+        let trailer_bytes = validate_header(page, TRAILER_MAGIC, VERSION_OFFSET)?;
         let trailer = Self {
-            nonce: u64_at(header, 16)?,
-            entry_count: u32_at(header, 12)?,
-            entries_offset: u64_at(header, 24)?,
-            entries_crc: u32_at(header, 32)?,
+            nonce: u64_at(trailer_bytes, 16)?,
+            entry_count: u32_at(trailer_bytes, 12)?,
+            entries_offset: u64_at(trailer_bytes, 24)?,
+            entries_crc: u32_at(trailer_bytes, 32)?,
         };
 
         if trailer.entries_offset.checked_add(round_up_to_page(trailer.entries_bytes())) != Some(offset) {

@@ -5,8 +5,8 @@ use super::{
     encode_crc_table, encode_footer, u64_at, with_header_checksum,
 };
 
-/// Treats the input as a 64-byte header followed by data. Checksums are recomputed, because random mutations would
-/// otherwise never pass them.
+/// Treats the input as a 64-byte header followed by data. Checksums are recomputed, because randomly mutated input
+/// would otherwise never have valid ones.
 pub fn fuzz_extent_decoders(input: &[u8]) {
     let _ =
         (ExtentHeader::decode(input), RecordHeader::decode(input, 1, PAGE_BYTES), Trailer::decode(input, PAGE_BYTES));

@@ -1,5 +1,6 @@
 //! The on-disk format of a record, which stores one chunk in an extent (an append-only file). A record consists of a
-//! fixed-size header, a table with the CRC of each block, and the payload.
+//! fixed-size header, a table with the CRC of each 64 KiB block of the payload, and the payload. The header includes
+//! the extent's *nonce*, a random number that distinguishes its records from stale or forged ones.
 
 use super::{
     FORMAT_VERSION, FormatError, HEADER_BYTES, round_up_to_page, u32_at, u64_at, u128_at, validate_header,
@@ -79,7 +80,7 @@ pub fn header_and_crc_table_bytes(len: u32) -> usize {
     RECORD_HEADER_BYTES + (len as usize).div_ceil(BLOCK_BYTES) * 4
 }
 
-/// Space that a record with a payload of `len` bytes takes in an extent, with padding.
+/// Returns the bytes that a record with a payload of `len` bytes takes in an extent, including padding.
 pub fn record_bytes(len: u32) -> u64 {
     round_up_to_page(header_and_crc_table_bytes(len) as u64 + u64::from(len))
 }

@@ -51,7 +51,7 @@ fn footer_v1_matches_golden_bytes() {
 }
 
 #[test]
-fn record_header_is_valid_only_in_its_own_extent_and_offset() {
+fn record_header_is_valid_only_with_its_own_extent_nonce_and_offset() {
     let bytes = record_header(5).encode(1, 4096);
     assert_eq!(RecordHeader::decode(&bytes, 1, 4096), Ok(record_header(5)));
     assert_eq!(RecordHeader::decode(&bytes, 2, 4096), Err(FormatError::WrongLocation));

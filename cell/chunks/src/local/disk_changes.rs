@@ -29,9 +29,9 @@ impl LocalStore {
     ///
     /// # Errors
     /// See [`DiskChangeError`]. The old disk is removed only after the new one is in service.
-    pub async fn replace_disk(&self, old: &Path, new: &Path) -> Result<(), DiskChangeError> {
-        let old_disk = self.find_disk(old)?;
-        let new_path = self.resolve_path(new)?;
+    pub async fn replace_disk(&self, old_path: &Path, requested_new_path: &Path) -> Result<(), DiskChangeError> {
+        let old_disk = self.find_disk(old_path)?;
+        let new_path = self.resolve_path(requested_new_path)?;
         let outage = old_disk.outage().ok_or(DiskChangeError::StillInService)?;
         if old_disk.path() == new_path {
             if old_disk.is_stalled() || outage == DiskOutage::Opening {
@@ -102,7 +102,8 @@ impl LocalStore {
         Ok(result.map_err(|source| OpenError::Io { operation: "removing the links to the old disk", source })?)
     }
 
-    /// Closes disks that were kept readable after their replacement or removal.
+    /// Closes those removed or replaced disks for which `is_unneeded` returns true. Such disks are kept readable until
+    /// their chunks have been rebuilt.
     pub async fn close_removed_disks(&self, is_unneeded: impl Fn(&DiskStore) -> bool) {
         let unneeded_disks: Vec<_> =
             self.disk_set.readable_removed_disks.lock().extract_if(.., |disk| is_unneeded(disk)).collect();
@@ -121,30 +122,30 @@ impl LocalStore {
         Ok(())
     }
 
-    /// Marks all records of a disk as damaged, so that they are repaired like those of a lost disk. The load test that
-    /// certifies a cell uses this. Freeing the records would not simulate a loss, because compaction restores freed
-    /// records that are still referenced.
+    /// Marks all chunks on a disk as damaged, so that they are repaired like those of a lost disk. The load test that
+    /// certifies a cell uses this. Freeing the chunks would not simulate a loss, because compaction restores freed
+    /// chunks that are still referenced.
     ///
-    /// Returns a function that restores the records that repair has not replaced. Their extents are kept until it is
+    /// Returns a function that restores the chunks that repair has not replaced. Their extents are kept until it is
     /// called.
     ///
     /// # Errors
     /// Fails if the node has no such disk.
     pub fn simulate_chunk_loss(&self, path: &Path) -> Result<impl FnOnce() + Send + use<>, DiskChangeError> {
-        let index = Arc::clone(&self.find_disk(path)?.components.index);
-        let pages = std::iter::successors(Some(index.list_page(None, CHUNK_INDEX_BATCH_SIZE)), |page| {
-            page.get(CHUNK_INDEX_BATCH_SIZE - 1).map(|last| index.list_page(Some(*last), CHUNK_INDEX_BATCH_SIZE))
+        let chunk_index = Arc::clone(&self.find_disk(path)?.components.chunk_index);
+        let pages = std::iter::successors(Some(chunk_index.list_page(None, CHUNK_INDEX_BATCH_SIZE)), |page| {
+            page.get(CHUNK_INDEX_BATCH_SIZE - 1).map(|last| chunk_index.list_page(Some(*last), CHUNK_INDEX_BATCH_SIZE))
         });
-        let records: Vec<_> = pages.flatten().filter_map(|id| Some((id, index.get(id)?))).collect();
+        let records: Vec<_> = pages.flatten().filter_map(|id| Some((id, chunk_index.get(id)?))).collect();
         for (id, location) in &records {
-            index.mark_corrupt(*id, *location);
+            chunk_index.mark_damaged(*id, *location);
         }
 
         self.disk_set.census_request_count.fetch_add(1, SeqCst);
         Ok(move || {
             for (id, location) in records {
-                if index.extent(location.extent_id).is_some_and(|extent| extent.usage.corrupt_records > 0) {
-                    index.insert_if_absent(id, location);
+                if chunk_index.extent(location.extent_id).is_some_and(|extent| extent.usage.damaged_records > 0) {
+                    chunk_index.insert_if_absent(id, location);
                 }
             }
         })
@@ -155,7 +156,8 @@ impl LocalStore {
         self.disks().into_iter().find(|disk| disk.path() == path).ok_or(DiskChangeError::NoSuchDisk)
     }
 
-    /// Makes `path` absolute if the node uses symbolic links, which need absolute paths.
+    /// Makes `path` absolute if the node's first disk has symbolic links to the extents on its other disks, because the
+    /// links need absolute paths.
     fn resolve_path(&self, path: &Path) -> Result<PathBuf, OpenError> {
         let resolved =
             if self.disk_set.extent_symlinks.is_some() { std::path::absolute(path) } else { Ok(path.to_owned()) };
@@ -218,7 +220,7 @@ impl DiskStore {
             self.shutdown().await;
             let components = self.components.clone();
             let release_task = self.tasks.run_blocking_work(move || {
-                components.index.close_extents();
+                components.chunk_index.close_extents();
                 components.trash.close_all();
                 components.spare_extents.close_all();
                 components.disk.detach();

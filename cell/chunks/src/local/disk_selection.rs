@@ -8,15 +8,16 @@
 
 use super::{DiskSet, LocalStore};
 use crate::{
-    ChunkId, DiskStore, ReplicaWriteError, erasure::is_invalid_shard, format::encode_crc_table, pace::IoClass,
-    payload::Chunk, pending::PendingWrite,
+    ChunkId, DiskStore, ReplicaWriteError, erasure::is_invalid_shard, format::encode_crc_table, io_pacer::IoClass,
+    payload::Chunk, pending_writes::PendingWrite,
 };
 use bulkhead_cell_limits::{DISK_WEIGHT_RATIO_MAX, INDEX_DISK_FREE_BYTES_MIN};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 impl LocalStore {
-    /// Stores a chunk. It is durable on return. Its payload must have been verified, see [`crate::payload`].
+    /// Stores a chunk. It is durable on return. Its payload must have been checked against its CRCs; see
+    /// [`crate::payload`].
     ///
     /// # Errors
     /// Returns a [`ReplicaWriteError`] if no disk confirmed the write. The chunk may still be durable.
@@ -65,14 +66,14 @@ impl LocalStore {
 }
 
 impl DiskSet {
-    /// Chooses a disk and registers the write there in one step, so that concurrent puts of the same id go to the same
-    /// writer.
+    /// Chooses a disk and registers a pending write on it in one step, so that concurrent puts of the same chunk go to
+    /// the same disk.
     fn assign_disk(
         &self,
         chunk: &Chunk,
         excluded_disks: &[Arc<DiskStore>],
     ) -> Result<Option<(Arc<DiskStore>, PendingWrite)>, ReplicaWriteError> {
-        for existing in self.disks.load().iter().filter_map(|disk| disk.components.index.get(chunk.id)) {
+        for existing in self.disks.load().iter().filter_map(|disk| disk.components.chunk_index.get(chunk.id)) {
             let crc_table_checksum = crc_fast::crc32_iscsi(&encode_crc_table(chunk.payload.crcs()));
             if (existing.len as usize, existing.crc_table_checksum) != (chunk.payload.data().len(), crc_table_checksum)
             {
@@ -103,8 +104,8 @@ impl DiskSet {
         }
 
         let usable_disks = || disks.iter().filter(is_usable);
-        // Check pending writes first and the index second, because a write stays pending until its chunk is in the
-        // index.
+        // Check pending writes first and the chunk index second, because a write stays pending until its chunk is in
+        // the chunk index.
         if let Some(disk) = usable_disks().find(|disk| disk.pending_writes.contains(id) || disk.has_chunk(id)) {
             return Some(Arc::clone(disk));
         }
@@ -165,7 +166,7 @@ impl DiskStore {
         self.writes_enabled() && self.is_in_service() && self.components.health.check_writable().is_ok()
     }
 
-    /// Returns whether the writer has run out of space, and there is still not enough for another extent.
+    /// Returns whether a write has run out of space on this disk, and there is still not enough for another extent.
     pub(crate) fn is_full(&self) -> bool {
         self.components.health.is_full() && self.usable_bytes() < self.config.extent_bytes
     }

@@ -19,7 +19,7 @@ impl DiskSet {
         let mut disks = Vec::new();
         let mut expected_fingerprint = None;
         for disk in self.disks.load().iter() {
-            let Some(fingerprint) = disk.components.index.get(id).map(content_fingerprint) else { continue };
+            let Some(fingerprint) = disk.components.chunk_index.get(id).map(content_fingerprint) else { continue };
             if *expected_fingerprint.get_or_insert(fingerprint) != fingerprint {
                 return Err(ReplicaReadError::Unreachable(
                     "two of its disks have different copies of the chunk".to_owned(),
@@ -30,7 +30,11 @@ impl DiskSet {
 
         if disks.is_empty() {
             disks.extend(
-                self.readable_removed_disks.lock().iter().find(|disk| disk.components.index.get(id).is_some()).cloned(),
+                self.readable_removed_disks
+                    .lock()
+                    .iter()
+                    .find(|disk| disk.components.chunk_index.get(id).is_some())
+                    .cloned(),
             );
         }
 
@@ -38,15 +42,15 @@ impl DiskSet {
         Ok(disks)
     }
 
-    /// Clears the damaged records on `disk` whose chunks now have an intact copy on this node. Compaction cannot remove
-    /// an extent while the chunk index lists damaged records in it.
-    pub(super) fn clear_repaired_records(&self, disk: &DiskStore) {
-        for id in disk.components.index.next_corrupt_chunks(CHUNK_INDEX_BATCH_SIZE) {
+    /// Forgets the damaged copies on `disk` whose chunks now have an intact copy on this node. Compaction cannot remove
+    /// an extent while the chunk index lists damaged copies in it.
+    pub(super) fn forget_repaired_damage(&self, disk: &DiskStore) {
+        for id in disk.components.chunk_index.next_damaged_chunks(CHUNK_INDEX_BATCH_SIZE) {
             if disk.is_stored_on_node(id) {
-                disk.components.index.clear_corrupt(id);
-                // Only one shard of a chunk per disk counts as present. If the intact copy shares its disk with another
-                // shard of the chunk, that other shard may now count as missing without having been queued for repair.
-                // Request a census, which finds such shards.
+                disk.components.chunk_index.clear_damaged(id);
+                // If a disk has several shards of one chunk, only one of them counts as present. If the intact copy of
+                // this shard is on such a disk, another shard may now count as missing without having been queued for
+                // repair. Request a census, the job that finds missing chunks and shards.
                 if id.as_shard().is_some_and(|shard| self.any_disk_has_multiple_shards(shard)) {
                     self.census_request_count.fetch_add(1, SeqCst);
                 }
@@ -63,19 +67,19 @@ impl DiskStore {
     }
 
     /// Frees the other disks' copies of a chunk that was just verified on this one.
-    pub(crate) fn drop_duplicates(&self, id: ChunkId) {
+    pub(crate) fn free_duplicates(&self, id: ChunkId) {
         let Some(disk_set) = self.disk_set.upgrade() else { return };
         // Without the lock, two disks could each free the copy of the other.
         let _guard = disk_set.placement_lock.lock();
 
-        // Only one shard of a chunk per disk counts as present. If this disk also has another shard of the chunk, the
-        // duplicate on the other disk may be the one that counts as present, so keep it.
+        // If a disk has several shards of one chunk, only one of them counts as present. If this disk also has another
+        // shard of the chunk, the duplicate on the other disk may be the one that counts as present, so keep it.
         if id.as_shard().is_some_and(|shard| self.stored_or_pending_shards(shard).iter().any(|other| *other != id)) {
             return;
         }
 
         let Some(verified_fingerprint) =
-            self.components.index.get(id).filter(|_| self.is_in_service()).map(content_fingerprint)
+            self.components.chunk_index.get(id).filter(|_| self.is_in_service()).map(content_fingerprint)
         else {
             return;
         };
@@ -86,8 +90,8 @@ impl DiskStore {
             .iter()
             .filter(|other_disk| other_disk.path() != self.path() && other_disk.is_in_service())
         {
-            if other_disk.components.index.get(id).map(content_fingerprint) == Some(verified_fingerprint) {
-                other_disk.components.index.free(&[id]);
+            if other_disk.components.chunk_index.get(id).map(content_fingerprint) == Some(verified_fingerprint) {
+                other_disk.components.chunk_index.free(&[id]);
             }
         }
     }

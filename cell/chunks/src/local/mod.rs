@@ -21,7 +21,7 @@ use crate::{
     disk::ExtentSymlinks,
     extent::ExtentIdAllocator,
     format::{PAGE_BYTES, footer_bytes, record_bytes},
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::VerifiedBlocks,
 };
 use arc_swap::ArcSwap;
@@ -52,7 +52,7 @@ pub struct LocalStoreConfig {
 
 impl LocalStoreConfig {
     /// Returns the size in bytes of the largest chunk that the store accepts. It can exceed `chunk_bytes`, because
-    /// chunks that come from other cells are encrypted and so cannot be split again.
+    /// another cell may use larger chunks, and encrypted chunks cannot be split when they are copied to this cell.
     pub fn chunk_bytes_max(&self) -> u32 {
         let overhead = PAGE_BYTES + record_bytes(CHUNK_BYTES_MAX) - u64::from(CHUNK_BYTES_MAX) + footer_bytes(1);
         let usable_bytes = (self.extent_bytes / PAGE_BYTES * PAGE_BYTES).saturating_sub(overhead);
@@ -71,12 +71,12 @@ pub struct LocalStore {
     disk_set: Arc<DiskSet>,
 }
 
-/// The state that a [`LocalStore`] shares with its disks and their monitors.
+/// The state that a [`LocalStore`] shares with its disks and with the tasks that monitor them.
 pub(crate) struct DiskSet {
     pub config: LocalStoreConfig,
     pub env: Env,
     pub extent_id_allocator: Arc<ExtentIdAllocator>,
-    /// Opens disks that are added later. `None` if the store has a single fixed disk, which is not monitored.
+    /// Opens disks that are added later. `None` if the store has a single fixed disk, which has no monitor task.
     pub disk_factory: Option<DiskFactory>,
     /// The p99 latency objective for tenant requests. It is stored here so that disks that are opened later can
     /// throttle their background work to meet it.
@@ -90,7 +90,7 @@ pub(crate) struct DiskSet {
     readable_removed_disks: Mutex<Vec<Arc<DiskStore>>>,
     /// Chunks whose copy or shard was found damaged earlier and has not been verified since. A shard is listed under
     /// the id of its chunk.
-    suspect_chunks: Mutex<BTreeSet<ChunkId>>,
+    previously_damaged_chunks: Mutex<BTreeSet<ChunkId>>,
     /// Held while `disks` is changed, and while deciding which disk gets or keeps a chunk.
     placement_lock: Mutex<()>,
     census_request_count: AtomicU64,
@@ -124,22 +124,28 @@ impl LocalStore {
         self.disk_of(id).is_some()
     }
 
-    /// Up to `max` copies and shards that are damaged and have not been repaired.
+    /// Returns up to `max` full copies and shards that are damaged and have not been repaired.
     pub fn damaged_chunks(&self, max: usize) -> Vec<ChunkId> {
-        self.disk_set.disks.load().iter().flat_map(|disk| disk.components.index.list_corrupt(max)).take(max).collect()
+        self.disk_set
+            .disks
+            .load()
+            .iter()
+            .flat_map(|disk| disk.components.chunk_index.list_damaged(max))
+            .take(max)
+            .collect()
     }
 
     /// Returns whether the copy or a shard of a chunk is [damaged](Self::damaged_chunks), or was passed to
-    /// [`Self::set_suspect_chunks`].
+    /// [`Self::set_previously_damaged_chunks`].
     pub fn is_damaged(&self, chunk: ChunkId) -> bool {
-        self.disk_set.disks.load().iter().any(|disk| disk.components.index.is_corrupt(chunk))
-            || self.disk_set.suspect_chunks.lock().contains(&chunk)
+        self.disk_set.disks.load().iter().any(|disk| disk.components.chunk_index.is_damaged(chunk))
+            || self.disk_set.previously_damaged_chunks.lock().contains(&chunk)
     }
 
     /// Sets the copies and shards that count as damaged even if their disks list them as intact. This is needed after a
     /// restart, because a reopened disk does not remember which records were damaged.
-    pub fn set_suspect_chunks(&self, ids: &BTreeSet<ChunkId>) {
-        *self.disk_set.suspect_chunks.lock() = ids.iter().map(|id| id.whole_chunk_id()).collect();
+    pub fn set_previously_damaged_chunks(&self, ids: &BTreeSet<ChunkId>) {
+        *self.disk_set.previously_damaged_chunks.lock() = ids.iter().map(|id| id.whole_chunk_id()).collect();
     }
 
     /// Returns a counter that increases whenever the node needs a census to find missing chunks, usually because a disk
@@ -148,8 +154,8 @@ impl LocalStore {
         self.disk_set.census_request_count.load(SeqCst)
     }
 
-    /// Returns the verified blocks that cover bytes `range` of a chunk. A failed disk is read if no other disk has the
-    /// chunk.
+    /// Returns the 64 KiB blocks that cover bytes `range` of a chunk, after verifying their CRCs. A failed disk is read
+    /// if no other disk has the chunk.
     ///
     /// # Errors
     /// Returns [`ReplicaReadError::Unreachable`] if the chunk may be on a disk that cannot be read now. After
@@ -177,7 +183,7 @@ impl LocalStore {
         // A disk that could not be opened may hold the chunk, so report its outage instead of reporting the chunk as
         // missing.
         let outage_if_unopened =
-            |disk: &Arc<DiskStore>| disk.recovery_report.get().is_none().then(|| disk.outage()).flatten();
+            |disk: &Arc<DiskStore>| disk.open_report.get().is_none().then(|| disk.outage()).flatten();
         let mut failure = self
             .disk_set
             .disks
@@ -224,13 +230,13 @@ impl LocalStore {
     }
 
     /// Removes unneeded chunks from the chunk index of every disk. They can no longer be read, and compaction reclaims
-    /// their space. Returns the number and size of the records that were removed.
+    /// their space. Returns the number of chunks that were removed and their size on disk.
     ///
     /// Ignores ids that this node does not have. Reopening a disk brings back the chunks that were not compacted yet.
     pub fn free_chunks(&self, ids: &[ChunkId]) -> FreedStats {
         let mut total = FreedStats::default();
         for disk in self.disk_set.disks.load().iter() {
-            let freed = disk.components.index.free(ids);
+            let freed = disk.components.chunk_index.free(ids);
             total.chunk_count += freed.chunk_count;
             total.bytes += freed.bytes;
         }

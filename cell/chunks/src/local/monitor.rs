@@ -108,7 +108,8 @@ impl DiskSet {
         !self.is_stopping.load(SeqCst) && self.disks.load().iter().any(|other| Arc::ptr_eq(other, disk))
     }
 
-    /// Sets the disk's outage if `should_replace` returns true for the current one.
+    /// Sets the disk's outage, which is the reason that it is out of service, if `should_replace` returns true for the
+    /// current one. `None` returns the disk to service.
     pub(super) fn set_outage_if(
         &self,
         disk: &DiskStore,
@@ -146,7 +147,7 @@ impl DiskSet {
             self.set_outage_if(disk, |current| matches!(current, None | Some(DiskOutage::Hung)), outage);
         }
 
-        self.clear_repaired_records(disk);
+        self.forget_repaired_damage(disk);
         self.publish_gauges();
     }
 
@@ -155,7 +156,7 @@ impl DiskSet {
         self: &Arc<Self>,
         disk: &Arc<DiskStore>,
         extent_cursor: &mut Option<ExtentId>,
-        is_probe_due: bool,
+        is_probe_write_due: bool,
     ) {
         if disk.components.disk.is_closed() {
             return self.reopen_if_remounted(disk).await;
@@ -164,11 +165,11 @@ impl DiskSet {
         let outage = disk.outage();
         let should_count_errors =
             !matches!(outage, Some(DiskOutage::Failed(_) | DiskOutage::Offline)) && self.has_other_usable_disk(disk);
-        let should_probe = outage == Some(DiskOutage::Hung) || (should_count_errors && is_probe_due);
+        let should_probe_write = outage == Some(DiskOutage::Hung) || (should_count_errors && is_probe_write_due);
         let disk_components = disk.components.clone();
         let after = *extent_cursor;
         let Ok(check_result) =
-            disk.tasks.run_blocking_work(move || check_disk(&disk_components, after, should_probe)).await
+            disk.tasks.run_blocking_work(move || check_disk(&disk_components, after, should_probe_write)).await
         else {
             return;
         };
@@ -196,9 +197,9 @@ impl DiskSet {
 
         let unwatched_disk = Arc::clone(&disk.components.disk.inner);
         if matches!(disk.tasks.run_blocking_work(move || unwatched_disk.check_present()).await, Ok(Ok(()))) {
-            // An additional disk that was not mounted when the node started was not among the configured directories,
+            // If an additional disk was not mounted when the node started, it was not among the configured directories,
             // so it was registered with writes disabled. Enable them now that the disk is mounted.
-            let is_mounted_late = disk.recovery_report.get().is_none() && !disk.has_metadata_index();
+            let is_mounted_late = disk.open_report.get().is_none() && !disk.has_metadata_index();
             match self.register_disk(disk.path(), disk.writes_enabled() || is_mounted_late, Some(disk)) {
                 Ok(reopened_disk) => drop(start(&reopened_disk, false)),
                 Err(error) => tracing::warn!(%error, "a disk that has returned was not reopened"),
@@ -212,20 +213,20 @@ impl DiskSet {
 fn check_disk(
     disk_components: &DiskComponents,
     after: Option<ExtentId>,
-    should_probe: bool,
+    should_probe_write: bool,
 ) -> io::Result<Option<ExtentId>> {
     disk_components.disk.check_present()?;
     disk_components.disk.free_bytes()?;
-    let files = disk_components.index.extent_files(after, EXTENTS_CHECKED_PER_TICK);
+    let files = disk_components.chunk_index.extent_files(after, EXTENTS_CHECKED_PER_TICK);
     for (id, file) in &files {
         // A deleted file is an error only if the extent is still in the chunk index, because compaction may have just
         // removed it.
-        if file.is_deleted()? && disk_components.index.extent(*id).is_some() {
+        if file.is_deleted()? && disk_components.chunk_index.extent(*id).is_some() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("the file of {id} was deleted")));
         }
     }
 
-    if should_probe {
+    if should_probe_write {
         disk_components
             .disk
             .probe_write()

@@ -26,11 +26,11 @@ pub struct ChunkDirectories {
     pub first_dir: PathBuf,
     pub additional_dirs: Vec<PathBuf>,
     /// Whether the first directory gets new chunks. Its existing chunks are served in any case.
-    pub first_accepts_writes: bool,
+    pub first_dir_accepts_writes: bool,
 }
 
 impl LocalStore {
-    /// Opens a store of one fixed disk, which is not monitored and never taken out of service.
+    /// Opens a store with one fixed disk, which has no monitor task and is never taken out of service.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -79,15 +79,16 @@ impl LocalStore {
         let open_task = env
             .tasks
             .run_blocking_work(move || Ok((RealDisk::open(&dir)?, ExtentSymlinks::open(dir, config.node, rng)?)));
-        let (first_disk, (links, linked_dirs)) =
+        let (first_disk, (extent_symlinks, symlink_target_dirs)) =
             open_task.await.map_err(io::Error::other).flatten().map_err(open_error)?;
-        let links = Arc::new(links);
-        let disk_factory = real_disk_factory(first_dir.clone(), Arc::new(first_disk), Arc::clone(&links), env.clone());
-        let disk_set = DiskSet::new(config, Some(Arc::clone(&disk_factory)), Some(links), env)?;
+        let extent_symlinks = Arc::new(extent_symlinks);
+        let disk_factory =
+            real_disk_factory(first_dir.clone(), Arc::new(first_disk), Arc::clone(&extent_symlinks), env.clone());
+        let disk_set = DiskSet::new(config, Some(Arc::clone(&disk_factory)), Some(extent_symlinks), env)?;
         Self { disk_set }
             .open_and_monitor_disks(
                 ChunkDirectories { first_dir, additional_dirs, ..directories },
-                linked_dirs,
+                symlink_target_dirs,
                 &disk_factory,
             )
             .await
@@ -96,14 +97,14 @@ impl LocalStore {
     fn open_and_monitor_disks(
         self,
         directories: ChunkDirectories,
-        linked_dirs: Vec<PathBuf>,
+        symlink_target_dirs: Vec<PathBuf>,
         disk_factory: &DiskFactory,
     ) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
-            let ChunkDirectories { first_dir, additional_dirs, first_accepts_writes } = directories;
+            let ChunkDirectories { first_dir, additional_dirs, first_dir_accepts_writes } = directories;
             let mut disks =
-                vec![DiskStore::new(&self.disk_set, &first_dir, disk_factory(&first_dir), first_accepts_writes)];
-            for path in additional_dirs.iter().chain(&linked_dirs) {
+                vec![DiskStore::new(&self.disk_set, &first_dir, disk_factory(&first_dir), first_dir_accepts_writes)];
+            for path in additional_dirs.iter().chain(&symlink_target_dirs) {
                 if disks.iter().all(|disk| disk.path() != path) {
                     disks.push(DiskStore::new(
                         &self.disk_set,
@@ -138,12 +139,15 @@ impl LocalStore {
 fn real_disk_factory(
     first_dir: PathBuf,
     first_disk: Arc<dyn Disk>,
-    links: Arc<ExtentSymlinks>,
+    extent_symlinks: Arc<ExtentSymlinks>,
     env: Env,
 ) -> DiskFactory {
     Arc::new(move |dir| {
-        let disk =
-            if dir == first_dir { Arc::clone(&first_disk) } else { Arc::new(LinkedDisk::new(dir, Arc::clone(&links))) };
+        let disk = if dir == first_dir {
+            Arc::clone(&first_disk)
+        } else {
+            Arc::new(LinkedDisk::new(dir, Arc::clone(&extent_symlinks)))
+        };
         Arc::new(SlowDisk::with_registered_simulator(disk, dir, &env))
     })
 }
@@ -152,7 +156,7 @@ impl DiskSet {
     fn new(
         config: LocalStoreConfig,
         disk_factory: Option<DiskFactory>,
-        links: Option<Arc<ExtentSymlinks>>,
+        extent_symlinks: Option<Arc<ExtentSymlinks>>,
         env: &Env,
     ) -> Result<Arc<Self>, OpenError> {
         let chunk_bytes = config.chunk_bytes.clamp(1, CHUNK_BYTES_MAX);
@@ -168,13 +172,16 @@ impl DiskSet {
         Ok(Arc::new(Self {
             config,
             env: env.clone(),
-            extent_id_allocator: links.as_ref().map(|links| Arc::clone(&links.extent_id_allocator)).unwrap_or_default(),
+            extent_id_allocator: extent_symlinks
+                .as_ref()
+                .map(|extent_symlinks| Arc::clone(&extent_symlinks.extent_id_allocator))
+                .unwrap_or_default(),
             disk_factory,
             latency_objective: DEFAULT_LATENCY_OBJECTIVE.into(),
-            extent_symlinks: links,
+            extent_symlinks,
             disks: Default::default(),
             readable_removed_disks: Default::default(),
-            suspect_chunks: Default::default(),
+            previously_damaged_chunks: Default::default(),
             placement_lock: Default::default(),
             census_request_count: 0.into(),
             shard_reserve_bytes: 0.into(),

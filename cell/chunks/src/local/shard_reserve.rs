@@ -6,7 +6,7 @@
 //! failed disks.
 
 use super::{DiskSet, LocalStore};
-use crate::{ChunkId, DiskStore, pace::IoClass};
+use crate::{ChunkId, DiskStore, io_pacer::IoClass};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 impl LocalStore {
@@ -18,8 +18,8 @@ impl LocalStore {
 
 impl DiskSet {
     /// Returns the disks on which writing this chunk would use the space that is reserved for shards. An urgent repair,
-    /// which protects a chunk that has only one copy left, may use that space. Other repairs may not, because restoring
-    /// the third copy of every chunk that has two would exhaust it.
+    /// which protects a chunk that has only one copy left, may use that space. Other repairs may not, because they
+    /// would exhaust it by restoring the third copy of every chunk that is down to two.
     pub(super) fn disks_too_full_for(&self, id: ChunkId, class: IoClass) -> Vec<Arc<DiskStore>> {
         if id.as_shard().is_some() || class == IoClass::Urgent {
             return Vec::new();

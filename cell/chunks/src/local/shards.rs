@@ -1,9 +1,9 @@
 //! Keeps the shards of a chunk on different disks, so that a chunk loses at most one shard when a disk fails.
 //!
-//! Choosing the disk at write time is not enough. A restart puts freed and damaged records back into the chunk index,
-//! and another shard of the chunk may have been written to their disk in the meantime. On every lookup, the node
-//! therefore computes a matching that assigns at most one shard to each disk, and counts only the matched shards as
-//! present. An unmatched shard stays readable, and repair writes it to another disk.
+//! Choosing the disk at write time is not enough. A restart puts freed and damaged shards back into their disk's chunk
+//! index, and another shard of the same chunk may have been written to that disk in the meantime. On every lookup, the
+//! node therefore computes a matching that assigns at most one shard to each disk, and counts only the matched shards
+//! as present. An unmatched shard stays readable, and repair writes it to another disk.
 
 use super::{DiskSet, LocalStore};
 use crate::{ChunkId, DiskStore, id::ShardIdParts};
@@ -51,14 +51,16 @@ impl DiskSet {
 impl DiskStore {
     /// Returns the shards that are durable on this disk and belong to the same chunk as the given shard.
     pub(super) fn stored_shards(&self, ShardIdParts { chunk_id: chunk, scheme, .. }: ShardIdParts) -> Vec<ChunkId> {
-        self.components.index.list_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
+        self.components
+            .chunk_index
+            .list_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
     }
 
     /// Returns the shards that belong to the same chunk as `shard` and are durable on this disk or are being written to
     /// it. A shard may be listed twice.
     pub(super) fn stored_or_pending_shards(&self, shard: ShardIdParts) -> Vec<ChunkId> {
-        // Check pending writes first and the index second, because a write stays pending until its shard is in the
-        // index.
+        // Check pending writes first and the chunk index second, because a write stays pending until its shard is in
+        // the chunk index.
         let mut ids: Vec<_> =
             shard.chunk_id.shard_ids(shard.scheme).filter(|id| self.pending_writes.contains(*id)).collect();
         ids.extend(self.stored_shards(shard));

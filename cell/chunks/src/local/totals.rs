@@ -11,9 +11,10 @@ impl LocalStore {
         self.reserve_shortfall() == 0
     }
 
-    /// Returns the bytes that must be freed before the node can accept tenant data. The disk with the metadata index
-    /// and at least one disk that accepts chunks must each have their reserved space free, including the space reserved
-    /// for shards. A disk whose free space is unknown is assumed to have space until a write fails.
+    /// Returns the bytes that must be freed before the node can accept tenant data. Each disk has a *reserve*, free
+    /// space that ordinary writes may not use. The reserve must be free on the disk with the metadata index, and on at
+    /// least one disk that accepts chunks, in addition to the space reserved for shards. A disk whose free space is
+    /// unknown is assumed to have space until a write fails.
     pub fn reserve_shortfall(&self) -> u64 {
         let disks = self.disk_set.disks.load();
         let shortfall = disks[0].reserve_shortfall().max(self.disk_set.bytes_to_free_for_full_copies());
@@ -55,8 +56,8 @@ impl LocalStore {
     }
 
     /// Returns the statistics summed over the disks in service, with the latencies of the slowest disk. The total free
-    /// space includes the reserve only once, so that callers can subtract `reserve_bytes` as they would for a single
-    /// disk.
+    /// space includes the reserve of only one disk, so that callers can subtract `reserve_bytes` as they would for a
+    /// single disk.
     pub fn stats(&self) -> DiskStats {
         let disks = self.disks();
         if let [only_disk] = &disks[..]
@@ -74,7 +75,7 @@ impl LocalStore {
             let stats = disk.stats();
             total.extents.extend(stats.extents);
             total.chunk_count += stats.chunk_count;
-            total.corrupt_chunks += stats.corrupt_chunks;
+            total.damaged_chunk_count += stats.damaged_chunk_count;
             total.trash_extents += stats.trash_extents;
             total.trash_bytes += stats.trash_bytes;
             total.sync_latency = max_by_key(total.sync_latency, stats.sync_latency, |latency| latency.p99);
@@ -114,7 +115,7 @@ impl DiskSet {
         match disk_errors.collect::<Vec<_>>().join("; ") {
             last_error if last_error.is_empty() => DiskState::Healthy,
             last_error if disks.iter().any(|disk| disk.accepts_writes()) => {
-                DiskState::Suspect { failures: 0, last_error }
+                DiskState::Suspect { error_count: 0, last_error }
             }
             last_error => DiskState::Failed { last_error },
         }

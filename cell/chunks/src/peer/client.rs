@@ -3,9 +3,9 @@
 use super::messages;
 use crate::{
     ChunkId, ReplicaReadError, ReplicaWriteError,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{BLOCK_BYTES, Chunk, Payload, VerifiedBlocks},
-    remote::PeerTransport,
+    peer_transport::PeerTransport,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
@@ -29,7 +29,8 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// Creates a peer client. `client` must be configured with the cell's peer token.
+    /// Creates a peer client. `client` must be configured with the bearer token with which the cell's nodes
+    /// authenticate to each other.
     pub fn new(client: Client, clock: Clock) -> Self {
         Self { client, clock }
     }
@@ -74,7 +75,7 @@ impl PeerClient {
         messages::set_io_class(request.headers_mut(), class);
 
         let response = self.call(request, deadline).await.map_err(to_write_error)?;
-        messages::parse_put_response(response.status(), response.headers(), sent_bytes, &error_text(response.body()))
+        messages::parse_write_response(response.status(), response.headers(), sent_bytes, &error_text(response.body()))
     }
 }
 
@@ -116,7 +117,7 @@ impl PeerTransport for PeerClient {
 
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
         if response.status() != StatusCode::OK {
-            return Err(messages::parse_get_error(
+            return Err(messages::parse_read_error(
                 response.status(),
                 response.headers(),
                 range,
@@ -145,7 +146,7 @@ impl PeerTransport for PeerClient {
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
         match response.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            status => Err(messages::parse_get_error(status, response.headers(), 0..0, &error_text(response.body()))),
+            status => Err(messages::parse_read_error(status, response.headers(), 0..0, &error_text(response.body()))),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The encoding of chunks, CRCs and errors in HTTP, for client and server.
 
-use crate::{ChunkId, ReplicaReadError, ReplicaWriteError, pace::IoClass, payload::BlockCrcMismatch};
+use crate::{ChunkId, ReplicaReadError, ReplicaWriteError, io_pacer::IoClass, payload::BlockCrcMismatch};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, CHUNK_QUERY_IDS_MAX};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -11,7 +11,8 @@ pub const CHUNK_PRESENCE_PATH: &str = "/chunks/held";
 /// The header with one CRC32C per 64 KiB block. The CRCs are concatenated as 4-byte little-endian numbers and encoded
 /// in base64.
 pub const CRCS_HEADER: &str = "x-bulkhead-crc32c";
-/// The header with the byte offset in the chunk at which the blocks of a response begin.
+/// The header with the byte offset in the chunk at which the response body begins. A response consists of whole 64 KiB
+/// blocks.
 pub const START_OFFSET_HEADER: &str = "x-bulkhead-start";
 /// The header that gives a length in bytes: the chunk's length if a range is rejected, or the maximum chunk length if a
 /// PUT is rejected for its size.
@@ -55,7 +56,8 @@ pub fn parse_chunk_id(blob: &str, index: &str) -> Option<ChunkId> {
 /// The length in bytes of one chunk id in the output of [`encode_ids`].
 const ID_BYTES: usize = 20;
 
-/// Encodes the request body that lists chunks. Each id is its blob followed by its index, both big-endian.
+/// Encodes the request body that lists chunks. Each chunk id is the blob's id followed by the chunk's position in the
+/// blob, both big-endian.
 pub fn encode_ids(ids: &[ChunkId]) -> Vec<u8> {
     ids.iter().flat_map(|id| id.blob.to_be_bytes().into_iter().chain(id.index.to_be_bytes())).collect()
 }
@@ -74,7 +76,8 @@ pub fn parse_ids(body: &[u8]) -> Option<Vec<ChunkId>> {
     encoded_ids.iter().map(decode_id).collect()
 }
 
-/// Encodes the response to a presence request, with one byte for each chunk: 1 if the node has it, and otherwise 0.
+/// Encodes the response to a request to [`CHUNK_PRESENCE_PATH`], with one byte for each chunk: 1 if the node has it,
+/// and otherwise 0.
 pub fn encode_presence(presence: &[bool]) -> Vec<u8> {
     presence.iter().map(|is_present| u8::from(*is_present)).collect()
 }
@@ -130,8 +133,8 @@ pub fn parse_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// Returns the response to a PUT that failed. [`parse_put_response`] turns it back into the error.
-pub fn put_error_response(error: &ReplicaWriteError) -> (StatusCode, HeaderMap) {
+/// Returns the response to a PUT or PATCH that failed. [`parse_write_response`] turns it back into the error.
+pub fn write_error_response(error: &ReplicaWriteError) -> (StatusCode, HeaderMap) {
     let mut headers = HeaderMap::new();
     let status = match error {
         ReplicaWriteError::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
@@ -153,11 +156,11 @@ pub fn put_error_response(error: &ReplicaWriteError) -> (StatusCode, HeaderMap) 
     (status, headers)
 }
 
-/// Converts the response to a PUT into a result.
+/// Converts the response to a PUT or PATCH into a result.
 ///
 /// # Errors
 /// Fails unless the peer has stored the chunk durably.
-pub fn parse_put_response(
+pub fn parse_write_response(
     status: StatusCode,
     headers: &HeaderMap,
     sent_bytes: usize,
@@ -181,8 +184,8 @@ pub fn parse_put_response(
     })
 }
 
-/// Returns the response to a GET that failed. [`parse_get_error`] turns it back into the error.
-pub fn get_error_response(error: &ReplicaReadError) -> (StatusCode, HeaderMap) {
+/// Returns the response to a read or verification that failed. [`parse_read_error`] turns it back into the error.
+pub fn read_error_response(error: &ReplicaReadError) -> (StatusCode, HeaderMap) {
     let mut headers = HeaderMap::new();
     let status = match error {
         ReplicaReadError::Missing => StatusCode::NOT_FOUND,
@@ -200,8 +203,8 @@ pub fn get_error_response(error: &ReplicaReadError) -> (StatusCode, HeaderMap) {
     (status, headers)
 }
 
-/// Converts a response to a GET, other than `200`, into an error.
-pub fn parse_get_error(status: StatusCode, headers: &HeaderMap, range: Range<u32>, text: &str) -> ReplicaReadError {
+/// Converts the response to a failed read or verification into an error.
+pub fn parse_read_error(status: StatusCode, headers: &HeaderMap, range: Range<u32>, text: &str) -> ReplicaReadError {
     match (status, parse_header(headers, CHUNK_LEN_HEADER)) {
         (StatusCode::NOT_FOUND, _) => ReplicaReadError::Missing,
         (StatusCode::GONE, _) => ReplicaReadError::Damaged(text.to_owned()),
@@ -233,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn put_errors_round_trip() {
+    fn write_errors_round_trip() {
         for error in [
             ReplicaWriteError::DiskFull,
             ReplicaWriteError::ContentConflict,
@@ -243,13 +246,13 @@ mod tests {
             ReplicaWriteError::Stopping,
             ReplicaWriteError::DiskFailed("EIO".into()),
         ] {
-            let (status, headers) = put_error_response(&error);
-            assert_eq!(parse_put_response(status, &headers, 9, "EIO"), Err(error));
+            let (status, headers) = write_error_response(&error);
+            assert_eq!(parse_write_response(status, &headers, 9, "EIO"), Err(error));
         }
     }
 
     #[test]
-    fn get_errors_round_trip() {
+    fn read_errors_round_trip() {
         for error in [
             ReplicaReadError::Missing,
             ReplicaReadError::Damaged("bit".into()),
@@ -257,8 +260,8 @@ mod tests {
             ReplicaReadError::DeadlineExceeded,
             ReplicaReadError::Stopping,
         ] {
-            let (status, headers) = get_error_response(&error);
-            assert_eq!(parse_get_error(status, &headers, 1..9, "bit"), error);
+            let (status, headers) = read_error_response(&error);
+            assert_eq!(parse_read_error(status, &headers, 1..9, "bit"), error);
         }
     }
 

@@ -7,7 +7,7 @@ use super::messages;
 use crate::{
     ChunkId, ChunkStore, ReplicaReadError, ReplicaWriteError,
     disk_space::DISK_SPACE_PATH,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{Chunk, Payload},
 };
 use axum::{
@@ -39,20 +39,21 @@ use tracing::Instrument as _;
 struct ChunkServerState {
     store: ChunkStore,
     clock: Clock,
-    /// Limits the bytes of request bodies in memory.
-    body_budget: Arc<Semaphore>,
-    /// A separate limit for repair requests, whose bodies may wait for a disk and must not delay tenants' requests.
-    repair_body_budget: Arc<Semaphore>,
+    /// Limits the total bytes of the bodies of foreground (tenant) requests in memory.
+    body_memory_permits: Arc<Semaphore>,
+    /// A separate limit for maintenance requests, such as repairs, whose bodies may wait for a disk and must not delay
+    /// tenants' requests.
+    maintenance_body_memory_permits: Arc<Semaphore>,
 }
 
-/// All routes below `/chunks/`, for callers that present one of `tokens`.
+/// Returns all routes below `/chunks/`. A caller must present one of `tokens` as its bearer token.
 pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
-    let body_budget = Arc::new(Semaphore::new(store.peer_buffer_bytes()));
+    let body_memory_permits = Arc::new(Semaphore::new(store.peer_buffer_bytes()));
     let state = ChunkServerState {
         store,
         clock,
-        body_budget,
-        repair_body_budget: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)),
+        body_memory_permits,
+        maintenance_body_memory_permits: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)),
     };
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
@@ -77,7 +78,7 @@ async fn put_chunk(
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => {
             tracing::warn!(blob, index, %error, "a chunk from a peer was not stored");
-            let (status, headers) = messages::put_error_response(&error);
+            let (status, headers) = messages::write_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }
@@ -98,7 +99,8 @@ async fn receive_chunk(
     let len: usize = messages::parse_header(&head.headers, http::header::CONTENT_LENGTH.as_str())
         .ok_or_else(|| malformed("content-length"))?;
     let class = state.classify_and_count_foreground(&head.headers);
-    let body_budget = if class == IoClass::Foreground { &state.body_budget } else { &state.repair_body_budget };
+    let body_memory_permits =
+        if class == IoClass::Foreground { &state.body_memory_permits } else { &state.maintenance_body_memory_permits };
     let max_bytes = state.store.local_store().chunk_bytes_max();
     let permits = u32::try_from(len)
         .ok()
@@ -106,7 +108,7 @@ async fn receive_chunk(
         .ok_or(ReplicaWriteError::InvalidSize { bytes: len, max: max_bytes })?;
 
     let store_chunk = async {
-        let _permit = body_budget.acquire_many(permits).await.map_err(|_| ReplicaWriteError::Stopping)?;
+        let _permit = body_memory_permits.acquire_many(permits).await.map_err(|_| ReplicaWriteError::Stopping)?;
         let data = collect_body(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
         let chunk = Chunk { id, account, payload };
@@ -196,7 +198,7 @@ async fn read_chunk_range(
             if let ReplicaReadError::Missing | ReplicaReadError::Damaged(_) = error {
                 state.store.report_missing_locally(id);
             }
-            let (status, headers) = messages::get_error_response(&error);
+            let (status, headers) = messages::read_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }
@@ -216,7 +218,7 @@ async fn verify_chunk(
     {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => {
-            let (status, headers) = messages::get_error_response(&error);
+            let (status, headers) = messages::read_error_response(&error);
             (status, headers, error.to_string()).into_response()
         }
     }

@@ -1,12 +1,12 @@
-//! Tests of the peer chunk API over real sockets.
+//! Tests of the peer chunk API over real sockets. The servers accept the bearer token `token("p")`.
 
 use super::{PeerClient, messages, routes};
 use crate::{
     ChunkId, ChunkStore, LocalStoreConfig, ReplicaReadError, ReplicaWriteError, Topology,
     disk::FaultyDisk,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::{BLOCK_BYTES, Chunk, Payload},
-    remote::PeerTransport as _,
+    peer_transport::PeerTransport as _,
 };
 use axum::Router;
 use bulkhead_model::{AccountId, NodeId, api::cell::Member, headers};
@@ -111,7 +111,7 @@ async fn peer_verifies_only_chunks_that_it_has() {
 }
 
 #[tokio::test]
-async fn only_background_calls_wait_for_the_peer_disk_pacer() {
+async fn only_background_calls_are_throttled_by_the_peer() {
     let env = Env::system();
     let store = open_store(1).await;
     let client = peer_client("p");
@@ -133,7 +133,7 @@ async fn only_background_calls_wait_for_the_peer_disk_pacer() {
 }
 
 #[tokio::test]
-async fn caller_without_the_token_is_rejected() {
+async fn caller_with_wrong_bearer_token_is_rejected() {
     let env = Env::system();
     let store = open_store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
@@ -150,7 +150,7 @@ async fn caller_without_the_token_is_rejected() {
     assert!(!store.local_store().has_chunk(CHUNK_ID));
 }
 
-/// A PUT as [`PeerClient`] sends it, but with these headers and this body.
+/// Sends a PUT as [`PeerClient`] would, but with these headers and this body.
 async fn raw_put(peer_address: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCode {
     let client = client("p");
     let mut request = client

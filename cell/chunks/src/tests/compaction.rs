@@ -1,4 +1,5 @@
-//! Tests that compaction reclaims the space of freed chunks and never loses other chunks.
+//! Tests that compaction reclaims the space of freed chunks and never loses other chunks. Compaction moves emptied
+//! extents to the *trash*, and may use the *reserve*, the free space that ordinary writes must leave.
 
 use super::*;
 use crate::{
@@ -50,8 +51,8 @@ pub fn free_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
     store.free_chunks(&numbers.into_iter().map(chunk_id).collect::<Vec<_>>());
 }
 
-/// Compacts and empties the trash until nothing is left to do. Returns the bytes that were copied and the sum of the
-/// trash reports.
+/// Compacts and empties the trash until nothing is left to do. Returns the bytes that were copied, and the totals from
+/// emptying the trash.
 pub async fn compact_all(store: &LocalStore, reference_checker: &FakeReferenceChecker) -> (u64, TrashReport) {
     let mut copied_bytes = 0;
     let mut total = TrashReport::default();
@@ -79,11 +80,11 @@ pub async fn compact_all(store: &LocalStore, reference_checker: &FakeReferenceCh
     panic!("compaction did not finish");
 }
 
-async fn assert_readable(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, context: &str) {
+async fn assert_readable(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, failure_context: &str) {
     for number in numbers {
         assert!(
             read_chunk(store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)),
-            "chunk {number} {context}"
+            "chunk {number} {failure_context}"
         );
     }
 }
@@ -182,10 +183,10 @@ async fn copy_that_fails_verification_does_not_replace_the_original() {
 async fn chunk_freed_during_its_copy_stays_freed() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    let from = store.first_disk().components.index.get(chunk_id(0)).expect("the chunk is indexed");
-    let to = store.first_disk().components.index.get(chunk_id(5)).expect("the chunk is indexed");
+    let from = store.first_disk().components.chunk_index.get(chunk_id(0)).expect("the chunk is indexed");
+    let to = store.first_disk().components.chunk_index.get(chunk_id(5)).expect("the chunk is indexed");
     free_chunks(&store, [0]);
-    assert!(!store.first_disk().components.index.relocate(chunk_id(0), from, to));
+    assert!(!store.first_disk().components.chunk_index.relocate(chunk_id(0), from, to));
     assert!(!store.has_chunk(chunk_id(0)));
 }
 
@@ -199,7 +200,7 @@ async fn extent_with_damaged_chunk_is_kept_until_it_is_replaced_or_freed() {
 
         let report = store.compact_once(UNLIMITED_BUDGET).await;
         assert!(matches!(report.outcome, CompactionOutcome::Failed { .. }), "{report:?}");
-        assert_eq!((report.damaged_chunks, store.stats().corrupt_chunks), (vec![chunk_id(0)], 1));
+        assert_eq!((report.damaged_chunks, store.stats().damaged_chunk_count), (vec![chunk_id(0)], 1));
         assert_eq!(
             store.compact_once(UNLIMITED_BUDGET).await.outcome,
             CompactionOutcome::NothingToCompact,
@@ -273,7 +274,7 @@ async fn restart_restores_trashed_extents_and_prefers_newer_copies() {
     drop(store);
 
     let disk = disk.simulate_power_loss();
-    // Damages the old record of the chunk that was moved.
+    // Damage the old copy of the chunk that compaction moved.
     disk.flip_bit(&ExtentId(0).trash_file_name(), 8 * 10_000);
 
     let store = open_store(&disk).await;
@@ -284,8 +285,8 @@ async fn restart_restores_trashed_extents_and_prefers_newer_copies() {
     assert_readable(&open_store(&disk.simulate_power_loss()).await, [0, 5], "in the end").await;
 }
 
-/// The removal of an extent takes several steps that become durable only after a delay, so a crash can leave the file
-/// in any intermediate state.
+/// The steps that remove an extent do not become durable immediately, so a crash can leave the file in any intermediate
+/// state.
 #[tokio::test]
 async fn restart_finishes_the_removal_of_an_extent() {
     let mut reappeared_count = 0;
@@ -349,7 +350,7 @@ async fn compaction_runs_when_other_files_use_half_the_reserve() {
 }
 
 #[tokio::test]
-async fn exhausted_reserve_blocks_copying_but_not_trashing_dead_extents() {
+async fn exhausted_reserve_stops_copying_but_dead_extents_still_go_to_trash() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
     let store = store_with_chunks(&disk, 0..10).await;
     disk.set_capacity(COMPACTION_RESERVE_BYTES + 5 * EXTENT_BYTES / 2);
@@ -433,8 +434,8 @@ async fn extent_stats_match_a_recount() {
 
     store.compact_once(UNLIMITED_BUDGET).await;
     store.put(chunk(40, 1), deadline()).await.expect("stored");
-    let recomputed_usage = store.first_disk().components.index.recompute_usage();
+    let recomputed_usage = store.first_disk().components.chunk_index.recompute_usage();
     for extent in store.stats().extents {
-        assert_eq!(recomputed_usage.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{extent:?}");
+        assert_eq!(recomputed_usage.get(&extent.id), Some(&(extent.live_bytes, extent.damaged_records)), "{extent:?}");
     }
 }

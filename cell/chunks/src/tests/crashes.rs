@@ -1,4 +1,6 @@
-//! Tests which data survives when the process dies or the power fails.
+//! Tests which data survives when the process dies or the power fails. Each chunk is stored as a record in an extent.
+//! When the store is opened, an extent without a footer is scanned for its records and then *sealed* by writing the
+//! footer.
 
 use super::*;
 use crate::{
@@ -55,7 +57,7 @@ async fn no_extent_is_scanned_after_a_clean_shutdown() {
     }
     store.shutdown().await;
     let store = open_store(&disk.simulate_process_kill()).await;
-    assert_eq!((store.recovery_report().scanned_extents, store.recovery_report().chunk_count), (0, 20));
+    assert_eq!((store.open_report().scanned_extents, store.open_report().chunk_count), (0, 20));
 }
 
 #[tokio::test]
@@ -64,9 +66,9 @@ async fn unsealed_extent_is_scanned_once_and_sealed() {
     let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
     let disk = disk.simulate_power_loss();
-    assert_eq!(open_store(&disk).await.recovery_report().scanned_extents, 1);
+    assert_eq!(open_store(&disk).await.open_report().scanned_extents, 1);
     let store = open_store(&disk.simulate_power_loss()).await;
-    assert_eq!(store.recovery_report().scanned_extents, 0);
+    assert_eq!(store.open_report().scanned_extents, 0);
     assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
@@ -140,10 +142,10 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
     }
 }
 
-/// A record was written but not synced when the process was killed, and the power fails after the next open. The
-/// records that this open found must survive.
+/// A record was written but not synced when the process was killed. The store is then opened again, and afterwards the
+/// power fails. Every record that was found when the store was opened must survive.
 #[tokio::test]
-async fn open_syncs_records_before_recovering_them() {
+async fn opening_the_store_syncs_records_before_indexing_them() {
     for seed in 0..20 {
         let disk = new_disk(seed);
         let store = open_store(&disk).await;

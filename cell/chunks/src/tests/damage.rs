@@ -1,4 +1,4 @@
-//! Tests how the store handles flipped bits, torn records, and records forged by tenants.
+//! Tests how the store handles flipped bits, and on-disk chunk records that are torn or that a tenant has forged.
 
 use super::*;
 use crate::{
@@ -94,7 +94,7 @@ async fn damaged_footer_or_header_loses_no_chunk() {
         store.shutdown().await;
         flip_bit(&disk, offset, 0);
         let store = open_store(&disk.simulate_process_kill()).await;
-        assert_eq!(store.recovery_report().scanned_extents, expected_scans, "byte {offset}");
+        assert_eq!(store.open_report().scanned_extents, expected_scans, "byte {offset}");
         for number in 0..3 {
             assert_eq!(read_chunk(&store, number, 5_000).await, Ok(chunk_data(number, 5_000)), "byte {offset}");
         }
@@ -110,14 +110,14 @@ async fn extent_with_damaged_header_and_no_footer_is_left_unchanged() {
 
     let disk = disk.simulate_process_kill();
     let store = open_store(&disk).await;
-    assert_eq!((store.recovery_report().damaged_extents, store.recovery_report().chunk_count), (1, 0));
+    assert_eq!((store.open_report().damaged_extents, store.open_report().chunk_count), (1, 0));
     store.put(chunk(1, 5_000), deadline()).await.expect("stored in another extent");
     flip_bit(&disk, 20, 0);
-    assert_eq!(open_store(&disk.simulate_process_kill()).await.recovery_report().chunk_count, 1);
+    assert_eq!(open_store(&disk.simulate_process_kill()).await.open_report().chunk_count, 1);
 }
 
-/// A tenant stores bytes that look like a record, at an offset that a scan examines once the enclosing record is
-/// damaged.
+/// A tenant stores bytes that look like a record. They are at an offset that the store examines when it scans the
+/// extent at startup and the enclosing record is damaged.
 #[tokio::test]
 async fn record_forged_inside_a_payload_is_ignored() {
     let forged_payload = chunk_data(99, 100);
@@ -142,7 +142,7 @@ async fn record_forged_inside_a_payload_is_ignored() {
     assert!(!store.has_chunk(chunk_id(66)) && !store.has_chunk(chunk_id(1)));
 }
 
-/// A forged record is detected because it lacks the extent's nonce, which tenants do not know.
+/// A forged record is detected because it lacks the extent's nonce, a random number that tenants do not know.
 #[test]
 fn record_with_wrong_nonce_is_rejected() {
     let header = RecordHeader { id: chunk_id(66), account: account(), len: 100, crc_table_checksum: 0 };
@@ -168,7 +168,7 @@ async fn torn_record_is_discarded() {
     // Removes the footer that the writer wrote when it stopped.
     file.set_len(PAGE_BYTES + 3 * record_bytes(CHUNK_LEN)).expect("the file is truncated");
     let store = open_store(&disk).await;
-    assert_eq!((store.recovery_report().damaged_records, store.recovery_report().chunk_count), (1, 2));
+    assert_eq!((store.open_report().damaged_records, store.open_report().chunk_count), (1, 2));
     assert_eq!(read_chunk(&store, 2, CHUNK_LEN).await, Err(ReplicaReadError::Missing));
     store.put(chunk(2, CHUNK_LEN), deadline()).await.expect("stored again");
     assert_eq!(read_chunk(&store, 2, CHUNK_LEN).await, Ok(chunk_data(2, CHUNK_LEN)));

@@ -11,7 +11,7 @@ use crate::{
     disk::{DiskSpeed, FaultyDisk, IoSimulator, SlowDisk},
     health::DiskState,
     index::ExtentState::Sealed,
-    pace::IoClass,
+    io_pacer::IoClass,
 };
 use bulkhead_cell_limits::DISK_TICK_INTERVAL;
 use bulkhead_model::Timestamp;
@@ -30,14 +30,14 @@ pub fn simulated_env() -> Env {
 }
 
 /// Waits for `condition` for up to two simulated minutes.
-pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(condition_description: &str, condition: impl Fn() -> bool) {
     for _ in 0..120 {
         if condition() {
             return;
         }
         sleep(DISK_TICK_INTERVAL).await;
     }
-    panic!("timed out waiting until {description}");
+    panic!("timed out waiting until {condition_description}");
 }
 
 pub async fn put_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
@@ -63,13 +63,13 @@ pub fn chunks_on(store: &LocalStore, disk_index: usize) -> Vec<u64> {
 }
 
 /// A set of fake disks whose directories are "0", "1" and so on.
-pub struct Machine {
+pub struct FakeDisks {
     env: Env,
     pub disks: Vec<FaultyDisk>,
     io_simulators: Vec<IoSimulator>,
 }
 
-impl Machine {
+impl FakeDisks {
     pub fn new(disk_sizes: &[u64]) -> Self {
         let env = simulated_env();
         let disks = disk_sizes.iter().map(|size| FaultyDisk::new(1, *size)).collect();
@@ -85,7 +85,7 @@ impl Machine {
             Arc::new(SlowDisk::new(Arc::new(disks[number].clone()), io_simulators[number].clone()))
         });
 
-        let directories = ChunkDirectories { first_dir: "0".into(), additional_dirs, first_accepts_writes: true };
+        let directories = ChunkDirectories { first_dir: "0".into(), additional_dirs, first_dir_accepts_writes: true };
         let opening = LocalStore::open_disks(config(1), directories, disk_factory, &self.env);
         timeout(DISK_TICK_INTERVAL * 60, opening).await.expect("in time").expect("the store opens")
     }
@@ -93,7 +93,8 @@ impl Machine {
 
 #[tokio::test(start_paused = true)]
 async fn emptiest_disk_gets_most_writes_and_metadata_index_disk_gets_none() {
-    let store = Machine::new(&[10 << 30, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES]).open().await;
+    let store =
+        FakeDisks::new(&[10 << 30, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES]).open().await;
     put_chunks(&store, 0..300).await;
     let counts = [0, 1, 2, 3].map(|disk| chunks_on(&store, disk).len());
     assert!(matches!(counts, [0, 30..70, 30..70, 170..230]), "{counts:?}");
@@ -101,10 +102,10 @@ async fn emptiest_disk_gets_most_writes_and_metadata_index_disk_gets_none() {
 
 #[tokio::test(start_paused = true)]
 async fn data_disk_with_less_than_an_extent_free_can_be_compacted() {
-    let machine = Machine::new(&[0, LARGE_DISK_BYTES]);
-    let store = machine.open().await;
+    let fake_disks = FakeDisks::new(&[0, LARGE_DISK_BYTES]);
+    let store = fake_disks.open().await;
     put_chunks(&store, 0..62).await;
-    machine.disks[1].set_capacity(EXTENT_BYTES * 11 / 4);
+    fake_disks.disks[1].set_capacity(EXTENT_BYTES * 11 / 4);
     free_chunks(&store, 0..15);
 
     let disk = &store.disks()[1];
@@ -114,12 +115,12 @@ async fn data_disk_with_less_than_an_extent_free_can_be_compacted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn corrupt_copy_is_dropped_even_on_a_disk_that_fails_writes() {
-    let machine = Machine::new(&[LARGE_DISK_BYTES]);
-    let store = machine.open().await;
+async fn damaged_copy_is_dropped_even_on_a_disk_that_fails_writes() {
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES]);
+    let store = fake_disks.open().await;
     put_chunks(&store, 0..1).await;
-    machine.disks[0].flip_bit("00000000.extent", 8 * 10_000);
-    machine.disks[0].fail_probe_writes();
+    fake_disks.disks[0].flip_bit("00000000.extent", 8 * 10_000);
+    fake_disks.disks[0].fail_probe_writes();
     assert!(
         matches!(read_chunk(&store, 0, SMALL_CHUNK_LEN).await, Err(ReplicaReadError::Damaged(_)))
             && !store.has_chunk(chunk_id(0))
@@ -127,8 +128,8 @@ async fn corrupt_copy_is_dropped_even_on_a_disk_that_fails_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_urgent_copies_may_use_the_space_reserved_for_shards() {
-    let store = Machine::new(&[LARGE_DISK_BYTES; 2]).open().await;
+async fn only_urgent_full_copies_may_use_the_space_reserved_for_shards() {
+    let store = FakeDisks::new(&[LARGE_DISK_BYTES; 2]).open().await;
     store.reserve_for_shards(2 * LARGE_DISK_BYTES);
     for class in [IoClass::Foreground, IoClass::Background] {
         assert_eq!(
@@ -143,7 +144,7 @@ async fn only_urgent_copies_may_use_the_space_reserved_for_shards() {
 #[tokio::test(start_paused = true)]
 async fn node_is_full_only_when_all_its_disks_are() {
     let sizes = [2, 0, 1, 3].map(|extents| config(1).reserve_bytes() + extents * EXTENT_BYTES);
-    let store = Machine::new(&sizes).open().await;
+    let store = FakeDisks::new(&sizes).open().await;
     // An extent holds 31 chunks.
     put_chunks(&store, 0..5 * 31).await;
     assert!(store.has_space() && !store.stats().is_full);
@@ -158,12 +159,12 @@ async fn node_is_full_only_when_all_its_disks_are() {
 #[tokio::test(start_paused = true)]
 async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
     for write_count in [0, 60] {
-        let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
+        let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 3]);
         let path = Path::new("1");
-        let store = machine.open().await;
+        let store = fake_disks.open().await;
         put_chunks(&store, 0..30).await;
         assert!(matches!(store.replace_disk(path, path).await, Err(DiskChangeError::StillInService)));
-        machine.io_simulators[1].set_failed(true);
+        fake_disks.io_simulators[1].set_failed(true);
         put_chunks(&store, 30..30 + write_count).await;
         wait_until("it is out", || matches!(store.disks()[1].outage(), Some(DiskOutage::Failed(_)))).await;
 
@@ -175,7 +176,7 @@ async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
             Err(ReplicaReadError::Unreachable(_))
         ));
 
-        machine.io_simulators[1].set_failed(false);
+        fake_disks.io_simulators[1].set_failed(false);
         assert!(
             read_chunk(&store, failed_disk_chunk, SMALL_CHUNK_LEN).await.is_ok(),
             "the last copy is read from the failed disk"
@@ -187,23 +188,23 @@ async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_disk_delays_only_its_own_requests_and_recovers() {
-    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
-    let store = machine.open().await;
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 3]);
+    let store = fake_disks.open().await;
     put_chunks(&store, 0..60).await;
 
     let hung_disk_chunks = chunks_on(&store, 1);
     let healthy_disk_chunk = chunks_on(&store, 2)[0];
-    machine.io_simulators[1].set_hung(true);
+    fake_disks.io_simulators[1].set_hung(true);
 
     let blocked_reads =
         futures::future::join_all((0..100).map(|_| read_chunk(&store, hung_disk_chunks[0], SMALL_CHUNK_LEN)));
     let other_requests = async {
         wait_until("it stalls", || store.disks()[1].is_stalled()).await;
-        let started_at = machine.env.clock.now();
+        let started_at = fake_disks.env.clock.now();
         put_chunks(&store, 60..90).await;
         assert!(
             read_chunk(&store, healthy_disk_chunk, SMALL_CHUNK_LEN).await.is_ok()
-                && machine.env.clock.now() < started_at + DISK_TICK_INTERVAL
+                && fake_disks.env.clock.now() < started_at + DISK_TICK_INTERVAL
         );
     };
 
@@ -220,7 +221,7 @@ async fn hung_disk_delays_only_its_own_requests_and_recovers() {
 
     put_chunks(&store, hung_disk_chunks.clone()).await;
     free_chunks(&store, 0..10);
-    machine.io_simulators[1].set_hung(false);
+    fake_disks.io_simulators[1].set_hung(false);
     wait_until("it is back", || store.disks()[1].is_in_service()).await;
     assert_has_exactly_chunks(&store, 10..90).await;
     assert!(store.stats().chunk_count > 80, "the repaired chunks are on two disks");
@@ -238,8 +239,8 @@ async fn hung_disk_delays_only_its_own_requests_and_recovers() {
 
 #[tokio::test(start_paused = true)]
 async fn repeated_puts_store_one_copy_and_replace_a_damaged_copy() {
-    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
-    let store = machine.open().await;
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 3]);
+    let store = fake_disks.open().await;
     let (first, second) =
         tokio::join!(store.put(chunk(0, SMALL_CHUNK_LEN), deadline()), store.put(chunk(0, 9), deadline()));
     assert_eq!((first, second), (Ok(()), Err(ReplicaWriteError::ContentConflict)));
@@ -247,35 +248,35 @@ async fn repeated_puts_store_one_copy_and_replace_a_damaged_copy() {
     assert_eq!(store.stats().chunk_count, 30);
 
     for number in chunks_on(&store, 1) {
-        let location = store.disks()[1].components.index.get(chunk_id(number)).expect("listed");
+        let location = store.disks()[1].components.chunk_index.get(chunk_id(number)).expect("listed");
         assert_eq!(
-            store.disks()[1].chunks_in(location.extent_id).await,
+            store.disks()[1].chunks_in_extent(location.extent_id).await,
             Ok(chunks_on(&store, 1).into_iter().map(chunk_id).collect())
         );
-        machine.disks[1]
+        fake_disks.disks[1]
             .flip_bit(&location.extent_id.to_string(), usize::try_from(location.offset() + 5_000).expect("small") * 8);
         assert!(matches!(store.verify(chunk_id(number), deadline()).await, Ok(CopyHealth::Damaged { .. })));
     }
 
     put_chunks(&store, 0..30).await;
-    wait_until("no damage is left", || store.stats().corrupt_chunks == 0).await;
+    wait_until("no damage is left", || store.stats().damaged_chunk_count == 0).await;
     store.shutdown().await;
 
-    // A restart puts the damaged records back into the chunk index, but reads must still find the intact copies.
-    assert_has_exactly_chunks(&machine.open().await, 0..30).await;
+    // A restart puts the damaged copies back into the chunk index, but reads must still find the intact ones.
+    assert_has_exactly_chunks(&fake_disks.open().await, 0..30).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stall_of_all_disks_takes_none_out_of_service() {
     for disk_count in [1, 3] {
-        let machine = Machine::new(&vec![LARGE_DISK_BYTES; disk_count]);
-        let store = machine.open().await;
-        machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(true));
+        let fake_disks = FakeDisks::new(&vec![LARGE_DISK_BYTES; disk_count]);
+        let store = fake_disks.open().await;
+        fake_disks.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(true));
         assert_eq!(
             store.put(chunk(0, SMALL_CHUNK_LEN), deadline() + DISK_TICK_INTERVAL / 2).await,
             Err(ReplicaWriteError::DeadlineExceeded)
         );
-        machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(false));
+        fake_disks.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(false));
         put_chunks(&store, 0..10).await;
         assert_eq!((store.census_request_count(), store.disk_state()), (0, DiskState::Healthy));
     }
@@ -283,32 +284,32 @@ async fn stall_of_all_disks_takes_none_out_of_service() {
 
 #[tokio::test(start_paused = true)]
 async fn disks_open_in_parallel_and_a_hung_one_enters_service_later() {
-    let machine = Machine::new(&[LARGE_DISK_BYTES; 4]);
-    let store = machine.open().await;
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 4]);
+    let store = fake_disks.open().await;
     put_chunks(&store, 0..40).await;
     store.shutdown().await;
     wait_until("the extents are sealed", || store.stats().extents.iter().all(|extent| extent.state == Sealed)).await;
 
     let speed = DiskSpeed { bytes_per_second: 1 << 30, seek_time: Duration::from_millis(100) };
-    machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(speed)));
-    let started_at = machine.env.clock.now();
-    let store = machine.open().await;
+    fake_disks.io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(speed)));
+    let started_at = fake_disks.env.clock.now();
+    let store = fake_disks.open().await;
     assert!(
-        machine.env.clock.now() - started_at < speed.seek_time * 4,
+        fake_disks.env.clock.now() - started_at < speed.seek_time * 4,
         "each disk has one extent, which takes three seeks"
     );
 
     let hung_disk_chunk = chunks_on(&store, 2)[0];
     store.shutdown().await;
 
-    machine.io_simulators[2].set_hung(true);
-    let store = machine.open().await;
+    fake_disks.io_simulators[2].set_hung(true);
+    let store = fake_disks.open().await;
     assert!(matches!(
         read_chunk(&store, hung_disk_chunk, SMALL_CHUNK_LEN).await,
         Err(ReplicaReadError::Unreachable(_))
     ));
     put_chunks(&store, 40..50).await;
-    machine.io_simulators[2].set_hung(false);
+    fake_disks.io_simulators[2].set_hung(false);
     wait_until("it has been read", || store.census_request_count() == 1).await;
     assert_has_exactly_chunks(&store, 0..50).await;
 }

@@ -15,7 +15,7 @@ async fn failed_write_or_sync_fails_the_put_and_switches_extent() {
         let result = store.put(chunk(2, 5_000), deadline()).await;
         assert!(matches!(result, Err(ReplicaWriteError::DiskFailed(_))), "{result:?}");
         assert!(!store.has_chunk(chunk_id(2)));
-        assert!(matches!(store.disk_state(), DiskState::Suspect { failures: 1, .. }));
+        assert!(matches!(store.disk_state(), DiskState::Suspect { error_count: 1, .. }));
         store.put(chunk(3, 5_000), deadline()).await.expect("stored in another extent");
 
         let store = open_store(&disk.simulate_power_loss()).await;

@@ -5,7 +5,7 @@ use crate::{
     ReplicaWriteError,
     health::DiskHealth,
     index::{ChunkIndex, RecordLocation},
-    pending::PendingWrites,
+    pending_writes::PendingWrites,
     spares::SpareExtents,
     writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
 };
@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 type OutcomeReceiver = oneshot::Receiver<Result<WriteOutcome, ReplicaWriteError>>;
 
-/// Runs a writer over these chunks, all queued before it starts.
+/// Runs a disk's writer loop over these chunks, which are all queued before it starts.
 fn run_writer(
     disk: &FaultyDisk,
     chunks: Vec<Chunk>,
@@ -30,12 +30,12 @@ fn run_writer(
 /// a compaction write that moves it from there.
 fn build_queue(chunks: Vec<(Chunk, Option<RecordLocation>)>) -> (mpsc::Receiver<WriterMessage>, Vec<OutcomeReceiver>) {
     let (sender, queue) = mpsc::channel(chunks.len() + 1);
-    let memory_budget = Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX));
+    let memory_permits = Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX));
     let mut outcome_receivers = Vec::new();
     for (chunk, moved_from) in chunks {
         let (reply, outcome_receiver) = oneshot::channel();
         let memory_permit =
-            Arc::clone(&memory_budget).try_acquire_many_owned(1).expect("the budget has enough permits");
+            Arc::clone(&memory_permits).try_acquire_many_owned(1).expect("the semaphore has enough permits");
         let pending_write = Arc::<PendingWrites>::default().add(&chunk);
         let request = WriteRequest { chunk, deadline: deadline(), moved_from, reply, memory_permit, pending_write };
         sender.try_send(WriterMessage::Write(request)).expect("the queue has capacity for all messages");
@@ -46,11 +46,16 @@ fn build_queue(chunks: Vec<(Chunk, Option<RecordLocation>)>) -> (mpsc::Receiver<
     (queue, outcome_receivers)
 }
 
-fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<WriterMessage>, env: &Env) -> ExtentWriter {
+fn writer(
+    disk: &FaultyDisk,
+    chunk_index: Arc<ChunkIndex>,
+    queue: mpsc::Receiver<WriterMessage>,
+    env: &Env,
+) -> ExtentWriter {
     ExtentWriter {
         has_metadata_index: true,
         disk: Arc::new(disk.clone()),
-        index,
+        chunk_index,
         health: Arc::new(DiskHealth::new("chunks".as_ref(), env.clock.now())),
         spare_extents: Arc::new(SpareExtents::new(EXTENT_BYTES, DISK_RESERVE_BYTES)),
         node: NodeId(1),
@@ -62,15 +67,15 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Write
         deferred_writes: Vec::new(),
         deferred_since: None,
         active_extent: None,
-        inactive_extent: None,
+        other_kind_extent: None,
         is_writing_shards: false,
         extent_id_allocator: Arc::default(),
         had_write_burst: false,
     }
 }
 
-/// The syncs that each extent needs apart from those for its records: one when it is created, and two when it is sealed
-/// (for the footer and for the file's length).
+/// The number of syncs that each extent needs apart from those for its chunks: one when it is created, and two when it
+/// is sealed (one after its footer is written and one after it is truncated).
 const SYNCS_PER_EXTENT: u64 = 3;
 
 #[test]
@@ -104,7 +109,7 @@ fn duplicate_id_in_one_batch_is_written_once() {
 }
 
 #[test]
-fn abandoned_put_is_not_written() {
+fn put_whose_caller_has_stopped_waiting_is_not_written() {
     let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, vec![chunk(1, 5_000)], |outcome_receivers| outcome_receivers.clear());
     assert!(outcome_receivers.is_empty());
@@ -114,7 +119,7 @@ fn abandoned_put_is_not_written() {
 #[test]
 fn compaction_writes_follow_tenant_writes_with_their_own_sync() {
     let disk = new_disk(0);
-    let index = Arc::<ChunkIndex>::default();
+    let chunk_index = Arc::<ChunkIndex>::default();
     let env = Env::for_tests(0);
     let written_location = |mut outcome_receiver: OutcomeReceiver| match outcome_receiver.try_recv() {
         Ok(Ok(WriteOutcome::WrittenAt(location))) => location,
@@ -122,12 +127,12 @@ fn compaction_writes_follow_tenant_writes_with_their_own_sync() {
     };
 
     let (queue, mut outcome_receivers) = build_queue(vec![(chunk(1, 5_000), None)]);
-    writer(&disk, Arc::clone(&index), queue, &env).run();
+    writer(&disk, Arc::clone(&chunk_index), queue, &env).run();
     let original_location = written_location(outcome_receivers.remove(0));
     let syncs_before = disk.sync_count();
     let (queue, mut outcome_receivers) =
         build_queue(vec![(chunk(1, 5_000), Some(original_location)), (chunk(2, 5_000), None)]);
-    let second_writer = writer(&disk, index, queue, &env);
+    let second_writer = writer(&disk, chunk_index, queue, &env);
     second_writer.extent_id_allocator.advance_past(original_location.extent_id);
     second_writer.run();
 

@@ -5,12 +5,12 @@ mod crashes;
 mod damage;
 mod directories;
 mod disks;
+mod extent_growth;
 mod faults;
 mod group_commit;
-mod growth;
-mod jobs;
+mod maintenance_calls;
 mod model;
-mod real;
+mod real_files;
 mod replication;
 mod shard_disks;
 mod shard_extents;
@@ -101,8 +101,8 @@ impl LocalStore {
     }
 
     /// Returns the report from opening the first disk.
-    fn recovery_report(&self) -> crate::recover::RecoveryReport {
-        self.first_disk().recovery_report.get().expect("the disk is open").clone()
+    fn open_report(&self) -> crate::recover::DiskOpenReport {
+        self.first_disk().open_report.get().expect("the disk is open").clone()
     }
 }
 

@@ -38,7 +38,7 @@ enum Step {
     CompactWithSilentCorruption(u64),
     EmptyTrash,
     Verify(u64),
-    /// Flips a bit in the record of one of the referenced chunks.
+    /// Flips a bit in the stored bytes of one of the referenced chunks.
     FlipBit {
         selector: u64,
         bit: u64,
@@ -49,7 +49,7 @@ enum Step {
     CleanRestart,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let fault = (0..5_u64, 0..6).prop_map(|(countdown, kind)| match kind {
         0 => DiskFault::WriteError(countdown),
         1 => DiskFault::WriteNoSpace(countdown),
@@ -68,7 +68,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..4_u64).prop_map(Step::CompactWithSilentCorruption),
         3 => Just(Step::EmptyTrash),
         1 => any::<u64>().prop_map(Step::Verify),
-        1 => any::<(u64, u64)>().prop_map(|(number, bit)| Step::FlipBit { selector: number, bit }),
+        1 => any::<(u64, u64)>().prop_map(|(selector, bit)| Step::FlipBit { selector, bit }),
         4 => fault.prop_map(Step::ScheduleFault),
         2 => Just(Step::PowerLoss),
         1 => Just(Step::ProcessKill),
@@ -80,7 +80,7 @@ fn step() -> impl Strategy<Value = Step> {
 enum ChunkState {
     /// The chunk was acknowledged, or was found when the store was reopened.
     Durable,
-    /// The chunk may or may not exist: its put failed, its record was damaged, or it was freed before a restart.
+    /// The chunk may or may not exist: its put failed, its stored bytes were damaged, or it was freed before a restart.
     Unknown,
     /// Freed since the last restart.
     Freed,
@@ -101,8 +101,8 @@ struct Model {
     /// Whether a read may have failed since the last restart. If so, the store may have dropped durable chunks from its
     /// chunk index.
     may_have_read_errors: bool,
-    /// Whether a bit was flipped. If that damaged a chunk's newer record, an older record in the trash may be needed
-    /// again.
+    /// Whether a bit was flipped. If that damaged the copy that compaction made of a chunk, the original may have to be
+    /// restored from the trash (the extents that compaction has emptied).
     has_flipped_bit: bool,
 }
 
@@ -118,29 +118,30 @@ impl Model {
     }
 
     /// Selects one of the referenced chunks, using the arbitrary value `selector` as a position. Returns the chunk's
-    /// number and its entry.
+    /// number and its expected state.
     fn pick_referenced(&mut self, selector: u64) -> Option<(u64, &mut ExpectedChunk)> {
-        let mut referenced_chunks: Vec<_> = self.chunks.iter_mut().filter(|(_, entry)| entry.is_referenced).collect();
+        let mut referenced_chunks: Vec<_> =
+            self.chunks.iter_mut().filter(|(_, expected_chunk)| expected_chunk.is_referenced).collect();
         let position = usize::try_from(selector % (referenced_chunks.len() as u64).max(1)).expect("few");
         (position < referenced_chunks.len())
             .then(|| referenced_chunks.swap_remove(position))
-            .map(|(number, entry)| (*number, entry))
+            .map(|(number, expected_chunk)| (*number, expected_chunk))
     }
 
     async fn put_again(&mut self, store: &LocalStore, selector: u64) {
-        if let Some((number, entry)) = self.pick_referenced(selector)
-            && store.put(chunk(number, entry.len), deadline()).await.is_ok()
+        if let Some((number, expected_chunk)) = self.pick_referenced(selector)
+            && store.put(chunk(number, expected_chunk.len), deadline()).await.is_ok()
         {
-            entry.state = ChunkState::Durable;
+            expected_chunk.state = ChunkState::Durable;
         }
     }
 
     fn free(&mut self, store: &LocalStore, divisor: u64, remainder: u64) {
         let selected_chunks = self.chunks.iter_mut().filter(|(number, _)| *number % divisor == remainder);
         let ids: Vec<_> = selected_chunks
-            .map(|(number, entry)| {
-                entry.state = ChunkState::Freed;
-                entry.is_referenced = false;
+            .map(|(number, expected_chunk)| {
+                expected_chunk.state = ChunkState::Freed;
+                expected_chunk.is_referenced = false;
                 chunk_id(*number)
             })
             .collect();
@@ -149,7 +150,7 @@ impl Model {
     }
 
     fn reference_checker(&self) -> FakeReferenceChecker {
-        let referenced_chunks = self.chunks.iter().filter(|(_, entry)| entry.is_referenced);
+        let referenced_chunks = self.chunks.iter().filter(|(_, expected_chunk)| expected_chunk.is_referenced);
         FakeReferenceChecker(Ok(referenced_chunks.map(|(number, _)| chunk_id(*number)).collect()))
     }
 
@@ -179,20 +180,22 @@ impl Model {
     /// Flips a bit of the chunk's header, CRC table or payload. From now on, a read must either return the correct
     /// bytes or fail.
     fn flip_bit(&mut self, store: &LocalStore, disk: &FaultyDisk, selector: u64, bit: u64) {
-        if let Some((number, entry)) = self.pick_referenced(selector)
-            && let Some(location) = store.first_disk().components.index.get(chunk_id(number))
+        if let Some((number, expected_chunk)) = self.pick_referenced(selector)
+            && let Some(location) = store.first_disk().components.chunk_index.get(chunk_id(number))
         {
-            let bit_offset = location.offset() * 8 + bit % ((u64::from(entry.len) + 64) * 8);
+            let bit_offset = location.offset() * 8 + bit % ((u64::from(expected_chunk.len) + 64) * 8);
             disk.flip_bit(&location.extent_id.to_string(), usize::try_from(bit_offset).expect("small"));
-            entry.state = ChunkState::Unknown;
+            expected_chunk.state = ChunkState::Unknown;
             self.has_flipped_bit = true;
         }
     }
 
     fn on_reopen(&mut self, may_have_read_errors: bool) {
         self.may_have_read_errors = may_have_read_errors;
-        for entry in self.chunks.values_mut().filter(|entry| entry.state == ChunkState::Freed) {
-            entry.state = ChunkState::Unknown;
+        for expected_chunk in
+            self.chunks.values_mut().filter(|expected_chunk| expected_chunk.state == ChunkState::Freed)
+        {
+            expected_chunk.state = ChunkState::Unknown;
         }
     }
 
@@ -213,11 +216,11 @@ impl Model {
 
         let present_ids: Vec<_> = self.chunks.keys().copied().map(chunk_id).filter(|id| store.has_chunk(*id)).collect();
         prop_assert_eq!(store.list_page(None, usize::MAX), present_ids);
-        let recomputed_usage = store.first_disk().components.index.recompute_usage();
+        let recomputed_usage = store.first_disk().components.chunk_index.recompute_usage();
         for extent in store.stats().extents {
             prop_assert_eq!(
                 recomputed_usage.get(&extent.id),
-                Some(&(extent.live_bytes, extent.corrupt_records)),
+                Some(&(extent.live_bytes, extent.damaged_records)),
                 "{:?}",
                 extent
             );
@@ -229,10 +232,10 @@ impl Model {
 /// Opens the store, and retries if the power fails during the attempt.
 async fn reopen(disk: &mut FaultyDisk, model: &mut Model) -> LocalStore {
     loop {
-        let will_fail_read = disk.will_fail_a_read();
+        let may_fail_read = disk.may_fail_a_read();
         let result = LocalStore::open(config(1), Arc::new(disk.clone()), &Env::for_tests(7)).await;
         if !disk.has_crashed() {
-            model.on_reopen(will_fail_read);
+            model.on_reopen(may_fail_read);
             return result.expect("the store opens");
         }
         *disk = disk.simulate_power_loss();
@@ -297,10 +300,10 @@ proptest! {
     #[test]
     fn nothing_acknowledged_is_lost_and_no_wrong_byte_is_read(
         seed: u64,
-        space in prop_oneof![4..10_u64, Just(1_000)],
-        steps in prop::collection::vec(step(), 1..35),
+        capacity_extents in prop_oneof![4..10_u64, Just(1_000)],
+        steps in prop::collection::vec(step_strategy(), 1..35),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-        runtime.block_on(run(seed, space, steps))?;
+        runtime.block_on(run(seed, capacity_extents, steps))?;
     }
 }

@@ -1,12 +1,13 @@
-//! Tests acknowledgements, reads and the repair queue with three nodes in one process.
+//! Tests when a replicated put is acknowledged, which replica serves a read, and what is queued for repair. All nodes
+//! run in one process.
 
 use super::*;
 use crate::{
     ChunkStore, GetError, PutError, ReplicaWriteError, Topology,
     extent::ExtentId,
-    pace::IoClass,
+    io_pacer::IoClass,
     payload::VerifiedBlocks,
-    remote::{LoopbackTransport, PeerTransport},
+    peer_transport::{LoopbackTransport, PeerTransport},
     repair_queue::MissingCopy,
 };
 use async_trait::async_trait;
@@ -315,7 +316,7 @@ async fn puts_do_not_wait_for_a_hung_node_and_memory_is_bounded() {
     assert!(abandoned_count >= 50, "copies beyond the memory limit must be queued for repair: {abandoned_count}");
     assert!(
         hanging_transport.copy_guards.lock().len() < put_count,
-        "every put was sent to the hung node, although it should have become suspect"
+        "every put was sent to the hung node, although its circuit breaker should have opened"
     );
 }
 

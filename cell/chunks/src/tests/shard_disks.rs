@@ -1,10 +1,11 @@
-//! Tests that a node keeps the shards of a chunk on different disks. Time is simulated.
+//! Tests that a node keeps the shards of a chunk on different disks. If a disk has two of them, only one counts as
+//! present. Time is simulated.
 
 use super::{
     LARGE_DISK_BYTES, chunk, chunk_data, chunk_id,
     compaction::{FakeReferenceChecker, compact_all},
     deadline,
-    disks::{Machine, SMALL_CHUNK_LEN, wait_until},
+    disks::{FakeDisks, SMALL_CHUNK_LEN, wait_until},
 };
 use crate::{
     ChunkId, CopyHealth, LocalStore, ReplicaWriteError,
@@ -38,15 +39,15 @@ fn shards_per_disk(store: &LocalStore, blob: u64) -> Vec<usize> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
-    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
-    let store = machine.open().await;
+async fn shards_get_separate_disks_and_lost_ones_wait_for_a_replacement_disk() {
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 3]);
+    let store = fake_disks.open().await;
     let all_shards = || (0..10).flat_map(|blob| [0, 3, 0, 6].map(|number| shard(blob, number)));
     try_join_all(all_shards().map(|id| put(&store, id))).await.expect("stored");
     assert!((0..10).all(|blob| shards_per_disk(&store, blob) == [1, 1, 1]));
 
     let lost_shards = store.disks()[1].list_page(None, usize::MAX);
-    machine.disks[1].delete_directory();
+    fake_disks.disks[1].delete_directory();
     wait_until("the disk is out", || !store.disks()[1].is_in_service()).await;
     assert_eq!(
         store.count_shard_disks(3),
@@ -68,7 +69,7 @@ async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
-    let store = Machine::new(&[LARGE_DISK_BYTES, 0]).open().await;
+    let store = FakeDisks::new(&[LARGE_DISK_BYTES, 0]).open().await;
     put(&store, shard(0, 0)).await.expect("stored");
     assert_eq!(put(&store, shard(0, 3)).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!(
@@ -80,14 +81,14 @@ async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
 /// Returns a store whose first disk has both shards, because a restart has put the freed shard back into the chunk
 /// index. Its second disk is empty.
 async fn store_with_two_shards_on_one_disk(freed_shard: ChunkId, other_shard: ChunkId) -> LocalStore {
-    let machine = Machine::new(&[LARGE_DISK_BYTES; 2]);
-    let store = machine.open().await;
+    let fake_disks = FakeDisks::new(&[LARGE_DISK_BYTES; 2]);
+    let store = fake_disks.open().await;
     store.take_out_of_service(Path::new("1"), crate::DiskOutage::Failed("a test".into())).expect("a disk");
     put(&store, freed_shard).await.expect("stored");
     store.free_chunks(&[freed_shard]);
     put(&store, other_shard).await.expect("stored");
     store.shutdown().await;
-    machine.open().await
+    fake_disks.open().await
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,9 +121,9 @@ async fn losing_the_duplicate_that_separated_two_shards_requests_a_census() {
     disks[1].append_record(valid_chunk(first), None, deadline()).await.expect("stored");
     assert!(store.has_chunk(first) && store.has_chunk(second));
 
-    let index = &disks[1].components.index;
+    let chunk_index = &disks[1].components.chunk_index;
     let census_requests_before = store.census_request_count();
-    index.mark_corrupt(first, index.get(first).expect("stored"));
+    chunk_index.mark_damaged(first, chunk_index.get(first).expect("stored"));
     assert_eq!((store.has_chunk(first), store.has_chunk(second)), (true, false));
     wait_until("the loss is reported", || store.census_request_count() > census_requests_before).await;
 }

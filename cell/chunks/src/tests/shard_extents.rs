@@ -1,4 +1,5 @@
-//! Tests that shards and full copies go to separate extents. In these tests, records with odd numbers are shards.
+//! Tests that shards and full copies go to separate extents. A *record* is a stored shard or full copy. In these tests,
+//! records with odd numbers are shards.
 
 use super::{
     EXTENT_BYTES, chunk, chunk_data, chunk_id,
@@ -60,8 +61,8 @@ async fn freed_copies_are_reclaimed_without_rewriting_shards() {
     let shards = [1, 11, 21, 25, 27];
     assert_eq!(compact_all(&store, &free_all_except(&store, &shards)).await.0, 0);
     let extents = || store.stats().extents.iter().map(|extent| extent.id).collect::<BTreeSet<_>>();
-    let shard_extents =
-        shards.map(|number| store.first_disk().components.index.get(record_id(number)).expect("stored").extent_id);
+    let shard_extents = shards
+        .map(|number| store.first_disk().components.chunk_index.get(record_id(number)).expect("stored").extent_id);
     assert_eq!(extents(), BTreeSet::from(shard_extents));
 
     store.put(chunk(100, 1), deadline()).await.expect("stored");
@@ -77,7 +78,7 @@ async fn shutdown_seals_both_open_extents() {
     try_join_all((0..2).map(|number| put(&store, number))).await.expect("stored");
     store.shutdown().await;
     let store = open_store(&disk.simulate_process_kill()).await;
-    assert_eq!((store.stats().extents.len(), store.recovery_report().scanned_extents), (2, 0));
+    assert_eq!((store.stats().extents.len(), store.open_report().scanned_extents), (2, 0));
 }
 
 #[tokio::test]
@@ -98,7 +99,11 @@ async fn nearly_full_disk_shares_one_open_extent() {
     disk.set_capacity(COMPACTION_RESERVE_BYTES + 4 * EXTENT_BYTES);
     let kept_records: Vec<_> = (0..12).collect();
     assert_eq!(compact_all(&store, &free_all_except(&store, &kept_records)).await.0, 2 * u64::from(CHUNK_LEN));
-    assert_eq!(put(&store, 15).await, Err(ReplicaWriteError::DiskFull), "new shards may not use the reserve");
+    assert_eq!(
+        put(&store, 15).await,
+        Err(ReplicaWriteError::DiskFull),
+        "new shards may not use the space that is reserved for compaction"
+    );
     assert_intact(&open_store(&disk.simulate_power_loss()).await, &kept_records).await;
 }
 

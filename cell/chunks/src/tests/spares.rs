@@ -1,4 +1,5 @@
-//! Tests spares: the files of removed extents and prefilled files, which are reused as new extents.
+//! Tests spares, the files that are kept for reuse as new extents. A spare is either the file of a removed extent or a
+//! new file that is prefilled with zeros.
 
 use super::{
     compaction::{CHUNK_LEN, FakeReferenceChecker, compact_all, free_chunks, store_with_chunks},
@@ -89,21 +90,22 @@ async fn spares_use_little_free_space_and_are_removed_when_it_is_low() {
     assert_eq!(spare_count(&disk), 0);
 }
 
-/// A reader is still using the old record of a chunk that compaction has moved. If the file were reused, the reader
-/// would see new bytes and report the chunk as damaged.
+/// A reader is still using the old copy of a chunk that compaction has moved. If the file were reused, the reader would
+/// see new bytes and report the chunk as damaged.
 #[tokio::test]
 async fn file_that_is_still_being_read_is_not_reused() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    let running_read = store.first_disk().components.index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
+    let running_read =
+        store.first_disk().components.chunk_index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
     free_chunks(&store, 1..5);
     compact_all(&store, &FakeReferenceChecker::new([0, 5])).await;
-    assert_ne!(store.first_disk().components.index.get(chunk_id(0)), Some(running_read.0), "the chunk was moved");
+    assert_ne!(store.first_disk().components.chunk_index.get(chunk_id(0)), Some(running_read.0), "the chunk was moved");
     assert_eq!(spare_count(&disk), 0);
 }
 
 #[tokio::test]
-async fn one_spare_is_prefilled_after_a_burst_if_space_allows() {
+async fn one_spare_is_prefilled_after_a_write_burst_if_space_allows() {
     let steps_per_spare = EXTENT_BYTES / PREFILL_STEP_BYTES;
     let small_capacity_bytes = DISK_RESERVE_BYTES + SPARE_EXTENT_SPACE_DIVISOR * EXTENT_BYTES;
     for (chunk_count, capacity_bytes, prefill_steps) in [

@@ -14,8 +14,8 @@ use bulkhead_service::{
 use futures::{StreamExt as _, stream};
 use std::{path::Path, sync::Arc, time::Duration};
 
-/// The speed of the simulated disks. Small chunks on slow disks keep the test cheap. Transferring a chunk takes about
-/// twice as long as a seek.
+/// The speed of the simulated disks. Small chunks on slow disks keep the amount of test data small. Transferring a
+/// chunk takes about twice as long as a seek.
 const SPEED: DiskSpeed = DiskSpeed { bytes_per_second: 1_000_000, seek_time: Duration::from_millis(8) };
 const CHUNK_BYTES: u32 = 16_000;
 const CHUNKS_PER_DISK: u64 = 200;
@@ -37,7 +37,7 @@ fn slow_disk(env: &Env) -> (Arc<dyn Disk>, IoSimulator) {
 async fn relative_throughput(disk_count: u64) -> [f64; 2] {
     let env = simulated_env();
     let additional_dirs = (1..disk_count).map(|number| format!("disk{number}").into()).collect();
-    let directories = ChunkDirectories { first_dir: "disk0".into(), additional_dirs, first_accepts_writes: true };
+    let directories = ChunkDirectories { first_dir: "disk0".into(), additional_dirs, first_dir_accepts_writes: true };
     let disk_factory = {
         let env = env.clone();
         Arc::new(move |_: &Path| slow_disk(&env).0)

@@ -12,16 +12,17 @@ use crate::{
 use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, tombstone::DeletedResource};
 
-/// Sets an account's record, limits, settings and access keys in one command.
+/// Sets an account's main record (which holds its epoch), its rate limits, its settings and its access keys in one
+/// command.
 pub(super) fn set_account(transaction: &mut Transaction<'_>, command: &SetAccount) -> ApplyResult {
     let SetAccount { account, may_create, record, limits, settings, new_key, deleted_keys } = command;
     if !may_create {
         transaction.get(&keys::accounts::record(*account))?.ok_or(Rejection::NoSuchAccount)?;
     }
 
-    put_record(transaction, *account, record)?;
-    put_limits(transaction, *account, limits)?;
-    put_settings(transaction, *account, settings)?;
+    put_account_record(transaction, *account, record)?;
+    put_rate_limits(transaction, *account, limits)?;
+    put_settings_if_newer(transaction, *account, settings)?;
     for key in deleted_keys {
         delete_credential(transaction, key, *account)?;
     }
@@ -30,7 +31,11 @@ pub(super) fn set_account(transaction: &mut Transaction<'_>, command: &SetAccoun
 
 /// Creates or updates an account. The command is rejected if it would decrease the account's epoch, the counter that
 /// increases when the account changes cells.
-pub(super) fn put_record(transaction: &mut Transaction<'_>, account: AccountId, record: &Account) -> ApplyResult {
+pub(super) fn put_account_record(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    record: &Account,
+) -> ApplyResult {
     match transaction.get(&keys::accounts::record(account))? {
         Some(Account { epoch: current, .. }) if current > record.epoch => {
             return Err(Rejection::AccountMoved { current_epoch: current }.into());
@@ -55,7 +60,7 @@ pub(super) fn put_record(transaction: &mut Transaction<'_>, account: AccountId, 
 }
 
 /// Sets an account's rate limits, unless a newer version is stored: changes may arrive out of order.
-pub(super) fn put_limits(
+pub(super) fn put_rate_limits(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     limits: &RateLimitsRecord,
@@ -71,7 +76,7 @@ pub(super) fn put_limits(
 
 /// Sets an account's quota, suspension and disabled keys, unless a newer version is stored. Lowering the quota deletes
 /// no data.
-pub(super) fn put_settings(
+pub(super) fn put_settings_if_newer(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     settings: &AccountSettingsRecord,
@@ -80,8 +85,9 @@ pub(super) fn put_settings(
     let row = keys::accounts::settings(account);
     let stored_version = transaction.get(&row)?.map_or(0, |stored_settings| stored_settings.version);
 
-    // If the command has the same version as the stored settings and suspends the account, store it again. A delayed
-    // command that removed an earlier suspension may have reactivated the account since this version was first applied.
+    // If the command has the same version as the stored settings and suspends the account, store the settings again. A
+    // delayed command that lifted an earlier suspension may have reactivated the account since this version was first
+    // applied. Data formats before 15 do not do this.
     let should_suspend_again =
         settings.version == stored_version && settings.is_suspended && transaction.cell_format >= V15;
     if settings.version > stored_version || should_suspend_again {
@@ -98,7 +104,8 @@ pub(super) fn store_settings(
     let row = keys::accounts::settings(account);
     let is_suspension_lifted =
         !settings.is_suspended && transaction.get(&row)?.is_some_and(|old_settings| old_settings.is_suspended);
-    // The account could not receive its queued messages while it was suspended, so restart their retention period.
+    // The account could not receive the messages in its SQS queues while it was suspended, so restart their retention
+    // period.
     if is_suspension_lifted && transaction.cell_format >= V15 {
         queues::restart_retention(transaction, account)?;
     }
@@ -128,9 +135,9 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
     queues::delete_all(transaction, account)?;
     moves::on_account_deleted(transaction, account)?;
 
-    // Remove all consumers of the account's change feed. A pinned consumer never expires, and would otherwise keep the
-    // feed forever.
-    if transaction.cell_state.has_had_pinned_consumer {
+    // Remove all consumers of the account's change feed. A *pinned* consumer is exempt from expiry, and would otherwise
+    // keep the feed forever.
+    if transaction.cell_state.has_had_permanent_consumer {
         feeds::remove_consumers(transaction, account, |_| true)?;
     }
 
@@ -171,7 +178,7 @@ pub(super) fn put_credential(
     let account = credential.account;
     let totals_row = keys::accounts::totals(account);
     let mut totals = transaction.get(&totals_row)?.ok_or(Rejection::NoSuchAccount)?;
-    match transaction.get(&keys::credentials::by_key(key))? {
+    match transaction.get(&keys::credentials::by_access_key(key))? {
         Some(existing) if existing.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
         Some(_) => {}
         None if totals.access_key_count >= ACCESS_KEYS_PER_ACCOUNT_MAX => {
@@ -188,7 +195,7 @@ pub(super) fn put_credential(
         }
     }
 
-    transaction.put(keys::credentials::by_key(key), credential);
+    transaction.put(keys::credentials::by_access_key(key), credential);
     Ok(CommandResponse::Ok)
 }
 
@@ -198,13 +205,13 @@ pub(super) fn delete_credential(
     key: &AccessKeyId,
     account: AccountId,
 ) -> ApplyResult {
-    let row = keys::credentials::by_key(key);
+    let row = keys::credentials::by_access_key(key);
     let Some(credential) = transaction.get(&row)? else { return Ok(CommandResponse::Ok) };
     if credential.account != account {
         return Err(Rejection::KeyOfAnotherAccount.into());
     }
 
-    tombstones::add(transaction, account, DeletedResource::AccessKey(key.clone()))?;
+    tombstones::record_deletion(transaction, account, DeletedResource::AccessKey(key.clone()))?;
     transaction.delete(row);
     transaction.delete(keys::credentials::by_account(account, key));
     transaction.delete(keys::identities::access_key_last_use(key));

@@ -1,6 +1,7 @@
-//! Adds and releases references to blobs, the uploaded data in the chunk store. A blob can get its first reference only
-//! while its upload epoch (the period in which a node wrote it) is open. A released blob is garbage and is never
-//! referenced again.
+//! Adds and drops references to blobs, the uploaded data in the chunk store. A blob can get its first reference only
+//! while its upload epoch (the period in which a node wrote it) is open. A blob that has lost its last reference is
+//! *released*: it is garbage and is never referenced again. A *segment* is a blob's id together with its length and
+//! chunk size.
 
 use super::{ApplyResult, ref_counts, transaction::Transaction, write::ObjectRef};
 use crate::{
@@ -27,7 +28,7 @@ pub(super) fn add_references(
     for &segment in segments {
         let Segment { blob, len, chunk_bytes } = if is_encrypted { segment.with_encrypted_sizes() } else { segment };
         let row = keys::blobs::row(blob);
-        let is_epoch_open = transaction.get(&keys::meta::open_epoch(blob.epoch))?.is_some();
+        let is_epoch_open = transaction.get(&keys::meta::open_upload_epoch(blob.epoch))?.is_some();
         if !is_epoch_open || transaction.get(&row)?.is_some() {
             return Err(Rejection::UploadEpochClosed { blob }.into());
         }
@@ -37,8 +38,8 @@ pub(super) fn add_references(
     Ok(())
 }
 
-/// Stores the inline body of a new object, or references its blobs. The command is rejected with `BadDigest` if their
-/// length does not match the object's.
+/// Stores the inline body of a new object, or adds references to its blobs. The command is rejected with `BadDigest` if
+/// the length of the content does not match that of the object.
 pub(super) fn store_content(
     transaction: &mut Transaction<'_>,
     target: ObjectRef<'_>,

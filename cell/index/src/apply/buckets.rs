@@ -48,13 +48,21 @@ pub(super) fn create(
         return Err(Rejection::TooManyBuckets { used: totals.bucket_count, max }.into());
     }
 
-    let id = BucketId(0);
+    let placeholder_id = BucketId(0);
     let mode = BucketMode::default();
     let encryption = BucketEncryption::default();
     let id = insert_with_new_id(
         transaction,
         name,
-        Bucket { id, owner, created_at: transaction.time(), claim_id: claim, location, mode, encryption },
+        Bucket {
+            id: placeholder_id,
+            owner,
+            created_at: transaction.time(),
+            claim_id: claim,
+            location,
+            mode,
+            encryption,
+        },
     )?;
     for change in changes {
         self::change(transaction, id, change)?;
@@ -216,8 +224,8 @@ fn merge_tags(
     let count = tags.len() as u64;
     let max = BUCKET_TAGS_MAX as u64;
 
-    // Reject only changes that increase the number of tags, because a recovery may already have left the bucket with
-    // more tags than the limit.
+    // Reject only changes that increase the number of tags. A restore of the account adds tags that save earlier
+    // values, so the bucket may already have more tags than the limit.
     if count > max && tags.len() > previous_count {
         return Err(Rejection::TooManyTags { tags: count, max }.into());
     }
@@ -248,8 +256,8 @@ fn set_access(
     Ok(())
 }
 
-/// Deletes a bucket that has no objects. Uploads in progress do not prevent this. Their bytes are removed from the
-/// account's usage now, and later commands each delete a few of their rows ([`super::deleted_buckets`]).
+/// Deletes a bucket that has no objects. Multipart uploads in progress do not prevent this. Their bytes are removed
+/// from the account's usage now, and later commands each delete a few of their rows ([`super::deleted_buckets`]).
 ///
 /// Fences (invalidates) the claim, so that a retry of the old `CreateBucket` cannot create the bucket again after its
 /// name has been given to another bucket.
@@ -263,14 +271,15 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, id: BucketId, name: &str
 
     metering::record_final_usage(transaction, bucket.id, &state)?;
     delete_metadata_rows(transaction, bucket.id, &state)?;
-    tombstones::add(
+    tombstones::record_deletion(
         transaction,
         bucket.owner,
         DeletedResource::Bucket { name: name.to_owned(), claim: bucket.claim_id },
     )?;
 
     // The fence is the highest invalidated claim for this name. This write cannot lower it: the bucket's claim was
-    // above the fence when the bucket was created, and the fence does not pass that claim while the bucket exists.
+    // above the fence when the bucket was created, and the fence is not raised above that claim while the bucket
+    // exists.
     transaction.put(keys::buckets::claim_fence(name), &ClaimFence { claim: bucket.claim_id });
     transaction.cell_state.last_outbox_sequence += 1;
 
@@ -290,17 +299,18 @@ pub(super) fn discard(transaction: &mut Transaction<'_>, id: BucketId) -> ApplyR
 fn delete_metadata_rows(transaction: &mut Transaction<'_>, id: BucketId, state: &BucketState) -> ApplyResult<()> {
     let has_objects = state.usage.objects > 0;
     // Always schedule the cleanup for a bucket that was imported from another cell (`metering_bucket_id` is set). It
-    // may have parts whose upload has already been deleted, which the counters do not show.
+    // may have parts whose multipart upload has already been deleted, and `upload_count` does not include those.
     if has_objects || state.upload_count > 0 || state.metering_bucket_id.is_some() {
         transaction.put(keys::meta::deleted_bucket(id), &DeletedBucket { has_objects, ..DeletedBucket::default() });
         transaction.cell_state.deleted_bucket_count += 1;
     }
 
     usage::subtract_bucket(transaction, state)?;
-    for kind in keys::buckets::setting_kinds() {
+    for kind in keys::buckets::setting_row_types() {
         let key = keys::buckets::setting_key(kind, id, &state.name);
-        // Delete the newer kinds of settings (`BucketTag::Replication` and later) only if they exist. Builds before
-        // data format 13 do not know these kinds, and all builds must produce the same mutations for a command.
+        // Delete the rows of the newer kinds of settings (row type `BucketTag::Replication` and later) only if they
+        // exist. Builds before data format 13 do not know these kinds, and all builds must produce the same mutations
+        // for a command.
         if (kind as u8) < BucketTag::Replication as u8 || transaction.get_raw(keys::buckets::FAMILY, &key)?.is_some() {
             transaction.delete_raw(keys::buckets::FAMILY, key);
         }

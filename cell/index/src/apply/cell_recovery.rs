@@ -1,5 +1,9 @@
 //! Applies the commands of a [cell's recovery](crate::cell_recovery), which is needed when the index may have lost
-//! recent changes. Each account is marked as unchecked and fenced until the control plane has checked it.
+//! recent changes. Each account is marked as unchecked and is fenced (not served) until the control plane has checked
+//! it.
+//!
+//! The control plane periodically stores a timestamp in the index, the *freshness marker*. If the previous marker is
+//! missing, the index was rolled back, and a recovery starts.
 
 use super::{ApplyResult, accounts, feeds, moves, scheduled_deletions, transaction::Transaction};
 use crate::{
@@ -15,7 +19,7 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{FreshnessMarker, IndexRecovery, UncheckedAccount},
 };
-use bulkhead_transfer::{AccountPresence, PresenceOrder, backup, call::PresenceOrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceCommand, backup, call::PresenceCommandParams};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -> ApplyResult {
     let active_recovery =
@@ -39,30 +43,30 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -
         }
         (RecoveryCommand::Finish, Some(recovery)) => {
             let is_finished = cell_recovery::unchecked_accounts(transaction.view_before_command(), None, 1)?.is_empty();
-            transaction.put(keys::meta::recovery(), &RecoveryRecord(IndexRecovery { is_finished, ..recovery }));
+            transaction.put(keys::meta::latest_recovery(), &RecoveryRecord(IndexRecovery { is_finished, ..recovery }));
         }
     }
 
     Ok(CommandResponse::Ok)
 }
 
-/// Rejects a [`PresenceOrder`] (a step of an account move) while the control plane has not yet checked the account
-/// after a recovery. The exception is `KeepAsCopy`, the last step of a move out of this cell, which turns the account's
-/// data into a kept copy.
+/// Rejects a [`PresenceCommand`] (a command that changes whether this cell serves, fences or copies an account) while
+/// the control plane has not yet checked the account after a recovery. The exception is `KeepAsCopy`, the last step of
+/// a move out of this cell, which turns the account's data into a kept copy.
 pub(super) fn check_presence_change_allowed(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    order: PresenceOrder,
+    order: PresenceCommand,
 ) -> ApplyResult<()> {
     if transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_none() {
         return Ok(());
     }
-    let PresenceOrder::KeepAsCopy { epoch } = order else {
+    let PresenceCommand::KeepAsCopy { epoch } = order else {
         return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
     };
 
-    // Raise the epoch at which the account is fenced to the epoch in `order`. The recovered index may have missed
-    // failed cutovers of the move, each of which increased the epoch.
+    // Raise the epoch at which the account is fenced to that of the `KeepAsCopy` command. The recovered index may have
+    // missed failed cutovers of the move, each of which increased the epoch.
     let move_state = moves::move_state(transaction, account)?;
     if matches!(move_state.presence, AccountPresence::Fenced { epoch: fenced_epoch } if fenced_epoch < epoch) {
         moves::set_presence(transaction, account, move_state, AccountPresence::Fenced { epoch });
@@ -114,8 +118,8 @@ fn start_recovery_after_rollback(
 
 /// Starts a recovery and returns the cell's accounts.
 fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) -> ApplyResult<Vec<AccountId>> {
-    protect_recent_epochs_from_gc(transaction, recovery.at)?;
-    transaction.put(keys::meta::recovery(), &RecoveryRecord(recovery));
+    protect_recent_upload_epochs_from_gc(transaction, recovery.at)?;
+    transaction.put(keys::meta::latest_recovery(), &RecoveryRecord(recovery));
 
     let mut accounts = Vec::new();
     let mut cursor = transaction.cursor(keys::accounts::FAMILY);
@@ -124,15 +128,16 @@ fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) ->
         keys::accounts::record_at(&*cursor)?.filter(|(account, _)| !account.is_reserved_for_testing())
     {
         mark_unchecked(transaction, account)?;
-        // Remove the backup's consumer from the change feed, because the newest backup may have changes that the
-        // recovered index has lost. The next backup is then a full one, which leaves the existing backups intact.
+        // Remove the consumers through which backups read the change feed, because the newest backup may have changes
+        // that the recovered index has lost. The next backup is then a full one, which leaves the existing backups
+        // intact.
         feeds::remove_consumers(transaction, account, |name| name.starts_with(backup::FEED_CONSUMER_PREFIX))?;
         if let AccountPresence::Serving { epoch } = moves::move_state(transaction, account)?.presence {
-            moves::execute_order(
+            moves::change_presence(
                 transaction,
                 account,
-                PresenceOrder::Fence { epoch },
-                PresenceOrderParams::default(),
+                PresenceCommand::Fence { epoch },
+                PresenceCommandParams::default(),
                 None,
             )?;
         }
@@ -144,23 +149,23 @@ fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) ->
     Ok(accounts)
 }
 
-fn protect_recent_epochs_from_gc(transaction: &mut Transaction<'_>, started_at: Timestamp) -> ApplyResult<()> {
+fn protect_recent_upload_epochs_from_gc(transaction: &mut Transaction<'_>, started_at: Timestamp) -> ApplyResult<()> {
     let mut cursor = transaction.cursor(keys::meta::FAMILY);
-    cursor.seek(&keys::meta::OPEN_EPOCH_PREFIX)?;
-    let oldest_open_epoch = entry_with_prefix(&*cursor, &keys::meta::OPEN_EPOCH_PREFIX)
+    cursor.seek(&keys::meta::OPEN_UPLOAD_EPOCH_PREFIX)?;
+    let oldest_open_upload_epoch = entry_with_prefix(&*cursor, &keys::meta::OPEN_UPLOAD_EPOCH_PREFIX)
         .map(|(key_suffix, _)| keys::meta::parse_number(key_suffix))
         .transpose()?;
     let previous_protected_epochs = transaction
         .get(&keys::meta::gc_protected_epochs())?
         .filter(|protected_epochs| protected_epochs.expires_at > transaction.time());
-    let first_epoch = previous_protected_epochs
+    let first_protected_epoch = previous_protected_epochs
         .map(|protected_epochs| protected_epochs.epochs.start)
-        .or(oldest_open_epoch)
+        .or(oldest_open_upload_epoch)
         .unwrap_or(transaction.cell_state.last_upload_epoch);
 
     transaction.cell_state.last_upload_epoch += RECOVERY_EPOCHS_SKIPPED;
     let protected_epochs = GcProtectedEpochs {
-        epochs: first_epoch..transaction.cell_state.last_upload_epoch,
+        epochs: first_protected_epoch..transaction.cell_state.last_upload_epoch,
         expires_at: started_at.plus(RECOVERY_CHUNK_RETENTION),
     };
     transaction.put(keys::meta::gc_protected_epochs(), &protected_epochs);
@@ -184,8 +189,8 @@ fn mark_unchecked(transaction: &mut Transaction<'_>, account: AccountId) -> Appl
 }
 
 fn resume_account(transaction: &mut Transaction<'_>, desired_state: SetAccount, day_length_ms: u64) -> ApplyResult<()> {
-    // Require an up-to-date time. Otherwise the account's timers, such as lifecycle expiry, would restart from a time
-    // before the outage.
+    // Require an up-to-date time. Otherwise the delays before the account's scheduled deletions, such as lifecycle
+    // expiry, would restart from a time before the outage.
     if transaction.may_have_stale_time {
         return Err(Rejection::ClockBehind.into());
     }
@@ -200,11 +205,11 @@ fn resume_account(transaction: &mut Transaction<'_>, desired_state: SetAccount, 
             moves::set_presence(transaction, account, move_state, AccountPresence::Serving { epoch });
         }
         AccountPresence::Copy { start_epoch } if is_unchecked => {
-            moves::execute_order(
+            moves::change_presence(
                 transaction,
                 account,
-                PresenceOrder::Activate { start_epoch, epoch },
-                PresenceOrderParams::default(),
+                PresenceCommand::Activate { start_epoch, epoch },
+                PresenceCommandParams::default(),
                 None,
             )?;
         }

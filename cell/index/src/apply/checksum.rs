@@ -1,8 +1,8 @@
 //! Computes the checksum of a multipart object from the checksums of its parts.
 
 use crate::{
+    checksum_hasher::ChecksumHasher,
     command::Rejection,
-    hasher::ChecksumHasher,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Part},
 };
 use crc_fast::CrcAlgorithm;
@@ -39,7 +39,7 @@ fn composite_checksum(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> V
 /// Combines the CRCs of the parts into the CRC of the whole object. Returns `None` for algorithms other than CRCs,
 /// whose values cannot be combined.
 pub fn full_object_checksum(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
-    let (crc_algorithm, width) = crc_parameters(algorithm)?;
+    let (crc_algorithm, width_bytes) = crc_parameters(algorithm)?;
     let mut combined_crc: Option<u64> = None;
     for (value, len) in parts {
         let part_crc = value.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
@@ -50,7 +50,7 @@ pub fn full_object_checksum(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]
         });
     }
 
-    combined_crc.map(|combined_crc| big_endian(combined_crc, width))
+    combined_crc.map(|combined_crc| big_endian(combined_crc, width_bytes))
 }
 
 /// Returns the CRC algorithm and its width in bytes, or `None` if `algorithm` is not a CRC.
@@ -69,6 +69,6 @@ fn crc_parameters(algorithm: ChecksumAlgorithm) -> Option<(CrcAlgorithm, usize)>
     }
 }
 
-fn big_endian(value: u64, width: usize) -> Vec<u8> {
-    value.to_be_bytes()[8 - width..].to_vec()
+fn big_endian(value: u64, width_bytes: usize) -> Vec<u8> {
+    value.to_be_bytes()[8 - width_bytes..].to_vec()
 }

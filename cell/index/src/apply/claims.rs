@@ -1,5 +1,5 @@
-//! Resolves pending claims (numbered reservations of bucket names) for the control plane, and deletes the outbox
-//! messages that the control plane has acknowledged.
+//! Tells the control plane whether a claim (a numbered reservation of a bucket name) was used to create a bucket. Also
+//! deletes acknowledged messages from the outbox, the cell's table of messages for the control plane.
 
 use super::{ApplyResult, transaction::Transaction};
 use crate::{bookkeeping::ClaimFence, command::CommandResponse, keys};
@@ -17,7 +17,7 @@ pub(super) fn resolve(transaction: &mut Transaction<'_>, name: &str, claim: Clai
     Ok(CommandResponse::ClaimResolved { bucket_exists: false })
 }
 
-/// Deletes an outbox entry that the control plane has acknowledged. Succeeds if the entry was already deleted.
+/// Deletes an outbox message that the control plane has acknowledged. Succeeds if the message was already deleted.
 pub(super) fn acknowledge_message(transaction: &mut Transaction<'_>, sequence: u64) -> CommandResponse {
     transaction.delete(keys::outbox::row(sequence));
     CommandResponse::Ok

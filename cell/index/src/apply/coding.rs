@@ -1,14 +1,17 @@
-//! Moves blobs through the phases of [erasure coding](crate::coding), and maintains its queues and totals.
+//! Moves blobs through the phases of [erasure coding](crate::coding), and maintains its queues and totals. A blob first
+//! waits with only its full copies, then has both copies and shards, and finally has only shards. A *segment* is a
+//! blob's id together with its length and chunk size.
 //!
-//! This code needs no check of the format version. Older builds cannot load a blueprint that enables erasure coding, so
-//! every Raft replica of such a cell has had this code since the cell's first command.
+//! This code needs no check of the cell's data format. Older builds cannot load a blueprint that enables erasure
+//! coding, so every Raft replica of such a cell has had this code since the cell's first command.
 
 use super::{ApplyResult, transaction::Transaction};
 use crate::{
+    account_scan,
     bookkeeping::BlobState,
     coding::{self, CodedBlob, CodingCommand, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
     command::CommandResponse,
-    copy, format,
+    format,
     keys::{self, coding::queue_entry},
     record::{BlobId, Layout, Object, Segment, Usage},
 };
@@ -36,8 +39,8 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: CodingCommand) -> 
 }
 
 fn mark_coded(transaction: &mut Transaction<'_>, scheme: ErasureScheme, blob: BlobId) -> Result<(), StoreError> {
-    // Skip a blob that is no longer waiting, because it was released while it was being coded. Its shards are then
-    // garbage.
+    // Skip a blob that is no longer waiting, because it was released (lost its last reference) while it was being
+    // coded. Its shards are then garbage.
     let Some(segment) = take_from_waiting_queue(transaction, blob)? else { return Ok(()) };
     let Segment { len, chunk_bytes, .. } = segment;
     let phase_started_at = transaction.time();
@@ -46,7 +49,7 @@ fn mark_coded(transaction: &mut Transaction<'_>, scheme: ErasureScheme, blob: Bl
         &CodedBlob { scheme, len, chunk_bytes, phase: CodingPhase::CopiesAndShards, phase_started_at },
     );
     transaction.put(queue_entry(CodingQueue::CopiesAndShards, (phase_started_at, blob)), &segment);
-    update_usage(transaction, |usage| {
+    update_coding_totals(transaction, |usage| {
         subtract_blob(&mut usage.waiting, len);
         add_blob(&mut usage.copies_and_shards, len);
     })
@@ -63,7 +66,7 @@ fn mark_copies_freeable(transaction: &mut Transaction<'_>, blob: BlobId) -> Resu
         &CodedBlob { phase: CodingPhase::ShardsOnly, phase_started_at, ..coded_blob },
     );
     transaction.put(queue_entry(CodingQueue::CopiesToFree, (phase_started_at, blob)), &segment);
-    update_usage(transaction, |usage| {
+    update_coding_totals(transaction, |usage| {
         subtract_blob(&mut usage.copies_and_shards, coded_blob.len);
         add_blob(&mut usage.shards_only, coded_blob.len);
     })
@@ -73,9 +76,9 @@ fn mark_copies_freeable(transaction: &mut Transaction<'_>, blob: BlobId) -> Resu
 /// need not maintain them. Must run after the last step that references or releases a blob.
 pub(super) fn track_changes(
     transaction: &mut Transaction<'_>,
-    erasure: Option<ErasureConfig>,
+    erasure_config: Option<ErasureConfig>,
 ) -> Result<(), StoreError> {
-    let Some(erasure) = erasure else { return Ok(()) };
+    let Some(erasure_config) = erasure_config else { return Ok(()) };
     for key in changed_keys(transaction, keys::blobs::FAMILY) {
         let blob = keys::blobs::parse_id(&key)?;
         let row = keys::blobs::row(blob);
@@ -83,7 +86,7 @@ pub(super) fn track_changes(
             referenced_segment(blob, row.get(transaction.view_before_command())?),
             referenced_segment(blob, transaction.get(&row)?),
         ) {
-            (None, Some(segment)) => track_new_blob(transaction, erasure, segment)?,
+            (None, Some(segment)) => track_new_blob(transaction, erasure_config, segment)?,
             (Some(segment), None) => track_released_blob(transaction, segment)?,
             (None, None) | (Some(_), Some(_)) => {}
         }
@@ -113,15 +116,16 @@ fn referenced_segment(blob: BlobId, state: Option<BlobState>) -> Option<Segment>
 
 fn track_new_blob(
     transaction: &mut Transaction<'_>,
-    erasure: ErasureConfig,
+    erasure_config: ErasureConfig,
     segment: Segment,
 ) -> Result<(), StoreError> {
-    if segment.len < erasure.blob_bytes_min {
-        return update_usage(transaction, |usage| add_blob(&mut usage.replicated_only, segment.len));
+    if segment.len < erasure_config.blob_bytes_min {
+        return update_coding_totals(transaction, |usage| add_blob(&mut usage.replicated_only, segment.len));
     }
-    let due_at = Timestamp(transaction.time().0.saturating_add(erasure.coding_delay_seconds.saturating_mul(1_000)));
+    let due_at =
+        Timestamp(transaction.time().0.saturating_add(erasure_config.coding_delay_seconds.saturating_mul(1_000)));
     add_to_waiting_queue(transaction, segment, due_at);
-    update_usage(transaction, |usage| add_blob(&mut usage.waiting, segment.len))
+    update_coding_totals(transaction, |usage| add_blob(&mut usage.waiting, segment.len))
 }
 
 fn track_released_blob(
@@ -129,23 +133,24 @@ fn track_released_blob(
     Segment { blob, len, .. }: Segment,
 ) -> Result<(), StoreError> {
     if take_from_waiting_queue(transaction, blob)?.is_some() {
-        return update_usage(transaction, |usage| subtract_blob(&mut usage.waiting, len));
+        return update_coding_totals(transaction, |usage| subtract_blob(&mut usage.waiting, len));
     }
 
     match transaction.get(&keys::coding::coded_blob(blob))? {
-        None => update_usage(transaction, |usage| subtract_blob(&mut usage.replicated_only, len)),
+        None => update_coding_totals(transaction, |usage| subtract_blob(&mut usage.replicated_only, len)),
         Some(CodedBlob { phase: CodingPhase::CopiesAndShards, phase_started_at, .. }) => {
             transaction.delete(queue_entry(CodingQueue::CopiesAndShards, (phase_started_at, blob)));
-            update_usage(transaction, |usage| subtract_blob(&mut usage.copies_and_shards, len))
+            update_coding_totals(transaction, |usage| subtract_blob(&mut usage.copies_and_shards, len))
         }
         Some(CodedBlob { phase: CodingPhase::ShardsOnly, .. }) => {
-            update_usage(transaction, |usage| subtract_blob(&mut usage.shards_only, len))
+            update_coding_totals(transaction, |usage| subtract_blob(&mut usage.shards_only, len))
         }
     }
 }
 
-/// Updates the garbage total for a garbage row that this command has added or deleted. Adding and deleting the row
-/// count the same size, because a blob's coding phase cannot change after it is released.
+/// Updates the total size of garbage if this command has added or deleted the garbage row of a released blob. The size
+/// that is subtracted on deletion equals the size that was added, because a blob's coding phase cannot change after it
+/// is released.
 fn track_garbage(transaction: &mut Transaction<'_>, released_at: Timestamp, blob: BlobId) -> Result<(), StoreError> {
     let row = keys::garbage::row(released_at, blob);
     let coded_blob = transaction.get(&keys::coding::coded_blob(blob))?;
@@ -155,11 +160,11 @@ fn track_garbage(transaction: &mut Transaction<'_>, released_at: Timestamp, blob
         transaction.delete(keys::coding::coded_blob(blob));
     }
 
-    let raw_bytes_of =
+    let bytes_on_disk =
         |segment: Option<Segment>| segment.map_or(0, |segment| coding::raw_bytes(segment.len, coded_blob));
-    update_usage(transaction, |usage| {
+    update_coding_totals(transaction, |usage| {
         usage.garbage_raw_bytes =
-            (usage.garbage_raw_bytes + raw_bytes_of(new_segment)).saturating_sub(raw_bytes_of(old_segment))
+            (usage.garbage_raw_bytes + bytes_on_disk(new_segment)).saturating_sub(bytes_on_disk(old_segment))
     })
 }
 
@@ -169,7 +174,7 @@ fn blobs_to_code_immediately(transaction: &Transaction<'_>) -> Result<Vec<BlobId
     let mut blobs = Vec::new();
     for ((family, key), value) in transaction.pending_writes() {
         if let Some(value) = value
-            && copy::is_object_row(*family, key)?
+            && account_scan::is_object_row(*family, key)?
             && format::decode_storage_class(value)?.is_erasure_coded_immediately()
             && let Layout::Segments(segments) = format::decode::<Object>(value)?.layout
         {
@@ -205,7 +210,10 @@ fn take_from_waiting_queue(transaction: &mut Transaction<'_>, blob: BlobId) -> R
     Ok(segment)
 }
 
-fn update_usage(transaction: &mut Transaction<'_>, change: impl FnOnce(&mut CodingUsage)) -> Result<(), StoreError> {
+fn update_coding_totals(
+    transaction: &mut Transaction<'_>,
+    change: impl FnOnce(&mut CodingUsage),
+) -> Result<(), StoreError> {
     let mut usage = transaction.get(&keys::coding::usage())?.unwrap_or_default();
     change(&mut usage);
     transaction.put(keys::coding::usage(), &usage);

@@ -6,7 +6,7 @@
 
 use super::{ref_counts, transaction::Transaction};
 use crate::{
-    copy,
+    account_scan,
     format::{self, V14},
     keys::{self, Row, objects, parts, versions},
     record::{BlobId, BucketId, Layout, Object, Part},
@@ -73,7 +73,7 @@ fn decode_layout(
             let Part { len, segments, manifest, .. } = format::decode(value)?;
             Some((Layout::Segments(segments), manifest.map(|_| len)))
         }
-        Some(value) if copy::is_object_row(family, key)? => {
+        Some(value) if account_scan::is_object_row(family, key)? => {
             let Object { len, layout, manifest, .. } = format::decode(value)?;
             Some((layout, manifest.map(|_| len)))
         }

@@ -1,13 +1,14 @@
-//! Deletes the remaining rows of deleted buckets, a few per command. These are the rows of unfinished uploads, and also
-//! of objects if the bucket belonged to this cell's copy of an account that another cell serves. Their blobs are
-//! released for garbage collection.
+//! Deletes the remaining rows of deleted buckets, a few per command. These are the rows of unfinished multipart
+//! uploads. If the bucket was discarded from this cell's copy of an account that another cell serves, they also include
+//! the rows of its objects. The rows' blobs are released for garbage collection.
 //!
 //! Usage does not change here, because it was updated when the bucket was deleted.
 
 use super::{blobs, transaction::Transaction};
 use crate::{
+    account_scan,
     bookkeeping::DeletedBucket,
-    copy, format,
+    format,
     keys::{self, entry_with_prefix},
     record::BucketId,
 };
@@ -29,16 +30,17 @@ pub(super) fn delete_next_row_batch(transaction: &mut Transaction<'_>) -> Result
     let bucket = BucketId(keys::meta::parse_number(key_suffix)?);
     let mut deleted_bucket: DeletedBucket = format::decode(value)?;
     let mut row_budget = DELETED_BUCKET_ROWS_PER_COMMAND;
-    let mut clear =
-        |family, last_deleted_key| clear_family(transaction, family, bucket, last_deleted_key, &mut row_budget);
+    let mut delete_rows = |family, last_deleted_key| {
+        delete_rows_in_family(transaction, family, bucket, last_deleted_key, &mut row_budget)
+    };
 
-    let is_cleared = clear(keys::parts::FAMILY, &mut deleted_bucket.last_deleted_part_key)?
-        && clear(keys::uploads::FAMILY, &mut deleted_bucket.last_deleted_upload_key)?
+    let are_all_rows_deleted = delete_rows(keys::parts::FAMILY, &mut deleted_bucket.last_deleted_part_key)?
+        && delete_rows(keys::uploads::FAMILY, &mut deleted_bucket.last_deleted_upload_key)?
         && (!deleted_bucket.has_objects
-            || clear(keys::objects::FAMILY, &mut deleted_bucket.last_deleted_object_key)?
-                && clear(keys::versions::FAMILY, &mut deleted_bucket.last_deleted_version_key)?);
+            || delete_rows(keys::objects::FAMILY, &mut deleted_bucket.last_deleted_object_key)?
+                && delete_rows(keys::versions::FAMILY, &mut deleted_bucket.last_deleted_version_key)?);
 
-    if is_cleared {
+    if are_all_rows_deleted {
         transaction.delete(keys::meta::deleted_bucket(bucket));
         transaction.cell_state.deleted_bucket_count -= 1;
     } else {
@@ -50,7 +52,7 @@ pub(super) fn delete_next_row_batch(transaction: &mut Transaction<'_>) -> Result
 
 /// Deletes up to `row_budget` of the bucket's rows in one column family, starting after `last_deleted_key`. Returns
 /// whether none are left.
-fn clear_family(
+fn delete_rows_in_family(
     transaction: &mut Transaction<'_>,
     family: StateColumnFamily,
     bucket: BucketId,
@@ -66,7 +68,7 @@ fn clear_family(
         }
 
         *row_budget -= 1;
-        if let Some(layout) = copy::row_layout(family, key, value)? {
+        if let Some(layout) = account_scan::row_layout(family, key, value)? {
             blobs::drop_references(transaction, &layout)?;
         }
 

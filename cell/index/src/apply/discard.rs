@@ -1,6 +1,6 @@
 //! Discards this cell's copy of an account, including its buckets and any versions under object lock. No other code may
 //! delete locked versions, so the caller must provide a [`DiscardProof`] that the copy is not needed, for example
-//! because it is provisional (incomplete or made from a backup) or because an administrator has released it.
+//! because it is incomplete, was restored from a backup, or an administrator has allowed its deletion.
 //!
 //! An account that the cell serves, or has fenced (stopped serving during a move), is never discarded. When such an
 //! account is purged, its versions are deleted one by one as a tenant would delete them, which respects object locks.
@@ -11,7 +11,7 @@ use crate::{
     keys::{self, entry_with_prefix},
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::{AccountPresence, discard::DiscardProof};
+use bulkhead_transfer::{AccountPresence, copy_deletion::DiscardProof};
 
 /// Deletes the cell's copy of an account, without releasing its bucket names. `proof` is `None` only for commands from
 /// before data format 14, which had no proof and must still be applied as they were then.

@@ -74,7 +74,7 @@ fn set_current_root_key(transaction: &mut Transaction<'_>, name: RootKeyName) ->
 }
 
 /// Rejects an object that was encrypted with a key other than the account's. This can happen if the node that proposed
-/// the command had a stale view, with the key of a deleted account that had the same id.
+/// the command read a stale view of the index, and so used the key of a deleted account that had the same id.
 pub(super) fn check_account_key(
     transaction: &Transaction<'_>,
     owner: AccountId,

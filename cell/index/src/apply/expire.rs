@@ -1,8 +1,8 @@
-//! Deletes the object versions, delete markers and uploads that have expired under lifecycle rules, and records the
-//! progress of lifecycle passes (the scans that find them).
+//! Deletes the object versions, delete markers and multipart uploads that have expired under lifecycle rules, and
+//! records the progress of lifecycle passes (the scans that find them).
 //!
-//! A pass may read a stale state. Each item therefore specifies the version that was evaluated, and the command
-//! specifies the revision of the rules. An item is not deleted if its version or the rules have changed since.
+//! A pass may read a stale state. Each item to delete therefore specifies the version that was evaluated, and the
+//! command specifies the revision of the rules. An item is not deleted if its version or the rules have changed since.
 
 use super::{
     ApplyError, ApplyResult,
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport},
-    command::{CommandResponse, ExpirationOutcome, ExpirationTarget, Rejection},
+    command::{CommandResponse, ExpirationTarget, LifecycleActionOutcome, Rejection},
     keys,
     lifecycle::{FilterInput, Lifecycle},
     record::{BucketId, Object},
@@ -26,29 +26,29 @@ use std::collections::BTreeSet;
 pub(super) fn run(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
-    revision: u64,
+    rules_revision: u64,
     items: Vec<ExpirationTarget>,
 ) -> ApplyResult {
     let count = items.len();
     let max = DELETE_COMMAND_KEYS_MAX;
     if count > max {
-        return Err(Rejection::TooManyDeletes { keys: count as u64, max: max as u64 }.into());
+        return Err(Rejection::TooManyKeysInBatch { keys: count as u64, max: max as u64 }.into());
     }
 
     let upload_count = items.iter().filter(|item| matches!(item, ExpirationTarget::Upload { .. })).count() as u64;
     if upload_count > 1 {
         // Only one upload is allowed per command, because each may have ten thousand parts to release.
-        return Err(Rejection::TooManyDeletes { keys: upload_count, max: 1 }.into());
+        return Err(Rejection::TooManyKeysInBatch { keys: upload_count, max: 1 }.into());
     }
 
     let lifecycle =
-        transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|lifecycle| lifecycle.revision == revision);
+        transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|lifecycle| lifecycle.revision == rules_revision);
     let Some(lifecycle) = lifecycle else {
-        return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; count]));
+        return Ok(CommandResponse::LifecycleActionsApplied(vec![LifecycleActionOutcome::ChangedConcurrently; count]));
     };
 
-    // Rules that filter by object tags are paused after a recovery, because the recovery may have brought back a tag
-    // that the tenant had removed in order to keep the object.
+    // Rules that filter by object tags are paused after the account was restored to an earlier state, because that may
+    // have brought back a tag that the tenant had removed in order to keep the object.
     let are_tag_rules_paused =
         is_paused_for_bucket(transaction.view_before_command(), bucket, ConfigItemKind::ObjectTags)?;
     let paused_tag_rules = lifecycle.rules.iter().filter(|rule| are_tag_rules_paused && !rule.filter.tags.is_empty());
@@ -58,14 +58,16 @@ pub(super) fn run(
     let mut outcomes = Vec::with_capacity(count);
     for item in items {
         outcomes.push(match expire(transaction, bucket, &lifecycle, &paused_rules, &item) {
-            Ok(Some(freed_bytes)) => ExpirationOutcome::Applied { freed_bytes },
-            Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => ExpirationOutcome::ChangedConcurrently,
-            Err(ApplyError::Rejected(Rejection::ObjectLocked { .. })) => ExpirationOutcome::Locked,
+            Ok(Some(freed_bytes)) => LifecycleActionOutcome::Applied { freed_bytes },
+            Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => {
+                LifecycleActionOutcome::ChangedConcurrently
+            }
+            Err(ApplyError::Rejected(Rejection::ObjectLocked { .. })) => LifecycleActionOutcome::Locked,
             Err(error) => return Err(error),
         });
     }
 
-    Ok(CommandResponse::Expired(outcomes))
+    Ok(CommandResponse::LifecycleActionsApplied(outcomes))
 }
 
 /// Deletes an item and returns the bytes that this frees. Returns `None` if the item has changed since the rule was
@@ -85,7 +87,7 @@ fn expire(
             && !object.replication_status.is_some_and(|status| status.awaits_replication())
     };
 
-    let state = usage::load_bucket_state(transaction, bucket)?;
+    let bucket_state = usage::load_bucket_state(transaction, bucket)?;
     match item {
         ExpirationTarget::Current { key, version } => {
             let current = transaction.get(&keys::objects::row(bucket, key))?;
@@ -94,7 +96,7 @@ fn expire(
                 return Ok(None);
             }
 
-            write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+            write::run_batch(transaction, (bucket, bucket_state), UsageLimit::QuotaAndCapacity, |writer| {
                 // As in S3, lifecycle deletions are not replicated.
                 writer.delete_current(key, DeleteMarkerReplication::Never, |_| Ok(()))?;
                 Ok(Some(writer.freed_bytes()))
@@ -104,10 +106,10 @@ fn expire(
             let target = ObjectRef { bucket, key };
             match version_lookup::find_noncurrent(transaction, bucket, key, *version)? {
                 Some(StoredVersion::Noncurrent(object)) if may_expire(key, &object, false) => {
-                    remove_version(transaction, state, target, object.version().client_version_id())
+                    remove_version(transaction, bucket_state, target, object.version().client_version_id())
                 }
-                Some(StoredVersion::DeleteMarker(marker)) if !is_newest(transaction, target, *version)? => {
-                    remove_version(transaction, state, target, marker.client_version_id())
+                Some(StoredVersion::DeleteMarker(marker)) if !is_newest_version(transaction, target, *version)? => {
+                    remove_version(transaction, bucket_state, target, marker.client_version_id())
                 }
                 Some(_) | None => Ok(None),
             }
@@ -120,10 +122,10 @@ fn expire(
             };
 
             let target = ObjectRef { bucket, key };
-            if !is_newest(transaction, target, *version)? || has_older_version(transaction, target, *version)? {
+            if !is_newest_version(transaction, target, *version)? || has_older_version(transaction, target, *version)? {
                 return Ok(None);
             }
-            remove_version(transaction, state, target, marker.client_version_id())
+            remove_version(transaction, bucket_state, target, marker.client_version_id())
         }
         ExpirationTarget::Upload { key, upload_id } => {
             let target = uploads::UploadRef { bucket, key, upload_id: *upload_id };
@@ -136,18 +138,18 @@ fn expire(
 
 fn remove_version(
     transaction: &mut Transaction<'_>,
-    state: BucketState,
+    bucket_state: BucketState,
     target: ObjectRef<'_>,
     version_id: ClientVersionId,
 ) -> ApplyResult<Option<u64>> {
-    write::run_batch(transaction, (target.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+    write::run_batch(transaction, (target.bucket, bucket_state), UsageLimit::QuotaAndCapacity, |writer| {
         writer.delete_version(target.key, version_id, false, |_| Ok(()))?;
         Ok(Some(writer.freed_bytes()))
     })
 }
 
 /// Whether a delete marker is the newest version of its key.
-fn is_newest(transaction: &Transaction<'_>, target: ObjectRef<'_>, marker: VersionId) -> ApplyResult<bool> {
+fn is_newest_version(transaction: &Transaction<'_>, target: ObjectRef<'_>, marker: VersionId) -> ApplyResult<bool> {
     if transaction.get(&keys::objects::row(target.bucket, target.key))?.is_some() {
         return Ok(false);
     }
@@ -162,8 +164,9 @@ fn has_older_version(transaction: &Transaction<'_>, target: ObjectRef<'_>, versi
     Ok(transaction.first_key(keys::versions::FAMILY, &older_versions_start_key, &key_prefix)?.is_some())
 }
 
-/// Saves the progress of a lifecycle pass. If the pass has finished a bucket, also saves that bucket's report, unless
-/// its rules have changed since. Does nothing while another node holds the lease that allows it to run the pass.
+/// Saves the progress of a lifecycle pass. If the pass has finished a bucket, also saves the report of what it did in
+/// that bucket, unless the bucket's rules have changed since. Does nothing while another node holds the lease for
+/// running the pass.
 pub(super) fn record_progress(
     transaction: &mut Transaction<'_>,
     pass: &LifecyclePass,

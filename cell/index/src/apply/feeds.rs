@@ -1,10 +1,12 @@
-//! Writes the change feeds of accounts, and maintains the digests (checksums) of their buckets. A feed is the ordered
-//! list of an account's changes. It exists only while it has consumers: the moves, standbys and backups that read it.
+//! Writes the change feeds of accounts, and maintains the digests of their buckets. A feed is the ordered list of an
+//! account's changes. It exists only while it has consumers: the moves, standbys and backups that read it. A *pinned*
+//! consumer never expires. A bucket's *digest* is a checksum over its index rows, which is used to compare a copy of
+//! the bucket with its source.
 
 use super::{ApplyResult, moves, transaction::Transaction};
 use crate::{
+    account_scan,
     command::{CommandResponse, Rejection},
-    copy,
     digest::{BucketDigest, HashSum},
     feed::{CONSUMER_NEVER_EXPIRES, Feed, FeedCommand, FeedConsumer, FeedEntry, RowChange},
     format,
@@ -42,19 +44,21 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: FeedCommand) -> Ap
             remove_consumers(transaction, account, |name| name == consumer)?;
             Ok(CommandResponse::Ok)
         }
-        FeedCommand::ExtendDigest { bucket } => extend_digest(transaction, bucket),
+        FeedCommand::HashNextDigestBatch { bucket } => extend_digest(transaction, bucket),
     }
 }
 
 /// Adds a consumer at the end of the account's feed, and starts the feed if necessary. Returns the position from which
-/// the consumer reads. Once the cell has had a pinned consumer (one that never expires), every account may have a feed,
-/// and [`FEEDS_MAX`] no longer applies.
+/// the consumer reads. Once the cell has had a pinned consumer, every account may have a feed, and [`FEEDS_MAX`] no
+/// longer applies.
 fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = feeds::feed(account);
     let mut feed = match transaction.get(&row)? {
         Some(feed) => feed,
-        None if transaction.cell_state.feed_count >= FEEDS_MAX && !transaction.cell_state.has_had_pinned_consumer => {
+        None if transaction.cell_state.feed_count >= FEEDS_MAX
+            && !transaction.cell_state.has_had_permanent_consumer =>
+        {
             return Err(Rejection::TooManyFeeds { max: FEEDS_MAX }.into());
         }
         None => {
@@ -66,12 +70,12 @@ fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: Str
 
     feed.consumers.retain(|existing| existing.name != name);
     if feed.consumers.len() >= FEED_CONSUMERS_MAX {
-        return Err(Rejection::TooManyFeedConsumers { max: FEED_CONSUMERS_MAX as u64 }.into());
+        return Err(Rejection::TooManyConsumersOrListeners { max: FEED_CONSUMERS_MAX as u64 }.into());
     }
 
     feed.consumers.push(FeedConsumer { name, next_entry: feed.next_entry, last_reported_at: transaction.time() });
     transaction.put(row, &feed);
-    Ok(CommandResponse::ConsumerAdded { next_entry: feed.next_entry })
+    Ok(CommandResponse::FeedConsumerAdded { next_entry: feed.next_entry })
 }
 
 /// Returns the first position of a new feed. Since data format 15 it is the time in microseconds, so that a position in
@@ -89,8 +93,12 @@ pub(super) fn ensure_consumer(transaction: &mut Transaction<'_>, account: Accoun
     Ok(())
 }
 
-pub(super) fn pin_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult<()> {
-    transaction.cell_state.has_had_pinned_consumer = true;
+pub(super) fn ensure_permanent_consumer(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    name: String,
+) -> ApplyResult<()> {
+    transaction.cell_state.has_had_permanent_consumer = true;
     ensure_consumer(transaction, account, name.clone())?;
     let disable_expiry = |feed: &mut Feed| {
         feed.consumers
@@ -110,8 +118,8 @@ pub(super) fn remove_consumers(
     update_feed(transaction, account, |feed| feed.consumers.retain(|existing| !should_remove(&existing.name))).map(drop)
 }
 
-/// Prevents the feed consumers of this cell's copy of an account from expiring as idle. They have nothing to read until
-/// this cell serves the account.
+/// Restarts the idle timeout of the feed consumers of an account of which this cell has only a copy, so that they do
+/// not expire. They have nothing to read until this cell serves the account.
 pub(super) fn reset_consumer_idle_times(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     let now = transaction.time();
     update_feed(transaction, account, |feed| {
@@ -155,7 +163,7 @@ pub(super) fn expire_consumers_and_entries(transaction: &mut Transaction<'_>) ->
     let idle_cutoff = Timestamp(
         transaction.time().0.saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
     );
-    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&feeds::FEED_PREFIX)?;
 
     while let Some((account, mut feed)) = feeds::feed_at(&*cursor)? {
@@ -180,7 +188,9 @@ fn trim_and_store(transaction: &mut Transaction<'_>, account: AccountId, mut fee
     }
 
     let old_feed = transaction.get(&feeds::feed(account))?;
-    if transaction.cell_state.has_had_pinned_consumer && !feed.consumers.is_empty() && old_feed.as_ref() == Some(&feed)
+    if transaction.cell_state.has_had_permanent_consumer
+        && !feed.consumers.is_empty()
+        && old_feed.as_ref() == Some(&feed)
     {
         return Ok(());
     }
@@ -224,8 +234,8 @@ fn delete_oldest_entry(
     Ok(())
 }
 
-/// Adds the command's changes to the feeds and digests of accounts that have feed consumers. Must run after the last
-/// step that changes an account's rows.
+/// Adds the command's changes to the feeds and bucket digests of accounts that have feed consumers. Must run after
+/// every other part of the command that changes an account's rows.
 pub(super) fn record_changes(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     if transaction.cell_state.feed_count == 0 {
         return Ok(());
@@ -248,7 +258,7 @@ pub(super) fn record_changes(transaction: &mut Transaction<'_>) -> Result<(), St
 
         if let Some(bucket) = bucket
             && let Some(digest) = changes.digest(transaction, bucket)?
-            && digest.covers(*family, key)
+            && digest.includes_row(*family, key)
         {
             // Ignore the old value if the bucket is new. A command may replace a bucket with a new one of the same
             // name, and the old value of the row for that name then belongs to the replaced bucket.
@@ -257,7 +267,8 @@ pub(super) fn record_changes(transaction: &mut Transaction<'_>) -> Result<(), St
             digest.apply_row_change(*family, key, old_value.as_deref().filter(|_| !is_new_bucket), value.as_deref())?;
         }
 
-        let max_bytes = if copy::is_queue_message_row(*family, key) { FEED_MESSAGE_PREFIX_BYTES } else { usize::MAX };
+        let max_bytes =
+            if account_scan::is_queue_message_row(*family, key) { FEED_MESSAGE_PREFIX_BYTES } else { usize::MAX };
         let value = value.as_ref().map(|value| Bytes::copy_from_slice(&value[..value.len().min(max_bytes)]));
         let row = RowChange { family_index: family.index, key: Bytes::copy_from_slice(key), value };
         changes.rows.entry(account).or_default().push(row);
@@ -329,7 +340,7 @@ pub(super) fn owning_account_and_bucket(
         RowOwner::Cell => Ok(None),
         RowOwner::Account(account) => Ok(Some((account, None))),
         RowOwner::AccessKey(key) => {
-            let credential = transaction.get_or_previous(&keys::credentials::by_key(&key))?;
+            let credential = transaction.get_or_previous(&keys::credentials::by_access_key(&key))?;
             Ok(credential.map(|credential| (credential.account, None)))
         }
         RowOwner::BucketByName(_) => {
@@ -337,7 +348,8 @@ pub(super) fn owning_account_and_bucket(
             let bucket: Option<Bucket> = value.or(old_value.as_deref()).map(format::decode).transpose()?;
             Ok(bucket.map(|bucket| (bucket.owner, Some(bucket.id))))
         }
-        // If the bucket was deleted by an earlier command, its leftover upload rows belong to no account.
+        // If the bucket was deleted by an earlier command, the remaining rows of its multipart uploads belong to no
+        // account.
         RowOwner::Bucket(bucket) => {
             Ok(transaction.get_or_previous(&buckets::state(bucket))?.map(|state| (state.owner, Some(bucket))))
         }
@@ -348,7 +360,11 @@ pub(super) fn owning_account_and_bucket(
 /// if consumers have not read them.
 fn append(transaction: &mut Transaction<'_>, account: AccountId, rows: Vec<RowChange>) -> Result<(), StoreError> {
     let Some(mut feed) = transaction.get(&feeds::feed(account))? else { return Ok(()) };
-    let entry = format::encode(&FeedEntry { time: transaction.time(), rows, is_relocation: transaction.is_relocation });
+    let entry = format::encode(&FeedEntry {
+        time: transaction.time(),
+        rows,
+        is_storage_maintenance: transaction.is_storage_maintenance,
+    });
     feed.bytes += entry.len() as u64;
 
     let row = feeds::entry(account, feed.next_entry);

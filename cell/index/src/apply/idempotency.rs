@@ -1,7 +1,7 @@
 //! Makes requests idempotent: the outcome of a request is recorded for a while and returned if the request is retried.
 //!
-//! Age is measured in ticks (replicated time units of at least a minute) and not by the clock, because one node whose
-//! clock jumps an hour ahead would otherwise expire every outcome.
+//! Age is measured in ticks of a replicated counter that advances at most once a minute. It is not measured by the
+//! clock, because one node whose clock jumps an hour ahead would otherwise expire every outcome.
 
 use super::{ApplyResult, transaction::Transaction};
 use crate::{
@@ -22,12 +22,12 @@ pub(super) fn recorded_outcome(
     request_id: Option<RequestId>,
 ) -> Result<Option<Outcome>, StoreError> {
     let Some(request_id) = request_id else { return Ok(None) };
-    Ok(keys::recorded_outcomes::by_request(request_id).get(view)?.map(|record| record.outcome))
+    Ok(keys::shared_family::outcome_by_request(request_id).get(view)?.map(|record| record.outcome))
 }
 
 /// Rejects a request if the table of recorded outcomes is full.
 pub(super) fn check_capacity(transaction: &Transaction<'_>, request_id: Option<&RequestId>) -> ApplyResult<()> {
-    // Before data format 14, use the fixed limit that older builds use, because all replicas must make the same
+    // Before data format 14, use the fixed limit that older builds use, because all Raft replicas must make the same
     // decision.
     let max =
         if transaction.cell_format >= V14 { transaction.capacity.recorded_outcomes_max() } else { LEGACY_OUTCOMES_MAX };
@@ -45,10 +45,10 @@ pub(super) fn record(transaction: &mut Transaction<'_>, request_id: Option<Reque
     }
     let applied_tick = transaction.cell_state.tick_count;
     transaction.put(
-        keys::recorded_outcomes::by_request(request_id),
+        keys::shared_family::outcome_by_request(request_id),
         &RecordedOutcome { applied_tick, outcome: outcome.clone() },
     );
-    transaction.put(keys::recorded_outcomes::by_age(applied_tick, request_id), &());
+    transaction.put(keys::shared_family::outcome_by_age(applied_tick, request_id), &());
     transaction.cell_state.recorded_outcome_count += 1;
 }
 
@@ -64,28 +64,28 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, max_count: usize) -> Res
         return Ok(());
     }
 
-    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
     match transaction.cell_state.last_expired_outcome {
         Some((applied_tick, request_id)) => {
-            cursor.seek(&keys::recorded_outcomes::by_age(applied_tick, request_id).key)?
+            cursor.seek(&keys::shared_family::outcome_by_age(applied_tick, request_id).key)?
         }
-        None => cursor.seek(&keys::recorded_outcomes::AGE_PREFIX)?,
+        None => cursor.seek(&keys::shared_family::OUTCOME_AGE_PREFIX)?,
     }
 
     for _ in 0..max_count {
-        let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::recorded_outcomes::AGE_PREFIX) else {
+        let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::shared_family::OUTCOME_AGE_PREFIX) else {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(current_tick);
             return Ok(());
         };
 
-        let (applied_tick, request_id) = keys::recorded_outcomes::parse_age_key(key_suffix)?;
+        let (applied_tick, request_id) = keys::shared_family::parse_outcome_age_key(key_suffix)?;
         if expiry_tick(applied_tick) > current_tick {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(applied_tick);
             return Ok(());
         }
 
-        transaction.delete(keys::recorded_outcomes::by_request(request_id));
-        transaction.delete(keys::recorded_outcomes::by_age(applied_tick, request_id));
+        transaction.delete(keys::shared_family::outcome_by_request(request_id));
+        transaction.delete(keys::shared_family::outcome_by_age(applied_tick, request_id));
         transaction.cell_state.last_expired_outcome = Some((applied_tick, request_id));
         transaction.cell_state.recorded_outcome_count = transaction.cell_state.recorded_outcome_count.saturating_sub(1);
         cursor.advance()?;
@@ -94,8 +94,8 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, max_count: usize) -> Res
     Ok(())
 }
 
-/// Returns the tick at which an outcome recorded in `applied_tick` expires. One extra tick is added, because
-/// `applied_tick` may have been almost over.
+/// Returns the tick at which an outcome recorded in `applied_tick` expires. One extra tick is added, because the
+/// outcome may have been recorded just before the next tick.
 fn expiry_tick(applied_tick: u64) -> u64 {
     applied_tick.saturating_add(1 + OUTCOME_RETENTION_TICKS)
 }

@@ -1,15 +1,16 @@
-//! Applies changes to an account's IAM resources: users, groups, managed policies, users' access keys, named (KMS) keys
-//! with their aliases, queues and topics. All of these are called the account's identities here.
+//! Applies changes to an account's IAM and related resources: users, groups, roles, managed policies, identity
+//! providers, users' access keys, named (KMS) keys with their aliases, queues and topics. All of these are called the
+//! account's identities here.
 //!
 //! The node that proposes a command computes the changes from a view of the account's identities. The changes are
-//! applied together, and only if nothing else has changed since that view. This ensures, for example, that no user is
-//! left in a deleted group.
+//! applied together, and only if nothing else has changed since that view, which a revision counter detects. This
+//! ensures, for example, that no user is left in a deleted group.
 
 use super::{ApplyResult, moves, queues, restrictions, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     format::Record,
-    identity::{AccessKeyLastUse, IdentitiesRevision, IdentityChange, IdentityKind},
+    identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision, IdentityKind},
     keys::{self, Row, entry_with_prefix},
 };
 use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
@@ -19,50 +20,52 @@ use bulkhead_raft_store::StoreError;
 pub(super) fn change(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    revision: IdentitiesRevision,
-    changes: Vec<IdentityChange>,
+    revision: AccountConfigRevision,
+    changes: Vec<AccountConfigChange>,
 ) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
-    let row = keys::identities::revision(account);
+    let row = keys::identities::config_revision(account);
     if transaction.get(&row)?.unwrap_or_default() != revision {
-        return Err(Rejection::IdentitiesChanged.into());
+        return Err(Rejection::AccountConfigChanged.into());
     }
 
-    transaction.put(row, &IdentitiesRevision(revision.0 + 1));
+    transaction.put(row, &AccountConfigRevision(revision.0 + 1));
     for change in changes {
         match change {
-            IdentityChange::Identity { kind, name, identity } => {
+            AccountConfigChange::Identity { kind, name, identity } => {
                 put_or_delete(transaction, keys::identities::identity(account, kind, &name), identity)
             }
-            IdentityChange::Policy { name, policy } => {
+            AccountConfigChange::Policy { name, policy } => {
                 put_or_delete(transaction, keys::identities::policy(account, &name), policy)
             }
-            IdentityChange::Provider { name, provider } => {
+            AccountConfigChange::Provider { name, provider } => {
                 put_or_delete(transaction, keys::identities::provider(account, &name), provider)
             }
-            IdentityChange::NamedKey { id, key } => put_or_delete(transaction, keys::named_keys::key(account, id), key),
-            IdentityChange::Alias { name, alias } => {
+            AccountConfigChange::NamedKey { id, key } => {
+                put_or_delete(transaction, keys::named_keys::key(account, id), key)
+            }
+            AccountConfigChange::Alias { name, alias } => {
                 put_or_delete(transaction, keys::named_keys::alias(account, &name), alias)
             }
-            IdentityChange::Queue { name, queue } => queues::put_or_delete(transaction, account, &name, queue),
-            IdentityChange::Topic { name, topic } => {
+            AccountConfigChange::Queue { name, queue } => queues::put_or_delete(transaction, account, &name, queue),
+            AccountConfigChange::Topic { name, topic } => {
                 put_or_delete(transaction, keys::queues::topic(account, &name), topic)
             }
-            IdentityChange::RevokeSession(key) => {
+            AccountConfigChange::RevokeSession(key) => {
                 restrictions::impose(transaction, account, [Restriction::RevokedSession(key)])?
             }
-            IdentityChange::RevokeSessionAndShareLinks(key) => {
+            AccountConfigChange::RevokeSessionAndShareLinks(key) => {
                 restrictions::impose(
                     transaction,
                     account,
                     [Restriction::RevokedShareLinks(key.clone()), Restriction::RevokedSession(key)],
                 )?;
             }
-            IdentityChange::AddRestrictions(new_restrictions) => {
+            AccountConfigChange::AddRestrictions(new_restrictions) => {
                 restrictions::impose(transaction, account, new_restrictions)?
             }
-            IdentityChange::AccessKey { key_id: key, value } => {
-                let credential_row = keys::credentials::by_key(&key);
+            AccountConfigChange::AccessKey { key_id: key, value } => {
+                let credential_row = keys::credentials::by_access_key(&key);
                 if transaction.get(&credential_row)?.is_some_and(|existing| existing.account != account) {
                     return Err(Rejection::KeyOfAnotherAccount.into());
                 }
@@ -82,17 +85,21 @@ pub(super) fn change(
     Ok(CommandResponse::Ok)
 }
 
-/// Increments the revision, so that the index rejects changes that were computed before this command.
-pub(super) fn increment_revision(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
-    let row = keys::identities::revision(account);
-    let IdentitiesRevision(revision) = transaction.get(&row)?.unwrap_or_default();
-    transaction.put(row, &IdentitiesRevision(revision + 1));
+/// Increments the revision of the account's identities, so that the index rejects changes that were computed before
+/// this command.
+pub(super) fn increment_config_revision(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+) -> Result<(), StoreError> {
+    let row = keys::identities::config_revision(account);
+    let AccountConfigRevision(revision) = transaction.get(&row)?.unwrap_or_default();
+    transaction.put(row, &AccountConfigRevision(revision + 1));
     Ok(())
 }
 
 /// Deletes all rows of an access key.
 pub(super) fn delete_access_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccessKeyId) {
-    transaction.delete(keys::credentials::by_key(key));
+    transaction.delete(keys::credentials::by_access_key(key));
     transaction.delete(keys::credentials::by_account(account, key));
     transaction.delete(keys::identities::user_access_key(key));
     transaction.delete(keys::identities::access_key_last_use(key));
@@ -116,7 +123,7 @@ pub(super) fn record_key_uses(
         let row = keys::identities::access_key_last_use(&key);
         let is_newer = transaction.get(&row)?.is_none_or(|stored_use| stored_use.used_at < last_use.used_at);
         if is_newer
-            && let Some(credential) = transaction.get(&keys::credentials::by_key(&key))?
+            && let Some(credential) = transaction.get(&keys::credentials::by_access_key(&key))?
             && !moves::is_fenced_or_copy(transaction, credential.account)?
         {
             transaction.put(row, &last_use);
@@ -138,7 +145,7 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
         keys::named_keys::alias_prefix,
     ];
 
-    let restriction_prefixes = keys::restrictions::ROW_TYPES.map(|tag| keys::accounts::kind_prefix(tag, account));
+    let restriction_prefixes = keys::restrictions::ROW_TYPES.map(|tag| keys::accounts::row_type_prefix(tag, account));
     for prefix in
         identity_prefixes.into_iter().chain(other_prefixes.map(|prefix| prefix(account))).chain(restriction_prefixes)
     {
@@ -150,6 +157,6 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
         }
     }
 
-    transaction.delete(keys::identities::revision(account));
+    transaction.delete(keys::identities::config_revision(account));
     Ok(())
 }

@@ -3,10 +3,10 @@
 //! parts, buckets with their claims, users, access keys and usage.
 //!
 //! The rows are those of the other cell, but with this cell's blob ids, with secrets encrypted by this cell's key, and
-//! with the account's key wrapped by this cell's root key. Totals, blob references and indexes are derived from them.
-//! Pages are numbered in the order in which they were read from the source, and are applied only in that order. The
-//! account's [`MoveState`] records the number of the last imported page. An import can therefore be retried, and never
-//! overwrites newer data with older data.
+//! with the account's key wrapped by this cell's root key. Totals, blob references and secondary indexes are derived
+//! from them. Pages are numbered in the order in which they were read from the source, and are applied only in that
+//! order. [`MoveState::import_step`] is the number of the last imported page. An import can therefore be retried, and
+//! never overwrites newer data with older data.
 
 use super::{
     ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, moves, ref_counts, sharing,
@@ -35,7 +35,7 @@ use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The blob state that is shared by all buckets of one page.
+/// The state of blobs and inline bodies that is carried from one bucket to the next while a page is imported.
 pub(super) struct PageBlobs {
     /// Whether rows may share blobs. False for commands from before data format 14, which must still be applied as they
     /// were then.
@@ -152,8 +152,8 @@ pub(super) fn add_reference(
             transaction.put_inline_body(blob, &body)
         }
         Some(_) => return Err(Rejection::InvalidImport.into()),
-        // A blob without a state row is treated as new. A blob that was garbage collected has no state row either, but
-        // `add_references` rejects it because its upload epoch is closed.
+        // A blob that has no row in the index is treated as new. A blob that was garbage collected has no row either,
+        // but `add_references` rejects it because its upload epoch is closed.
         None if chunk_bytes > 0 && transaction.get(&keys::blobs::row(blob))?.is_none() => {
             blobs::add_references(transaction, target.bucket, target.key, &[source.segment], true)?;
         }
@@ -202,11 +202,11 @@ fn put_access_key_row(
     row_key: &[u8],
     value: Option<Bytes>,
 ) -> ApplyResult<()> {
-    if transaction.get(&credentials::by_key(id))?.is_some_and(|existing| existing.account != account) {
+    if transaction.get(&credentials::by_access_key(id))?.is_some_and(|existing| existing.account != account) {
         return Err(Rejection::KeyOfAnotherAccount.into());
     }
 
-    if credentials::by_key(id).key != row_key {
+    if credentials::by_access_key(id).key != row_key {
         transaction.put_or_delete(credentials::FAMILY, row_key, value);
         return Ok(());
     }
@@ -214,19 +214,19 @@ fn put_access_key_row(
     match decode::<Credential>(value.as_ref())? {
         Some(credential) if credential.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
         // Only the root user's keys count towards the account's limit on keys, so only they go through
-        // `put_credential`. They are recognised by an access key id that does not contain an account id.
-        Some(credential) if id.account().is_none() => {
+        // `put_credential`. Unlike the ids of other access keys, theirs do not contain an account id.
+        Some(credential) if id.embedded_account_id().is_none() => {
             accounts::put_credential(transaction, id, &credential)?;
         }
         Some(credential) => {
-            transaction.put(credentials::by_key(id), &credential);
+            transaction.put(credentials::by_access_key(id), &credential);
             transaction.put(credentials::by_account(account, id), &());
         }
-        None if id.account().is_none() => {
+        None if id.embedded_account_id().is_none() => {
             accounts::delete_credential(transaction, id, account)?;
         }
         None => {
-            transaction.delete(credentials::by_key(id));
+            transaction.delete(credentials::by_access_key(id));
             transaction.delete(credentials::by_account(account, id));
         }
     }

@@ -2,14 +2,15 @@
 //! them.
 //!
 //! All replicas keep the same count from the cell's first command on, because builds that do not count cannot load a
-//! blueprint with such a limit. This module rejects nothing. Writers read the count, and store further bodies as chunks
-//! once the limit is reached.
+//! blueprint with such a limit. This module rejects nothing. The nodes that handle uploads read the count, and store
+//! further bodies as chunks once the limit is reached.
 
 use super::transaction::Transaction;
 use crate::keys::{inline, meta};
 use bulkhead_raft_store::StoreError;
 
-/// Updates the count. Must run after the last step that adds or deletes a body.
+/// Updates the number and total size of the inline bodies. Must run after the last step of the command that adds or
+/// deletes a body.
 pub(super) fn update_usage(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     if transaction.capacity.inline_bytes.is_none() {
         return Ok(());

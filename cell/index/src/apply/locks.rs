@@ -9,7 +9,7 @@ use crate::{
 use bulkhead_model::Timestamp;
 
 /// Checks that a version may be deleted. With `bypass_governance`, governance retention is ignored.
-pub(super) fn check_deletion(
+pub(super) fn check_deletion_allowed(
     attributes: &VersionAttributes,
     now: Timestamp,
     bypass_governance: bool,
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn version_is_locked_until_its_date_and_during_legal_hold() {
+    fn version_is_locked_during_retention_and_legal_hold() {
         for (retention, has_legal_hold, bypass_governance, is_allowed) in [
             (None, false, false, true),
             (None, true, true, false),
@@ -68,7 +68,7 @@ mod tests {
         ] {
             let attributes = VersionAttributes { retention, has_legal_hold, ..VersionAttributes::default() };
             assert_eq!(
-                check_deletion(&attributes, NOW, bypass_governance).is_ok(),
+                check_deletion_allowed(&attributes, NOW, bypass_governance).is_ok(),
                 is_allowed,
                 "{attributes:?} {bypass_governance}"
             );

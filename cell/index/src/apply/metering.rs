@@ -5,7 +5,7 @@ use crate::{
     bookkeeping::BucketState,
     command::CommandResponse,
     keys::{accounts, buckets, meta, metering, versions},
-    metering::{Hour, MeterCommand, MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
+    metering::{Hour, MeteredBucketName, MeteredHour, MeteredTraffic, MeteringCommand, VersionCountProgress},
     record::{BucketId, Usage},
 };
 use bulkhead_cell_limits::usage::SCANNED_ROWS_PER_COMMAND;
@@ -13,22 +13,22 @@ use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub(super) fn run(transaction: &mut Transaction<'_>, command: MeterCommand) -> ApplyResult {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: MeteringCommand) -> ApplyResult {
     match command {
-        MeterCommand::Start => {
+        MeteringCommand::Start => {
             if transaction.cell_state.metering_started_at == Timestamp::default() {
                 transaction.cell_state.metering_started_at = transaction.time();
             }
             Ok(CommandResponse::Ok)
         }
-        MeterCommand::AddTraffic { hour, rows } => {
+        MeteringCommand::AddTraffic { hour, rows } => {
             for (account, bucket, traffic) in rows {
                 add_traffic(transaction, account, bucket, hour, &traffic)?;
             }
             Ok(CommandResponse::Ok)
         }
-        MeterCommand::Expire { before: cutoff, from } => expire(transaction, cutoff, &from),
-        MeterCommand::CountVersions => count_next_version_batch(transaction),
+        MeteringCommand::DeleteOldRows { before: cutoff, from } => delete_old_rows(transaction, cutoff, &from),
+        MeteringCommand::CountVersions => count_next_version_batch(transaction),
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn accrue_storage_usage(
         return Ok(());
     }
 
-    let started_at = if state.metering_bucket_id.is_some() {
+    let counted_since = if state.metering_bucket_id.is_some() {
         state.storage_meter.last_changed_at
     } else {
         transaction.cell_state.metering_started_at
@@ -56,7 +56,7 @@ pub(super) fn accrue_storage_usage(
     let hour = Hour::containing(now);
 
     if state.storage_meter.last_changed_at < hour.start_time() {
-        let byte_ms = state.storage_meter.byte_ms_at(hour.start_time(), state.usage.bytes, started_at);
+        let byte_ms = state.storage_meter.byte_ms_at(hour.start_time(), state.usage.bytes, counted_since);
         let row = MeteredHour {
             byte_ms,
             usage: state.usage,
@@ -67,12 +67,12 @@ pub(super) fn accrue_storage_usage(
         record_bucket_name(transaction, state, bucket)?;
     }
 
-    state.storage_meter.byte_ms = state.storage_meter.byte_ms_at(now, state.usage.bytes, started_at);
+    state.storage_meter.byte_ms = state.storage_meter.byte_ms_at(now, state.usage.bytes, counted_since);
     state.storage_meter.last_changed_at = now;
     Ok(())
 }
 
-/// Records a bucket's storage use up to its deletion. Its metering rows are kept, since they are needed for billing.
+/// Records a bucket's storage use up to its deletion. Its metering rows are kept, because they are needed for billing.
 pub(super) fn record_final_usage(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
@@ -138,10 +138,10 @@ fn count_next_version_batch(transaction: &mut Transaction<'_>) -> ApplyResult {
     Ok(CommandResponse::ScanProgress { is_complete: progress == VersionCountProgress::Complete })
 }
 
-/// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores rows of kind `NullVersion`, which are
-/// not versions themselves.
+/// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores the rows that only point to a key's
+/// `null` version.
 fn add_delta(count_deltas: &mut BTreeMap<BucketId, i64>, key: &[u8], delta: i64) -> Result<(), StoreError> {
-    if versions::parse_key(key)?.1 != versions::VersionRowKind::NullVersion {
+    if versions::parse_key(key)?.1 != versions::VersionRowKind::NullVersionPointer {
         *count_deltas.entry(buckets::parse_id(key)?).or_default() += delta;
     }
     Ok(())
@@ -198,12 +198,12 @@ fn add_traffic(
 }
 
 /// Scans a batch of metering rows and deletes those for hours before `cutoff`. Returns the key from which to continue.
-fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> ApplyResult {
+fn delete_old_rows(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> ApplyResult {
     let mut cursor = transaction.cursor(accounts::FAMILY);
     cursor.seek(from.max(&[metering::METERED_HOUR_TAG]))?;
     for _ in 0..SCANNED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() <= Some(&metering::TRAFFIC_TAG)) else {
-            return Ok(CommandResponse::ExpiryProgress { resume_key: None });
+            return Ok(CommandResponse::MeteringCleanupProgress { resume_key: None });
         };
         if key.first() != Some(&metering::BUCKET_NAME_TAG) && metering::parse_hour(key)? < cutoff {
             transaction.delete_raw(accounts::FAMILY, key.to_vec());
@@ -211,5 +211,5 @@ fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> Apply
         cursor.advance()?;
     }
 
-    Ok(CommandResponse::ExpiryProgress { resume_key: cursor.entry().map(|(key, _)| key.to_vec()) })
+    Ok(CommandResponse::MeteringCleanupProgress { resume_key: cursor.entry().map(|(key, _)| key.to_vec()) })
 }

@@ -2,8 +2,8 @@
 //! so every replica gets the same result.
 //!
 //! This file dispatches commands and defines the order of the steps that follow each one. Each group of commands has
-//! its own file. A command takes effect as a whole or is rejected as a whole. A rejection changes no data. It is only
-//! recorded, so that a retried request gets the same outcome.
+//! its own file. A command takes effect as a whole or is rejected as a whole. A rejection changes no data. The
+//! rejection itself is recorded, so that a retried request gets the same outcome.
 
 mod accounts;
 mod blobs;
@@ -14,12 +14,11 @@ mod claims;
 mod coding;
 mod complete;
 pub mod condition;
-mod copies;
 mod dedup_savings;
 mod deleted_buckets;
 mod discard;
 mod encryption;
-mod epochs;
+mod event_listeners;
 mod events;
 mod expire;
 mod feeds;
@@ -28,10 +27,10 @@ mod idempotency;
 mod identities;
 mod import;
 mod inline;
-mod listeners;
 mod locks;
 mod metering;
 mod moves;
+mod object_copies;
 mod objects;
 mod pending_work;
 mod queues;
@@ -47,6 +46,7 @@ mod tombstones;
 mod transaction;
 mod undo;
 mod undo_transfer;
+mod upload_epochs;
 mod uploads;
 mod usage;
 mod write;
@@ -57,14 +57,14 @@ use super::{
     encryption::AccountKeyCommand,
     format,
     keys::{self, FAMILIES},
-    metering::MeterCommand,
+    metering::MeteringCommand,
     move_state::UNSERVED_EPOCH,
     record::Upload,
 };
 use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::ErasureConfig};
 use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
-use restrictions::track::ChangeSource;
+use restrictions::change_tracking::ChangeSource;
 use transaction::Transaction;
 
 /// The index of a cell as a state machine.
@@ -128,7 +128,7 @@ impl IndexStateMachine {
 
         let mut cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
         cell_state.last_applied_at = cell_state.last_applied_at.max(envelope.proposed_at);
-        let outcome_expiry_limit = idempotency::expiry_batch_size(&envelope.command);
+        let expired_outcomes_max = idempotency::expiry_batch_size(&envelope.command);
         let mut transaction = Transaction::new(view, cell_state.clone(), &self.capacity);
         transaction.cell_format = format_version;
         transaction.request_details = envelope.request_details;
@@ -150,7 +150,7 @@ impl IndexStateMachine {
         };
 
         idempotency::record(&mut transaction, envelope.request_id, &outcome);
-        idempotency::expire(&mut transaction, outcome_expiry_limit)?;
+        idempotency::expire(&mut transaction, expired_outcomes_max)?;
         deleted_buckets::delete_next_row_batch(&mut transaction)?;
         dedup_savings::update(&mut transaction)?;
         sharing::remove_deleted_blob_rows(&mut transaction)?;
@@ -214,7 +214,7 @@ fn apply_command(
         Command::Move(_)
             | Command::Recovery(_)
             | Command::EncryptionKey(AccountKeyCommand::Rewrap(_))
-            | Command::Metering(MeterCommand::Expire { .. })
+            | Command::Metering(MeteringCommand::DeleteOldRows { .. })
     );
 
     // These commands write no undo records, because they change no data that a rewind restores. In addition, an undo
@@ -233,11 +233,11 @@ fn apply_command(
     let is_lifecycle_expiry = matches!(command, Command::ExpireByLifecycle { .. });
     let change_source = ChangeSource::from_command(&command);
     let response = execute(transaction, command)?;
-    restrictions::track::derive_restrictions(transaction, change_source)?;
-    if !may_change_unserved_accounts && change_source != ChangeSource::Directory {
+    restrictions::change_tracking::derive_restrictions(transaction, change_source)?;
+    if !may_change_unserved_accounts && change_source != ChangeSource::DirectoryRestrictions {
         moves::reject_writes_to_unserved_accounts(transaction)?;
     }
-    if !skips_undo_log && change_source != ChangeSource::Directory {
+    if !skips_undo_log && change_source != ChangeSource::DirectoryRestrictions {
         undo::write_records(transaction)?;
     }
 
@@ -248,19 +248,19 @@ fn apply_command(
 fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
     match command {
         Command::SetAccount(command) => accounts::set_account(transaction, &command),
-        Command::PutAccount { account, record } => accounts::put_record(transaction, account, &record),
+        Command::PutAccount { account, record } => accounts::put_account_record(transaction, account, &record),
         Command::DeleteAccount { account } => tombstones::delete_account(transaction, account),
-        Command::PutLimits { account, limits } => accounts::put_limits(transaction, account, &limits),
-        Command::PutSettings { account, settings } => accounts::put_settings(transaction, account, &settings),
+        Command::PutLimits { account, limits } => accounts::put_rate_limits(transaction, account, &limits),
+        Command::PutSettings { account, settings } => accounts::put_settings_if_newer(transaction, account, &settings),
         Command::PutCredential { key, credential } => accounts::put_credential(transaction, &key, &credential),
         Command::DeleteCredential { key, account } => accounts::delete_credential(transaction, &key, account),
-        Command::OpenUploadEpoch { node } => epochs::open(transaction, node),
+        Command::OpenUploadEpoch { node } => upload_epochs::open(transaction, node),
         Command::CreateBucket { name, owner, claim, location, changes } => {
             let response = buckets::create(transaction, name.clone(), owner, claim, location, changes)?;
-            restrictions::protections::track_bucket_creation(transaction, &name).map(|()| response)
+            restrictions::protective_settings::track_bucket_creation(transaction, &name).map(|()| response)
         }
         Command::ChangeBucket { bucket, change } => {
-            restrictions::protections::change_bucket(transaction, bucket, change)
+            restrictions::protective_settings::change_bucket(transaction, bucket, change)
         }
         Command::DeleteBucket { bucket, name } => buckets::delete(transaction, bucket, &name),
         Command::ResolveClaim { name, claim } => claims::resolve(transaction, &name, claim),
@@ -295,26 +295,28 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         }
         Command::Tick { previous_tick } => {
             feeds::expire_consumers_and_entries(transaction)?;
-            listeners::expire(transaction)?;
+            event_listeners::remove_expired(transaction)?;
             Ok(ticks::tick(transaction, previous_tick))
         }
         Command::RotateUploadEpoch { node, close_up_to, keep_open } => {
-            epochs::rotate(transaction, node, close_up_to, &keep_open)
+            upload_epochs::rotate(transaction, node, close_up_to, &keep_open)
         }
-        Command::ExpireGarbage { rows } => garbage::expire(transaction, &rows),
-        Command::CloseUploadEpochs { epochs } => Ok(epochs::close(transaction, &epochs)),
-        Command::SetSimulatedUsage { simulated_usage: ballast } => usage::set_simulated_usage(transaction, ballast),
+        Command::ExpireGarbage { rows } => garbage::delete_expired_rows(transaction, &rows),
+        Command::CloseUploadEpochs { epochs } => Ok(upload_epochs::close(transaction, &epochs)),
+        Command::SetSimulatedUsage { simulated_usage } => usage::set_simulated_usage(transaction, simulated_usage),
         Command::TransitionStorageClass { bucket, revision, items } => {
             write::transitions::run(transaction, bucket, revision, &items)
         }
         Command::ExpireByLifecycle { bucket, revision, items } => expire::run(transaction, bucket, revision, items),
-        Command::ChangeIdentities { account, revision, changes } => {
+        Command::ChangeAccountConfig { account, revision, changes } => {
             identities::change(transaction, account, revision, changes)
         }
         Command::RecordAccessKeyUses { uses } => identities::record_key_uses(transaction, uses),
         Command::JoinFleet { fleet } => join_fleet(transaction, fleet),
         Command::PutFleetRecoveryNotes(text) => Ok(tombstones::put_fleet_recovery_notes(transaction, text)),
-        Command::ReportLifecycle { pass, bucket_report } => expire::record_progress(transaction, &pass, bucket_report),
+        Command::RecordLifecycleProgress { pass, bucket_report } => {
+            expire::record_progress(transaction, &pass, bucket_report)
+        }
         Command::Feed(command) => feeds::run(transaction, command),
         Command::Move(command) => moves::run(transaction, command),
         Command::Recovery(command) => cell_recovery::run(transaction, command),
@@ -325,7 +327,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
         Command::ChangeListener { account, bucket, id, command } => {
-            listeners::run(transaction, (account, &bucket), id, command)
+            event_listeners::run(transaction, (account, &bucket), id, command)
         }
         Command::Metering(command) => metering::run(transaction, command),
         Command::EncryptionKey(command) => encryption::run(transaction, command),
@@ -333,8 +335,8 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
     }
 }
 
-/// Rejects a command that was routed with a stale routing table, before anything is written. The router's epoch for the
-/// account must equal this cell's, which is 0 if the cell does not serve the account.
+/// Rejects a command that was routed with a stale routing table, before anything is written. The account's epoch as the
+/// router knows it must equal the epoch that this cell has stored, which is 0 if the cell does not serve the account.
 fn check_routed_epoch(
     transaction: &Transaction<'_>,
     routed_account_and_epoch: Option<(AccountId, Epoch)>,

@@ -1,36 +1,37 @@
 //! Applies the commands with which the control plane moves an account between cells, and rejects all other changes to
 //! an account that this cell does not serve.
 //!
-//! An *order* is one step of a move. It changes the account's *presence* in this cell: served, fenced (frozen for the
-//! handover), a copy of an account that another cell serves, or absent. [`AccountPresence::apply_order`] defines the
-//! valid transitions, and this file updates the rows for each of them.
+//! An account's *presence* in this cell is one of: served, fenced (frozen for the cutover), a copy of an account that
+//! another cell serves, or absent. Each step of a move changes it with a presence command. [`AccountPresence`] defines
+//! the valid transitions, and this file updates the rows for each of them.
 
 use super::{ApplyResult, accounts, cell_recovery, discard, feeds, import, transaction::Transaction, undo};
 use crate::{
     command::{CommandResponse, Rejection},
     keys,
-    move_state::{CopyPosition, KmsKeyRegion, MoveCommand, MoveState, ScanProgress, UNSERVED_EPOCH},
+    move_state::{CopyPosition, CopyScanProgress, KmsKeyRegion, MoveCommand, MoveState, UNSERVED_EPOCH},
     record::Account,
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder, call::PresenceOrderParams, discard::DiscardProof, series::ImportSeries,
+    AccountPresence, PresenceCommand, call::PresenceCommandParams, copy_deletion::DiscardProof,
+    import_session::ImportSession,
 };
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> ApplyResult {
-    if let MoveCommand::ChangePresence { account, order, .. }
-    | MoveCommand::ChangePresenceWithProof { account, order, .. } = &command
+    if let MoveCommand::ChangePresence { account, presence_command, .. }
+    | MoveCommand::ChangePresenceWithProof { account, presence_command, .. } = &command
     {
-        cell_recovery::check_presence_change_allowed(transaction, *account, *order)?;
+        cell_recovery::check_presence_change_allowed(transaction, *account, *presence_command)?;
     }
 
     match command {
-        MoveCommand::ChangePresence { account, order, parameters } => {
-            execute_order(transaction, account, order, parameters, None)?
+        MoveCommand::ChangePresence { account, presence_command, parameters } => {
+            change_presence(transaction, account, presence_command, parameters, None)?
         }
-        MoveCommand::ChangePresenceWithProof { account, order, parameters, proof } => {
-            execute_order(transaction, account, order, parameters, Some(&proof))?
+        MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof } => {
+            change_presence(transaction, account, presence_command, parameters, Some(&proof))?
         }
         MoveCommand::AddFeedConsumer { account, feed_consumer: consumer } => {
             feeds::ensure_consumer(transaction, account, consumer)?
@@ -48,11 +49,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
             }
             import::run(transaction, account, (copy_start_epoch, import_step), *page, true)?
         }
-        MoveCommand::StartImportSeries { account, copy_start_epoch } => {
+        MoveCommand::StartImportSession { account, copy_start_epoch } => {
             let state = move_state(transaction, account)?;
             if state.presence == (AccountPresence::Copy { start_epoch: copy_start_epoch }) {
-                let series_start = ImportSeries::first_step_of_next(state.import_step, transaction.time());
-                transaction.put(keys::meta::move_state(account), &MoveState { import_step: series_start, ..state });
+                let session_first_step =
+                    ImportSession::first_step_of_next_session(state.import_step, transaction.time());
+                transaction
+                    .put(keys::meta::move_state(account), &MoveState { import_step: session_first_step, ..state });
             }
         }
         MoveCommand::ChangeStandbySource {
@@ -67,15 +70,18 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
             }
 
             let position = CopyPosition { feed_position: Some((first_served_feed_entry, 0)), ..state.position };
-            let series_start = ImportSeries::first_step_of_next(expected_import_step, transaction.time());
-            transaction
-                .put(keys::meta::move_state(account), &MoveState { import_step: series_start, position, ..state });
-            feeds::pin_consumer(transaction, account, consumer.clone())?;
+            let session_first_step =
+                ImportSession::first_step_of_next_session(expected_import_step, transaction.time());
+            transaction.put(
+                keys::meta::move_state(account),
+                &MoveState { import_step: session_first_step, position, ..state },
+            );
+            feeds::ensure_permanent_consumer(transaction, account, consumer.clone())?;
             feeds::remove_consumers(transaction, account, |name| name != consumer)?;
         }
         MoveCommand::CleanUp => feeds::expire_consumers_and_entries(transaction)?,
         MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: consumer } => {
-            feeds::pin_consumer(transaction, account, consumer)?
+            feeds::ensure_permanent_consumer(transaction, account, consumer)?
         }
         MoveCommand::DeleteCopy { account, expected_import_step } => {
             delete_copy(transaction, account, expected_import_step, None)?
@@ -83,12 +89,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
         MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof } => {
             delete_copy(transaction, account, expected_import_step, Some(&proof))?
         }
-        MoveCommand::CreatePrivateKey(key) => {
+        MoveCommand::CreateTransferPrivateKey(key) => {
             if transaction.get(&keys::meta::transfer_private_key())?.is_none() {
                 transaction.put(keys::meta::transfer_private_key(), &key);
             }
         }
-        MoveCommand::RecordKeyRegion { account, region } => {
+        MoveCommand::RecordKmsKeyRegion { account, region } => {
             let row = keys::accounts::kms_key_region(account);
             let presence = move_state(transaction, account)?.presence;
             if matches!(presence, AccountPresence::Serving { .. }) && transaction.get(&row)?.is_none() {
@@ -102,7 +108,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
 
 pub(super) fn move_state(transaction: &Transaction<'_>, account: AccountId) -> Result<MoveState, StoreError> {
     let epoch = transaction.get(&keys::accounts::record(account))?.map(|record| record.epoch);
-    Ok(MoveState::resolve(transaction.get(&keys::meta::move_state(account))?, epoch))
+    Ok(MoveState::from_stored_state_and_epoch(transaction.get(&keys::meta::move_state(account))?, epoch))
 }
 
 /// Returns whether the account is fenced or is a copy. The cell then stores its rows but must not change them. Skips
@@ -123,23 +129,23 @@ pub(super) fn reject_writes_to_unserved_accounts(transaction: &Transaction<'_>) 
         return Ok(());
     }
 
-    let mut last_served_account = None;
+    let mut last_verified_account = None;
     for ((family, key), value) in transaction.pending_writes() {
         let Some((account, bucket)) = feeds::owning_account_and_bucket(transaction, *family, key, value.as_deref())?
         else {
             continue;
         };
-        if last_served_account == Some(account) {
+        if last_verified_account == Some(account) {
             continue;
         }
 
         if !is_fenced_or_copy(transaction, account)? {
-            last_served_account = Some(account);
+            last_verified_account = Some(account);
             continue;
         }
 
-        // Deleting a whole bucket of a copy is allowed, because another account may need to create a bucket with the
-        // same name.
+        // Deleting a whole bucket that belongs to the copy of an account is allowed, because another account may need
+        // to create a bucket with the same name.
         let is_bucket_deleted =
             match bucket.filter(|_| *family != keys::buckets::FAMILY || !keys::buckets::is_by_name_key(key)) {
                 Some(bucket) => transaction.get(&keys::buckets::state(bucket))?.is_none(),
@@ -169,50 +175,51 @@ pub(super) fn on_account_deleted(transaction: &mut Transaction<'_>, account: Acc
     Ok(())
 }
 
-pub(super) fn execute_order(
+pub(super) fn change_presence(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    order: PresenceOrder,
-    parameters: PresenceOrderParams,
+    presence_command: PresenceCommand,
+    parameters: PresenceCommandParams,
     proof: Option<&DiscardProof>,
 ) -> ApplyResult<()> {
     let mut move_state = move_state(transaction, account)?;
     let old_presence = move_state.presence;
-    let new_presence = old_presence.apply_order(order).ok_or(Rejection::UnexpectedAccountState(old_presence))?;
+    let new_presence =
+        old_presence.apply_command(presence_command).ok_or(Rejection::UnexpectedAccountState(old_presence))?;
     if new_presence == old_presence {
         return Ok(());
     }
 
-    let PresenceOrderParams { feed_consumer: consumer, last_claim_id, first_feed_entry_as_owner } = parameters;
-    match order {
-        PresenceOrder::Prepare { kept_copy_epoch, .. } => {
+    let PresenceCommandParams { feed_consumer: consumer, last_claim_id, first_feed_entry_as_owner } = parameters;
+    match presence_command {
+        PresenceCommand::Prepare { kept_copy_epoch, .. } => {
             if kept_copy_epoch.map(|copy_start_epoch| AccountPresence::Copy { start_epoch: copy_start_epoch })
                 != Some(old_presence)
             {
                 discard::discard_account(transaction, account, proof)?;
-                move_state = MoveState::resolve(None, None);
+                move_state = MoveState::from_stored_state_and_epoch(None, None);
                 let record = Account { display_name: String::new(), email: String::new(), epoch: UNSERVED_EPOCH };
-                accounts::put_record(transaction, account, &record)?;
+                accounts::put_account_record(transaction, account, &record)?;
             }
             feeds::ensure_consumer(transaction, account, consumer)?;
         }
-        PresenceOrder::Fence { .. } => set_epoch(transaction, account, UNSERVED_EPOCH)?,
-        PresenceOrder::Resume { epoch } => set_epoch(transaction, account, epoch)?,
-        PresenceOrder::Activate { epoch, .. } => {
+        PresenceCommand::Fence { .. } => set_epoch(transaction, account, UNSERVED_EPOCH)?,
+        PresenceCommand::Resume { epoch } => set_epoch(transaction, account, epoch)?,
+        PresenceCommand::Activate { epoch, .. } => {
             move_state.last_fenced_claim = last_claim_id;
             undo::start_log(transaction, account, epoch)?;
             move_state.first_served_feed_entry =
                 transaction.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next_entry);
             set_epoch(transaction, account, epoch)?;
         }
-        PresenceOrder::KeepAsCopy { .. } => {
+        PresenceCommand::KeepAsCopy { .. } => {
             move_state.import_step = 0;
             move_state.position =
-                CopyPosition { feed_position: Some((first_feed_entry_as_owner, 0)), scan: ScanProgress::Done };
+                CopyPosition { feed_position: Some((first_feed_entry_as_owner, 0)), scan: CopyScanProgress::Done };
             // This cell no longer serves the account, so remove all consumers of its change feed.
             feeds::remove_consumers(transaction, account, |_| true)?;
         }
-        PresenceOrder::Discard { .. } => discard::discard_account(transaction, account, proof)?,
+        PresenceCommand::Discard { .. } => discard::discard_account(transaction, account, proof)?,
     }
 
     set_presence(transaction, account, MoveState { presence: old_presence, ..move_state }, new_presence);
@@ -243,7 +250,10 @@ fn delete_copy(
         discard::discard_account(transaction, account, proof)?;
         transaction.cell_state.fenced_or_copy_account_count -= 1;
         let presence = AccountPresence::Absent { last_epoch: Epoch(copy_start_epoch.0.saturating_sub(1)) };
-        transaction.put(keys::meta::move_state(account), &MoveState { presence, ..MoveState::resolve(None, None) });
+        transaction.put(
+            keys::meta::move_state(account),
+            &MoveState { presence, ..MoveState::from_stored_state_and_epoch(None, None) },
+        );
     }
 
     Ok(())

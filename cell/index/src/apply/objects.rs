@@ -21,7 +21,7 @@ pub(super) fn put(
     transaction: &mut Transaction<'_>,
     command: PutObject,
     manifest: Option<Box<Manifest>>,
-    references: Option<&BlobReferences>,
+    shared_blob_references: Option<&BlobReferences>,
 ) -> ApplyResult {
     if command.len > PART_BYTES_MAX {
         return Err(Rejection::EntityTooLarge { len: command.len, max: PART_BYTES_MAX }.into());
@@ -57,7 +57,12 @@ pub(super) fn put(
     };
 
     let object = write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-        writer.put(&key, &condition, object, references.map_or(ContentSource::New(body), ContentSource::Shared))
+        writer.put(
+            &key,
+            &condition,
+            object,
+            shared_blob_references.map_or(ContentSource::New(body), ContentSource::Shared),
+        )
     })?;
     Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified_at }))
 }
@@ -73,7 +78,7 @@ pub(super) fn delete(
     let key_count = objects.len();
     let max = DELETE_COMMAND_KEYS_MAX;
     if key_count > max {
-        return Err(Rejection::TooManyDeletes { keys: key_count as u64, max: max as u64 }.into());
+        return Err(Rejection::TooManyKeysInBatch { keys: key_count as u64, max: max as u64 }.into());
     }
 
     let state = usage::load_bucket_state(transaction, bucket)?;

@@ -11,8 +11,8 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 
-/// The id and segment (length and chunk size) of one of an object's blobs. The segment is `None` for a body that is
-/// stored inline in the index.
+/// Identifies one of an object's blobs by its id and its segment (length and chunk size). The segment is `None` for a
+/// body that is stored inline in the index.
 pub(super) type BlobRef = (BlobId, Option<Segment>);
 
 pub fn blob_refs(layout: &Layout) -> Vec<BlobRef> {
@@ -31,11 +31,11 @@ pub(super) fn drop_row_reference(transaction: &mut Transaction<'_>, blob: BlobRe
     };
 
     match blob_ref_counts {
-        Some(old) => update_ref_counts(
+        Some(old_counts) => store_or_release_ref_counts(
             transaction,
             blob,
-            Some(old),
-            BlobRefCounts { live_refs: old.live_refs.saturating_sub(1), ..old },
+            Some(old_counts),
+            BlobRefCounts { live_refs: old_counts.live_refs.saturating_sub(1), ..old_counts },
         ),
         None => {
             release_unreferenced(transaction, blob);
@@ -51,9 +51,14 @@ pub(super) fn add_shared_row_reference(
     blob: BlobRef,
     bytes: u64,
 ) -> Result<(), StoreError> {
-    let old = transaction.get(&keys::undo::ref_counts(blob.0))?;
-    let counts = old.unwrap_or(BlobRefCounts { account, bytes, live_refs: 1, undo_refs: 0 });
-    update_ref_counts(transaction, blob, old, BlobRefCounts { live_refs: counts.live_refs + 1, ..counts })
+    let old_counts = transaction.get(&keys::undo::ref_counts(blob.0))?;
+    let counts = old_counts.unwrap_or(BlobRefCounts { account, bytes, live_refs: 1, undo_refs: 0 });
+    store_or_release_ref_counts(
+        transaction,
+        blob,
+        old_counts,
+        BlobRefCounts { live_refs: counts.live_refs + 1, ..counts },
+    )
 }
 
 /// Adds an undo record's references to the blobs of `object`, the value that a row had before this command. If the
@@ -64,8 +69,8 @@ pub(super) fn add_undo_references(
     object: &Object,
 ) -> Result<(), StoreError> {
     for blob @ (id, segment) in blob_refs(&object.layout) {
-        let old = transaction.get(&keys::undo::ref_counts(id))?;
-        let counts = old.unwrap_or_else(|| {
+        let old_counts = transaction.get(&keys::undo::ref_counts(id))?;
+        let counts = old_counts.unwrap_or_else(|| {
             let was_released = match segment {
                 None => transaction.revert(keys::inline::FAMILY, keys::inline::key(id)),
                 Some(_) => {
@@ -78,7 +83,12 @@ pub(super) fn add_undo_references(
             BlobRefCounts { account, bytes, live_refs: u64::from(!was_released), undo_refs: 0 }
         });
 
-        update_ref_counts(transaction, blob, old, BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts })?;
+        store_or_release_ref_counts(
+            transaction,
+            blob,
+            old_counts,
+            BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts },
+        )?;
     }
 
     Ok(())
@@ -93,23 +103,32 @@ pub(super) fn add_imported_undo_references(
     is_already_referenced: bool,
 ) -> Result<(), StoreError> {
     for blob @ (id, segment) in blob_refs(&object.layout) {
-        let old = transaction.get(&keys::undo::ref_counts(id))?;
+        let old_counts = transaction.get(&keys::undo::ref_counts(id))?;
         let bytes = segment.map_or(object.len, |segment| segment.len);
-        let counts =
-            old.unwrap_or(BlobRefCounts { account, bytes, live_refs: is_already_referenced.into(), undo_refs: 0 });
-        update_ref_counts(transaction, blob, old, BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts })?;
+        let counts = old_counts.unwrap_or(BlobRefCounts {
+            account,
+            bytes,
+            live_refs: is_already_referenced.into(),
+            undo_refs: 0,
+        });
+        store_or_release_ref_counts(
+            transaction,
+            blob,
+            old_counts,
+            BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts },
+        )?;
     }
     Ok(())
 }
 
 pub(super) fn drop_undo_references(transaction: &mut Transaction<'_>, object: &Object) -> Result<(), StoreError> {
     for blob in blob_refs(&object.layout) {
-        let old = load_ref_counts(transaction, blob.0)?;
-        update_ref_counts(
+        let old_counts = load_ref_counts(transaction, blob.0)?;
+        store_or_release_ref_counts(
             transaction,
             blob,
-            Some(old),
-            BlobRefCounts { undo_refs: old.undo_refs.saturating_sub(1), ..old },
+            Some(old_counts),
+            BlobRefCounts { undo_refs: old_counts.undo_refs.saturating_sub(1), ..old_counts },
         )?;
     }
 
@@ -123,12 +142,17 @@ pub(super) fn add_restored_row_references(
     object: &Object,
 ) -> Result<(), StoreError> {
     for blob in blob_refs(&object.layout) {
-        let old = load_ref_counts(transaction, blob.0)?;
+        let old_counts = load_ref_counts(transaction, blob.0)?;
         let row = keys::blobs::row(blob.0);
-        update_ref_counts(transaction, blob, Some(old), BlobRefCounts { live_refs: old.live_refs + 1, ..old })?;
+        store_or_release_ref_counts(
+            transaction,
+            blob,
+            Some(old_counts),
+            BlobRefCounts { live_refs: old_counts.live_refs + 1, ..old_counts },
+        )?;
 
-        // Update the blob's bucket id, which changes if the bucket was recreated. Repair uses it to find the blob's
-        // account.
+        // Update the blob's bucket id, which changes if the bucket was recreated. The repair of chunks uses it to find
+        // the blob's account.
         if let Some(BlobState::Referenced { bucket: previous_bucket, key, len, chunk_bytes }) = transaction.get(&row)?
             && previous_bucket != bucket
         {
@@ -145,35 +169,35 @@ fn load_ref_counts(transaction: &Transaction<'_>, blob: BlobId) -> Result<BlobRe
     transaction.get(&keys::undo::ref_counts(blob))?.ok_or_else(missing_error)
 }
 
-fn update_ref_counts(
+fn store_or_release_ref_counts(
     transaction: &mut Transaction<'_>,
     blob: BlobRef,
-    old: Option<BlobRefCounts>,
-    new: BlobRefCounts,
+    old_counts: Option<BlobRefCounts>,
+    new_counts: BlobRefCounts,
 ) -> Result<(), StoreError> {
     let undo_only_bytes = |blob_ref_counts: BlobRefCounts| {
         if blob_ref_counts.live_refs == 0 && blob_ref_counts.undo_refs > 0 { blob_ref_counts.bytes } else { 0 }
     };
-    let old_bytes = old.map_or(0, undo_only_bytes);
-    let new_bytes = undo_only_bytes(new);
+    let old_bytes = old_counts.map_or(0, undo_only_bytes);
+    let new_bytes = undo_only_bytes(new_counts);
 
     if old_bytes != new_bytes {
-        undo::update_size(transaction, new.account, |size| {
+        undo::update_log_size(transaction, new_counts.account, |size| {
             size.bytes = (size.bytes + new_bytes).saturating_sub(old_bytes)
         })?;
     }
 
-    let is_shared = new.live_refs > 1 || new.undo_refs > 0;
+    let is_shared = new_counts.live_refs > 1 || new_counts.undo_refs > 0;
     transaction.cell_state.undo_logs.ref_count_rows = (transaction.cell_state.undo_logs.ref_count_rows
         + u64::from(is_shared))
-    .saturating_sub(u64::from(old.is_some()));
+    .saturating_sub(u64::from(old_counts.is_some()));
     if is_shared {
-        transaction.put(keys::undo::ref_counts(blob.0), &new);
+        transaction.put(keys::undo::ref_counts(blob.0), &new_counts);
         return Ok(());
     }
 
     transaction.delete(keys::undo::ref_counts(blob.0));
-    if new.live_refs == 0 {
+    if new_counts.live_refs == 0 {
         release_unreferenced(transaction, blob);
     }
     Ok(())

@@ -31,7 +31,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> Ap
                 return Err(Rejection::BadDigest.into());
             }
 
-            transaction.is_relocation = true;
+            transaction.is_storage_maintenance = true;
             referencing_versions
                 .into_iter()
                 .try_for_each(|version_ref| relocate(transaction, version_ref, &replacements))?;
@@ -76,7 +76,7 @@ fn relocate(
         } else {
             blobs::add_references(transaction, bucket, &key, &[new_blob.segment], true)?;
             sharing::create_shared_blob_row(transaction, state.owner, *new_blob, BTreeMap::new())?;
-            record_blob_ancestry(transaction, old_segment.blob, &replacements[&old_segment.blob])?;
+            record_replaced_blobs(transaction, old_segment.blob, &replacements[&old_segment.blob])?;
             remove_from_fingerprint_index(transaction, old_segment.blob)?;
             sharing::add_to_fingerprint_index(transaction, new_blob.segment.blob, fingerprints)?;
         }
@@ -89,7 +89,7 @@ fn relocate(
     Ok(())
 }
 
-fn record_blob_ancestry(
+fn record_replaced_blobs(
     transaction: &mut Transaction<'_>,
     old_blob: BlobId,
     replacement: &BlobReplacement,
@@ -104,8 +104,8 @@ fn record_blob_ancestry(
     Ok(())
 }
 
-/// Removes a replaced pack from the deduplication index, so that new uploads do not reference it. Undo records can keep
-/// the pack alive for days.
+/// Removes a replaced pack from the fingerprint index, in which deduplication looks up existing data, so that new
+/// uploads do not reference it. Undo records can keep the pack alive for days.
 fn remove_from_fingerprint_index(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
     let Some(shared_blob) = transaction.get(&keys::sharing::shared_blob(blob))? else { return Ok(()) };
     for row in shared_blob

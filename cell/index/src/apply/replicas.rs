@@ -1,5 +1,5 @@
 //! Stores the object versions that arrive through S3 replication, from a backup or from the previous cell after a
-//! failover. Also updates the replication status of source versions.
+//! failover. Also updates the replication status of the versions that this cell replicates to other buckets.
 
 use super::{
     ApplyResult, restrictions,
@@ -29,31 +29,36 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use bytes::Bytes;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand) -> ApplyResult {
-    // If a record from another cell cannot be decoded, only reject the command. A storage error would stop this cell,
-    // as if its own data were corrupt.
+    // If a record from another cell cannot be decoded, reject the command. Returning a storage error would stop this
+    // cell, as if its own data were corrupt.
     let decode_object = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Rejection::InvalidImport);
     match command {
         ReplicationCommand::StoreVersion { bucket, key, version } => {
-            let target = (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
+            let object_and_bucket_state =
+                (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
             match version {
                 IncomingVersion::ReplicaKeepingLegalHold { object, body } => store_replica(
                     transaction,
-                    target,
+                    object_and_bucket_state,
                     decode_object(object)?,
                     body,
                     LegalHoldPolicy::KeepReplicaOwnerHold,
                 )?,
-                IncomingVersion::Replica { object, body } => {
-                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::Overwrite)?
-                }
+                IncomingVersion::Replica { object, body } => store_replica(
+                    transaction,
+                    object_and_bucket_state,
+                    decode_object(object)?,
+                    body,
+                    LegalHoldPolicy::Overwrite,
+                )?,
                 IncomingVersion::Unsent { object, body } => {
-                    write::unsent::store_unsent(transaction, target, decode_object(object)?, body)?
+                    write::unsent::store_unsent(transaction, object_and_bucket_state, decode_object(object)?, body)?
                 }
-                IncomingVersion::DeleteMarker(id) => store_delete_marker(transaction, target, id)?,
+                IncomingVersion::DeleteMarker(id) => store_delete_marker(transaction, object_and_bucket_state, id)?,
                 IncomingVersion::Restored { object, body, started_at } => {
                     store_restored(
                         transaction,
-                        target,
+                        object_and_bucket_state,
                         decode_object(object)?,
                         ContentSource::New(body),
                         VersionLocks::default(),
@@ -63,7 +68,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                 IncomingVersion::RestoredWithSharedBlobs { object, references, started_at } => {
                     store_restored(
                         transaction,
-                        target,
+                        object_and_bucket_state,
                         decode_object(object)?,
                         ContentSource::Shared(&references),
                         VersionLocks::default(),
@@ -74,12 +79,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                     let object = decode_object(object)?;
                     let content = references.as_ref().map_or(ContentSource::New(body), ContentSource::Shared);
                     let locks = VersionLocks::from_attributes(&object.attributes, transaction.time());
-                    store_restored(transaction, target, object, content, locks, started_at)?;
+                    store_restored(transaction, object_and_bucket_state, object, content, locks, started_at)?;
                 }
             }
         }
         ReplicationCommand::UpdateStatus { bucket, versions } => {
-            versions.iter().try_for_each(|update| update_status(transaction, bucket, update))?;
+            versions.iter().try_for_each(|update| update_replication_status(transaction, bucket, update))?;
         }
         ReplicationCommand::CreateUnsentWritesBucket { account } => {
             write::unsent::create_hidden_bucket(transaction, account)?
@@ -149,12 +154,12 @@ fn store_restored(
 
     restrictions::objects::inherit_earlier_bucket_denials(transaction, &state.name, object.modified_at)?;
     super::scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
-    let kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection];
+    let access_kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection];
     restrictions::objects::pause_restored_object_access(
         transaction,
         state.owner,
         &state.name,
-        &kinds,
+        &access_kinds,
         object.modified_at,
     )?;
 
@@ -170,7 +175,7 @@ fn store_restored(
 
     write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         writer
-            .write_preserving_history(object_ref.key, |writer| {
+            .write_preserving_null_version(object_ref.key, |writer| {
                 writer.put(object_ref.key, &WriteCondition::default(), object, content)
             })
             .map(drop)
@@ -179,7 +184,7 @@ fn store_restored(
     super::scheduled_deletions::pause_noncurrent_expiry(transaction, object_ref.bucket)
 }
 
-fn update_status(
+fn update_replication_status(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     update: &ReplicationStatusUpdate,
@@ -253,7 +258,7 @@ fn update_replication_summaries(
     for destination in rules.destinations(candidate) {
         let row = keys::restrictions::replication_summary(owner, &destination.bucket);
         let mut replication_summary = transaction.get(&row)?.unwrap_or_default();
-        replication_summary.add(id.written_at(), transaction.time());
+        replication_summary.record_delivery(id.written_at(), transaction.time());
         transaction.put(row, &replication_summary);
     }
 
@@ -306,7 +311,7 @@ pub(super) fn replication_queue_entry(
 
     let (bucket, key, kind) = keys::parse_version_row(family, row_key)?;
     let (id, status) = match kind {
-        Some(VersionRowKind::NullVersion) => return Ok(None),
+        Some(VersionRowKind::NullVersionPointer) => return Ok(None),
         Some(VersionRowKind::DeleteMarker(id)) => (id, format::decode::<DeleteMarker>(value)?.replication_status),
         Some(VersionRowKind::Object(_)) | None => {
             let object: Object = format::decode(value)?;

@@ -1,5 +1,5 @@
-//! Executes a rewind, which returns an account to an earlier time by using its undo log, one page of work at a time.
-//! Its writes are ordinary writes: they create versions, preserve locked versions, and produce undo records.
+//! Executes a rewind, which returns an account to an earlier time by using its undo log, one page (batch of work) per
+//! command. Its writes are ordinary writes: they create versions, preserve locked versions, and produce undo records.
 
 use super::{
     ApplyError, ApplyResult, buckets as bucket_commands, moves, restrictions, scheduled_deletions,
@@ -8,9 +8,9 @@ use super::{
     write::{self, ContentSource, DeleteMarkerReplication, UsageLimit},
 };
 use crate::{
-    apply::restrictions::protections,
+    account_scan,
+    apply::restrictions::protective_settings,
     command::{BucketChange, CommandResponse, Rejection, WriteCondition},
-    copy,
     encryption::NamedKeyId,
     format,
     identity::{Identity, UserAccessKey},
@@ -31,7 +31,7 @@ use crate::{
 use bulkhead_cell_limits::undo::REWIND_FAILURE_REASONS_MAX;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
 use bulkhead_raft_store::StateReader as _;
-use bulkhead_transfer::{AccountPresence, PresenceOrder};
+use bulkhead_transfer::{AccountPresence, PresenceCommand};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -47,13 +47,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
                 transaction,
                 MoveCommand::ChangePresence {
                     account,
-                    order: PresenceOrder::Activate { start_epoch: copy_epoch, epoch },
+                    presence_command: PresenceCommand::Activate { start_epoch: copy_epoch, epoch },
                     parameters,
                 },
             )?;
 
-            // If the account was already active, the command is a retry. Pausing again would pause rules that an
-            // operator has since confirmed.
+            // If the account was already active, the command is a retry. Pausing again would pause lifecycle rules that
+            // an operator has since confirmed.
             if was_copy {
                 scheduled_deletions::pause_deletions_and_reset_timers(transaction, account, day_length_ms)?;
             }
@@ -66,9 +66,9 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
     Ok(CommandResponse::Ok)
 }
 
-/// Starts a rewind. `safeguard_params` contains the length of a day in milliseconds and the account's managed KMS key.
-/// It is `None` for commands of cell format version 12, whose rewinds lack the [safeguards against data
-/// loss](Rewind::has_data_loss_safeguards).
+/// Starts a rewind. `safeguard_params` contains the length of a day in milliseconds and the id of the account's default
+/// KMS key, which the service manages. It is `None` for commands of cell format version 12, whose rewinds lack the
+/// [safeguards against data loss](Rewind::has_data_loss_safeguards).
 pub(super) fn start(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -88,14 +88,16 @@ pub(super) fn start(
     }
 
     let started_at = transaction.time();
-    let covered_period = if transaction.cell_format >= crate::format::V15 {
+    let undo_window = if transaction.cell_format >= crate::format::V15 {
         crate::undo::retention_window(transaction.view_before_command(), account)
     } else {
-        undo::window(transaction, account)
+        undo::covered_window(transaction, account)
     };
 
-    let earliest = covered_period?.map(|covered_period| covered_period.earliest_time(started_at));
-    if earliest.is_none_or(|earliest| !(earliest..=started_at).contains(&scope.target_time)) {
+    let earliest_target_time = undo_window?.map(|undo_window| undo_window.earliest_time(started_at));
+    if earliest_target_time
+        .is_none_or(|earliest_target_time| !(earliest_target_time..=started_at).contains(&scope.target_time))
+    {
         return Err(Rejection::OutsideUndoLog.into());
     }
 
@@ -127,7 +129,7 @@ pub(super) fn start(
     // Pause scheduled KMS key deletions, because the restored objects may need those keys.
     if let Some((day_length_ms, _)) = safeguard_params {
         scheduled_deletions::pause_key_deletions(transaction, account)?;
-        scheduled_deletions::restart_key_deletions(transaction, account, day_length_ms)?;
+        scheduled_deletions::restart_key_deletion_timers(transaction, account, day_length_ms)?;
     }
     Ok(())
 }
@@ -176,7 +178,7 @@ pub(super) fn apply_page(
     let mut rewinder = Rewinder { transaction, account, rewind };
     rewinder.rewind.position = page.next_position;
     // Stop if the undo log no longer reaches back to the target time, because the past state cannot be reconstructed.
-    if undo::window(rewinder.transaction, account)?
+    if undo::covered_window(rewinder.transaction, account)?
         .is_none_or(|window| window.complete_since > rewinder.rewind.scope.target_time)
     {
         rewinder.rewind.position = RewindPosition::Done;
@@ -246,7 +248,7 @@ impl Rewinder<'_, '_> {
         }
 
         self.transaction.put_or_delete(accounts::FAMILY, &accounts::key_with_name(row_type, account, name), past_value);
-        super::identities::increment_revision(self.transaction, account)?;
+        super::identities::increment_config_revision(self.transaction, account)?;
         self.rewind.counts.restored_identities += 1;
         Ok(())
     }
@@ -280,7 +282,8 @@ impl Rewinder<'_, '_> {
     /// Assigns a user's access keys to `former_name`, or deletes them if there is none. This prevents a restored
     /// earlier user with the same name from getting the keys.
     fn reassign_or_delete_access_keys(&mut self, user: &str, former_name: Option<String>) -> ApplyResult<()> {
-        for key in copy::access_key_ids(self.transaction.view_before_command(), self.account, &[], usize::MAX)? {
+        for key in account_scan::access_key_ids(self.transaction.view_before_command(), self.account, &[], usize::MAX)?
+        {
             let row = keys::identities::user_access_key(&key);
             let Some(stored_key) = row
                 .get(self.transaction.view_before_command())?
@@ -384,17 +387,17 @@ impl Rewinder<'_, '_> {
         let change = match (row_type, value) {
             (BucketTag::ByName, None) => return Ok(()),
             (BucketTag::ByName, Some(bucket)) => {
-                let kinds = [ConfigItemKind::LostObjectProtection];
+                let access_kinds = [ConfigItemKind::LostObjectProtection];
                 restrictions::objects::pause_restored_object_access(
                     self.transaction,
                     self.account,
                     name,
-                    &kinds,
+                    &access_kinds,
                     self.rewind.scope.target_time,
                 )?;
 
                 let past_bucket: Bucket = format::decode(&bucket)?;
-                let blocks_customer_keys = protections::has_blocked_customer_keys(
+                let blocks_customer_keys = protective_settings::has_blocked_customer_keys(
                     self.transaction,
                     name,
                     &past_bucket,
@@ -429,7 +432,7 @@ impl Rewinder<'_, '_> {
             }
         };
 
-        protections::change_bucket(self.transaction, id, change).map(drop)
+        protective_settings::change_bucket(self.transaction, id, change).map(drop)
     }
 
     fn rewind_objects(&mut self, name: &str, keys: &[String]) -> ApplyResult<()> {
@@ -510,12 +513,12 @@ impl Rewinder<'_, '_> {
                         },
                         ..past_value
                     };
-                    writer.write_preserving_history(key, |writer| {
+                    writer.write_preserving_null_version(key, |writer| {
                         writer.put(key, &WriteCondition::default(), object, ContentSource::FromUndoRecord)
                     })?;
                     counts.restored += 1;
                 } else {
-                    writer.write_preserving_history(key, |writer| {
+                    writer.write_preserving_null_version(key, |writer| {
                         writer.delete_current(key, marker_replication, |_| Ok(()))
                     })?;
                     counts.deleted += 1;

@@ -1,13 +1,13 @@
-//! Pauses lifecycle rules and scheduled key deletions when an account returns to an earlier state, because they destroy
-//! data.
+//! Pauses lifecycle rules and scheduled deletions of KMS keys when an account returns to an earlier state, because they
+//! destroy data.
 //!
 //! The earlier state may have a lifecycle rule that the tenant has since removed, or a key deletion that the tenant has
 //! since cancelled.
 
 use super::{ApplyResult, buckets, identities, queues, transaction::Transaction, usage};
 use crate::{
+    account_scan,
     command::{BucketChange, Rejection},
-    copy,
     encryption::NamedKeyId,
     format::V15,
     keys,
@@ -22,7 +22,8 @@ use bulkhead_model::AccountId;
 use std::{collections::BTreeSet, time::Duration};
 
 /// Pauses the lifecycle rules and key deletions of an account that may be missing its latest changes. Also restarts the
-/// retention of queued messages and the waiting periods of key deletions, and cancels redrives.
+/// retention of queued messages and the waiting periods of key deletions, and cancels SQS redrives, which move messages
+/// out of dead-letter queues.
 pub(super) fn pause_deletions_and_reset_timers(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -32,12 +33,12 @@ pub(super) fn pause_deletions_and_reset_timers(
     if transaction.cell_format >= V15 {
         queues::redrive::cancel_all(transaction, account)?;
     }
-    pause_all(transaction, account)?;
-    restart_key_deletions(transaction, account, day_length_ms)
+    pause_all_deletions(transaction, account)?;
+    restart_key_deletion_timers(transaction, account, day_length_ms)
 }
 
 /// Pauses the lifecycle rules and the key deletions of an account.
-pub(super) fn pause_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+pub(super) fn pause_all_deletions(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     pause_lifecycle_rules(transaction, account)?;
     pause_key_deletions(transaction, account)
 }
@@ -68,7 +69,7 @@ fn pause_key_deletion(transaction: &mut Transaction<'_>, account: AccountId, id:
 }
 
 /// Restarts the waiting period of each KMS key that is pending deletion. No deletion is moved to an earlier time.
-pub(super) fn restart_key_deletions(
+pub(super) fn restart_key_deletion_timers(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     day_length_ms: u64,
@@ -85,14 +86,14 @@ pub(super) fn restart_key_deletions(
     }
 
     if has_changed {
-        identities::increment_revision(transaction, account)?;
+        identities::increment_config_revision(transaction, account)?;
     }
     Ok(())
 }
 
 /// Pauses every enabled lifecycle rule of an account.
 pub(super) fn pause_lifecycle_rules(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    copy::buckets(transaction.view_before_command(), account)?
+    account_scan::buckets(transaction.view_before_command(), account)?
         .into_iter()
         .try_for_each(|(_, bucket)| pause_bucket_lifecycle_rules(transaction, bucket.id))
 }
@@ -133,9 +134,9 @@ pub(super) fn resume_lifecycle_rules(
     account: AccountId,
     only_bucket: Option<&str>,
 ) -> ApplyResult<()> {
-    let mut selected_buckets = copy::buckets(transaction.view_before_command(), account)?;
-    // Skip the hidden bucket that stores unsent writes from a failover, unless it is specified explicitly. Its rule
-    // would expire those writes.
+    let mut selected_buckets = account_scan::buckets(transaction.view_before_command(), account)?;
+    // Skip the hidden bucket that stores unsent writes from a failover, unless it is specified explicitly. Its
+    // lifecycle rule would expire those writes.
     selected_buckets.retain(|(name, _)| {
         only_bucket
             .map_or(transaction.cell_format < V15 || !unsent::is_hidden_bucket(name), |only_bucket| only_bucket == name)

@@ -6,7 +6,8 @@
 //! blob is never referenced again: the command is rejected, and the node stores the bytes anew.
 
 use super::{
-    ApplyResult, blobs, copies, dedup_savings, objects, ref_counts, transaction::Transaction, uploads, write::ObjectRef,
+    ApplyResult, blobs, dedup_savings, object_copies, objects, ref_counts, transaction::Transaction, uploads,
+    write::ObjectRef,
 };
 use crate::{
     bookkeeping::BlobState,
@@ -26,7 +27,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: SharedWriteCommand
             objects::put(transaction, *put, manifest, Some(&references))
         }
         SharedWriteCommand::CopyObjects { bucket, condition, copies } => {
-            copies::run(transaction, bucket, &condition, &copies)
+            object_copies::run(transaction, bucket, &condition, &copies)
         }
         SharedWriteCommand::PutPart { bucket, key, upload, number, part, references } => uploads::put_part(
             transaction,
@@ -46,8 +47,8 @@ pub(super) fn add_object_references(
     object: &Object,
     references: &BlobReferences,
 ) -> ApplyResult<()> {
-    // Only encrypted blobs can be shared, because only they have an id (the origin blob id) that stays the same when
-    // the account moves to another cell.
+    // Only encrypted blobs can be shared, because only they have an id that stays the same when the account moves to
+    // another cell: the origin blob id, under which they were encrypted.
     let encryption = object.encryption.as_ref().ok_or(Rejection::BlobNotShareable)?;
     match (&object.layout, object.manifest.as_deref()) {
         (&Layout::Inline(blob), None) => {
@@ -81,7 +82,7 @@ pub(super) fn add_segment_references(
     let mut new_blobs: BTreeMap<_, _> = references.new_blobs.iter().collect();
     for (position, &segment) in segments.iter().enumerate() {
         let origin_blob_id = origin_blob_ids.get(&segment.blob).copied().unwrap_or(segment.blob);
-        let source = SourceBlob {
+        let source_blob = SourceBlob {
             segment,
             origin_blob_id,
             piece_count: manifest.map_or(0, |manifest| manifest.piece_counts[position]),
@@ -89,10 +90,10 @@ pub(super) fn add_segment_references(
         match new_blobs.remove(&segment.blob) {
             Some(fingerprints) => {
                 blobs::add_references(transaction, object_ref.bucket, object_ref.key, &[segment], true)?;
-                create_shared_blob_row(transaction, account, source, BTreeMap::new())?;
+                create_shared_blob_row(transaction, account, source_blob, BTreeMap::new())?;
                 add_to_fingerprint_index(transaction, segment.blob, fingerprints)?;
             }
-            None => add_shared_reference(transaction, account, source, references.source_bucket)?,
+            None => add_shared_reference(transaction, account, source_blob, references.source_bucket)?,
         }
     }
 
@@ -104,13 +105,13 @@ pub(super) fn add_segment_references(
 pub(super) fn add_shared_reference(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    source: SourceBlob,
+    source_blob: SourceBlob,
     referencing_bucket: Option<BucketId>,
 ) -> ApplyResult<()> {
-    let Segment { blob, len, chunk_bytes } = source.segment;
+    let Segment { blob, len, chunk_bytes } = source_blob.segment;
     let referencing_bucket = match transaction.get(&keys::blobs::row(blob))? {
         Some(BlobState::Referenced { bucket, len, chunk_bytes, .. })
-            if source.segment.with_encrypted_sizes() == (Segment { blob, len, chunk_bytes }) =>
+            if source_blob.segment.with_encrypted_sizes() == (Segment { blob, len, chunk_bytes }) =>
         {
             Some(bucket)
         }
@@ -123,15 +124,17 @@ pub(super) fn add_shared_reference(
     };
 
     match transaction.get(&keys::sharing::shared_blob(blob))? {
-        Some(existing) if (existing.account, existing.origin_blob_id) == (account, source.origin_blob_id) => {}
+        Some(existing) if (existing.account, existing.origin_blob_id) == (account, source_blob.origin_blob_id) => {}
         Some(_) => return Err(Rejection::BlobNotShareable.into()),
-        None => start_sharing(transaction, account, source, referencing_bucket.ok_or(Rejection::BlobNotShareable)?)?,
+        None => {
+            start_sharing(transaction, account, source_blob, referencing_bucket.ok_or(Rejection::BlobNotShareable)?)?
+        }
     }
 
     Ok(ref_counts::add_shared_row_reference(
         transaction,
         account,
-        (blob, (chunk_bytes > 0).then_some(source.segment)),
+        (blob, (chunk_bytes > 0).then_some(source_blob.segment)),
         len,
     )?)
 }
@@ -141,11 +144,11 @@ pub(super) fn add_shared_reference(
 fn start_sharing(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    source: SourceBlob,
+    source_blob: SourceBlob,
     referencing_bucket: BucketId,
 ) -> ApplyResult<()> {
     // Use the reference counts from before this command. The command's own changes are counted when it finishes.
-    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.view_before_command())?;
+    let old_ref_counts = keys::undo::ref_counts(source_blob.segment.blob).get(transaction.view_before_command())?;
     let live_ref_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.live_refs);
     let owner = match old_ref_counts {
         Some(blob_ref_counts) if live_ref_count == 0 => Some(blob_ref_counts.account),
@@ -161,7 +164,7 @@ fn start_sharing(
     Ok(create_shared_blob_row(
         transaction,
         account,
-        source,
+        source_blob,
         (live_ref_count > 0).then_some((referencing_bucket, live_ref_count)).into_iter().collect(),
     )?)
 }
@@ -219,8 +222,8 @@ pub(super) fn add_to_fingerprint_index(
     Ok(())
 }
 
-/// Deletes the sharing rows and fingerprint index entries of the blobs that this command removes from the index. The
-/// work is bounded, because the garbage collector removes packs in batches of limited size.
+/// Deletes the [`SharedBlob`] rows and fingerprint index entries of the blobs that this command removes from the cell's
+/// index. The work is bounded, because the garbage collector removes packs in batches of limited size.
 pub(super) fn remove_deleted_blob_rows(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     if !transaction.cell_state.blob_sharing.has_ever_shared_blobs {
         return Ok(());

@@ -29,8 +29,9 @@ pub(super) struct Transaction<'a> {
     /// much earlier command.
     pub may_have_stale_time: bool,
     /// Whether the command has only moved bytes to other blobs or changed storage classes, so that losing it in a
-    /// failover loses no tenant write. See [`FeedEntry::is_relocation`](crate::feed::FeedEntry::is_relocation).
-    pub is_relocation: bool,
+    /// failover loses no tenant write. See
+    /// [`FeedEntry::is_storage_maintenance`](crate::feed::FeedEntry::is_storage_maintenance).
+    pub is_storage_maintenance: bool,
     pub cell_state: CellState,
     pub capacity: &'a Capacity,
     pub erasure: Option<ErasureConfig>,
@@ -52,14 +53,14 @@ impl<'a> Transaction<'a> {
             cell_format: 0,
             request_details: None,
             may_have_stale_time: false,
-            is_relocation: false,
+            is_storage_maintenance: false,
             cell_state,
             capacity,
             erasure: None,
         }
     }
 
-    /// Time of this command, never before that of an earlier one.
+    /// Returns the time of this command, which is never before that of an earlier command.
     pub fn time(&self) -> Timestamp {
         self.cell_state.last_applied_at
     }

@@ -3,7 +3,7 @@
 
 use super::{ApplyResult, feeds, moves, ref_counts, rewind, transaction::Transaction, undo_transfer};
 use crate::{
-    apply::restrictions::protections,
+    apply::restrictions::protective_settings,
     command::{CommandResponse, Rejection},
     format,
     keys::{self, accounts, buckets, entry_with_prefix, objects, row_types::AccountTag},
@@ -30,7 +30,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
                 undo_logs.settings_version = settings_version;
             }
         }
-        UndoCommand::SetDays { account, days } => protections::change_undo_days(transaction, account, days)?,
+        UndoCommand::SetDays { account, days } => protective_settings::change_undo_days(transaction, account, days)?,
         UndoCommand::ExpireRecords { account, up_to, is_before_retention_ends } => {
             expire_records(transaction, account, up_to, is_before_retention_ends)?
         }
@@ -44,7 +44,10 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
     Ok(CommandResponse::Ok)
 }
 
-pub(super) fn window(transaction: &Transaction<'_>, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
+pub(super) fn covered_window(
+    transaction: &Transaction<'_>,
+    account: AccountId,
+) -> Result<Option<UndoWindow>, StoreError> {
     Ok(transaction
         .cell_state
         .undo_logs
@@ -57,7 +60,8 @@ pub(super) fn set_retention_days(
     days: Option<u16>,
 ) -> ApplyResult<()> {
     transaction.get(&accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
-    let complete_since = window(transaction, account)?.map_or(transaction.time(), |window| window.complete_since);
+    let complete_since = covered_window(transaction, account)?
+        .map_or(transaction.time(), |covered_window| covered_window.complete_since);
     update_log(transaction, account, |log| log.complete_since = complete_since)?;
     match days {
         Some(days) => transaction.put(accounts::undo_days(account), &UndoDays(days)),
@@ -96,7 +100,7 @@ pub(super) fn update_log(
 }
 
 /// Updates the size of an account's log, and the total size of all logs.
-pub(super) fn update_size(
+pub(super) fn update_log_size(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     change: impl Fn(&mut UndoSize),
@@ -146,7 +150,7 @@ pub(super) fn write_records(transaction: &mut Transaction<'_>) -> Result<(), Sto
 
         transaction.put(row, &PreviousValue(old_value));
         transaction.put(keys::undo::by_time(account, item, now), &());
-        update_size(transaction, account, |size| size.records += 1)?;
+        update_log_size(transaction, account, |size| size.records += 1)?;
     }
 
     Ok(())
@@ -154,7 +158,7 @@ pub(super) fn write_records(transaction: &mut Transaction<'_>) -> Result<(), Sto
 
 fn has_log(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
     Ok(!account.is_reserved_for_testing()
-        && window(transaction, account)?.is_some()
+        && covered_window(transaction, account)?.is_some()
         && !moves::is_fenced_or_copy(transaction, account)?)
 }
 
@@ -169,7 +173,7 @@ fn changed_item(
     let kind = row_key.first().copied().unwrap_or_default();
     let is_covered = match family {
         objects::FAMILY => true,
-        buckets::FAMILY => buckets::setting_kinds().any(|row_type| row_type as u8 == kind),
+        buckets::FAMILY => buckets::setting_row_types().any(|row_type| row_type as u8 == kind),
         accounts::FAMILY => AccountTag::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
         StateColumnFamily { .. } => false,
     };
@@ -202,8 +206,8 @@ fn changed_item(
         ),
         buckets::FAMILY if buckets::is_by_name_key(row_key) => {
             let owner = feeds::owning_account_and_bucket(transaction, family, row_key, value)?.map(|(owner, _)| owner);
-            // Ignore the old value if it belonged to another account. This happens when a new bucket takes over a name
-            // from another account of which this cell has only a copy.
+            // Ignore the old value if it belonged to another account. This happens when a new bucket takes over the
+            // name of a bucket in another account, of which this cell has only a copy.
             let old_bucket: Option<Bucket> = old_value.as_deref().map(format::decode).transpose()?;
             old_value = old_value.filter(|_| old_bucket.map(|bucket| bucket.owner) == owner);
             (owner.zip(Some(buckets::parse_name(&row_key[1..])?)), kind, String::new())
@@ -228,18 +232,18 @@ pub(super) fn expire_records(
     let running_rewind =
         transaction.get(&keys::undo::latest_rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
     let until = running_rewind.map_or(until, |rewind| until.min(rewind.scope.target_time));
-    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
     let time_prefix = keys::undo::time_prefix(account);
 
-    // Undo records are in the same column family as recorded outcomes. Start at the last expired time, to avoid
-    // scanning the storage engine's tombstones of the records that were deleted earlier.
+    // Start at the time of the last expired record, to avoid scanning the storage engine's tombstones of the records
+    // that were deleted earlier.
     cursor.seek(&[&time_prefix[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
 
-    let mut work_done = 0;
+    let mut expiry_work_units = 0;
     let mut expired_count = 0;
     let mut last_time = None;
     while let Some((rest, _)) =
-        entry_with_prefix(&*cursor, &time_prefix).filter(|_| work_done < RECORDS_EXPIRED_PER_COMMAND)
+        entry_with_prefix(&*cursor, &time_prefix).filter(|_| expiry_work_units < RECORDS_EXPIRED_PER_COMMAND)
     {
         let (time, kind, row) = keys::undo::record_for_time_key(account, rest)?;
         if time > until {
@@ -249,12 +253,12 @@ pub(super) fn expire_records(
         if let Some(PreviousValue(Some(object))) = transaction.get(&row)?.filter(|_| kind == OBJECT_KIND) {
             let object: Object = format::decode(&object)?;
             ref_counts::drop_undo_references(transaction, &object)?;
-            work_done += object.layout.blob_count().saturating_sub(1);
+            expiry_work_units += object.layout.blob_count().saturating_sub(1);
         }
 
         transaction.delete(row);
-        transaction.delete_raw(keys::recorded_outcomes::SHARED_FAMILY, [&time_prefix, rest].concat());
-        work_done += 1;
+        transaction.delete_raw(keys::shared_family::SHARED_FAMILY, [&time_prefix, rest].concat());
+        expiry_work_units += 1;
         expired_count += 1;
         last_time = Some(time);
         cursor.advance()?;
@@ -262,7 +266,7 @@ pub(super) fn expire_records(
 
     if let Some(last_time) = last_time {
         let shortened_at = is_before_retention_ends.then_some(transaction.time());
-        update_size(transaction, account, |size| size.records = size.records.saturating_sub(expired_count))?;
+        update_log_size(transaction, account, |size| size.records = size.records.saturating_sub(expired_count))?;
         update_log(transaction, account, |log| {
             log.expired_up_to = last_time;
             log.complete_since = log.complete_since.max(last_time);

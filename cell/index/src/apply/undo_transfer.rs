@@ -6,7 +6,7 @@ use crate::{
     bookkeeping::BlobState,
     command::{CapacityDimension, Rejection},
     format, keys,
-    move_state::{CopyPosition, ScanProgress},
+    move_state::{CopyPosition, CopyScanProgress},
     record::{BucketId, Object},
     undo::{
         PreviousValue, UndoSize,
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: UndoLogTransfer) -> ApplyResult<()> {
     let presence = moves::move_state(transaction, account)?.presence;
-    let row = keys::undo::log_position(account);
+    let position_row = keys::undo::log_position(account);
     match command {
         UndoLogTransfer::AdvanceTime => transaction.cell_state.last_applied_at = Timestamp(transaction.time().0 + 1),
         UndoLogTransfer::Import { copy_epoch, page }
@@ -30,8 +30,9 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
         }
         UndoLogTransfer::Import { .. } => return Err(Rejection::UnexpectedAccountState(presence).into()),
         UndoLogTransfer::Clear { expected_position } => {
-            if matches!(presence, AccountPresence::Copy { .. }) && transaction.get(&row)? == expected_position {
-                transaction.delete(row);
+            if matches!(presence, AccountPresence::Copy { .. }) && transaction.get(&position_row)? == expected_position
+            {
+                transaction.delete(position_row);
                 undo::expire_records(transaction, account, Timestamp(u64::MAX), false)?;
             }
         }
@@ -39,7 +40,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             if fenced_source
                 .is_some_and(|fenced_source| presence == AccountPresence::Fenced { epoch: fenced_source.epoch })
             {
-                transaction.put(row, &UndoLogPosition { last_record_key, fenced_source: None });
+                transaction.put(position_row, &UndoLogPosition { last_record_key, fenced_source: None });
             }
         }
     }
@@ -64,7 +65,7 @@ pub(super) fn finish_import(
     let CopyPosition { feed_position, scan } = moves::move_state(transaction, account)?.position;
     Ok(fenced_source.is_some_and(|fenced_source| {
         fenced_source.epoch.0 + 1 == epoch.0
-            && scan == ScanProgress::Done
+            && scan == CopyScanProgress::Done
             && feed_position >= Some((fenced_source.feed_end, 0))
     }))
 }
@@ -93,7 +94,7 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPa
         return Err(Rejection::ClockBehind.into());
     }
 
-    let size_before = transaction.cell_state.undo_logs.size;
+    let log_size_before_import = transaction.cell_state.undo_logs.size;
     let oldest_time = records.first().map(|(record, _)| record.time);
     undo::update_log(transaction, account, |log| {
         log.complete_since = if from.is_some() { log.complete_since.max(complete_since) } else { complete_since };
@@ -113,11 +114,11 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPa
             keys::undo::previous_value(account, record.item(), record.time),
             &PreviousValue(record.previous_value.clone()),
         );
-        undo::update_size(transaction, account, |size| size.records += 1)?;
+        undo::update_log_size(transaction, account, |size| size.records += 1)?;
     }
 
     transaction.put(keys::undo::log_position(account), &to);
-    check_capacity(transaction, size_before)
+    check_capacity(transaction, log_size_before_import)
 }
 
 /// Returns whether the copy has changed since the page was prepared: it already has one of the records, or has released
@@ -167,8 +168,8 @@ fn add_references(
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, true)?);
     }
 
-    // If the bucket no longer exists, use the id 0, which no bucket has. Repair then finds the blob's account in its
-    // reference counts.
+    // If the bucket no longer exists, use the id 0, which no bucket has. The repair of chunks then finds the blob's
+    // account in the blob's reference counts.
     let bucket = transaction.get(&keys::buckets::by_name(&record.bucket))?.filter(|bucket| bucket.owner == account);
     let object_ref = ObjectRef { bucket: bucket.map_or(BucketId(0), |bucket| bucket.id), key: &record.key };
     if origin_blob_ids.is_none() {
@@ -176,8 +177,8 @@ fn add_references(
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, false)?);
     }
 
-    // Reuse the code that imports rows. It adds a row's references to the blobs, so release those again after adding
-    // the undo record's references.
+    // Reuse the code that imports object rows. It adds the references that such a row would have, so release those
+    // again after adding the undo record's references.
     for source in sources {
         import::add_reference(transaction, (account, object_ref), source, record.inline_body.clone())?;
     }
@@ -187,19 +188,25 @@ fn add_references(
 }
 
 /// Rejects the page if it makes the undo logs exceed the cell's capacity, which would force the cell to shorten its
-/// logs. `size_before` is the size of all logs before the page was imported.
-fn check_capacity(transaction: &Transaction<'_>, size_before: UndoSize) -> ApplyResult<()> {
+/// logs. `log_size_before_import` is the size of all logs before the page was imported.
+fn check_capacity(transaction: &Transaction<'_>, log_size_before_import: UndoSize) -> ApplyResult<()> {
     let usage = transaction.cell_state.usage;
-    let size_after = transaction.cell_state.undo_logs.size;
+    let log_size_after_import = transaction.cell_state.undo_logs.size;
     let bytes =
         if transaction.cell_format >= crate::format::V15 { transaction.cell_state.stored_bytes() } else { usage.bytes };
     for (dimension, usage, log_usage_before, log_usage_after, max) in [
-        (CapacityDimension::Bytes, bytes, size_before.bytes, size_after.bytes, transaction.capacity.bytes),
+        (
+            CapacityDimension::Bytes,
+            bytes,
+            log_size_before_import.bytes,
+            log_size_after_import.bytes,
+            transaction.capacity.bytes,
+        ),
         (
             CapacityDimension::Objects,
             usage.objects,
-            size_before.records,
-            size_after.records,
+            log_size_before_import.records,
+            log_size_after_import.records,
             transaction.capacity.objects,
         ),
     ] {

@@ -65,7 +65,7 @@ pub(super) fn put_part(
     upload_ref: UploadRef<'_>,
     part_number: u16,
     part: Part,
-    references: Option<&BlobReferences>,
+    shared_blob_references: Option<&BlobReferences>,
 ) -> ApplyResult {
     if !(1..=PART_NUMBER_MAX).contains(&part_number) {
         return Err(Rejection::InvalidPart { number: part_number }.into());
@@ -90,7 +90,7 @@ pub(super) fn put_part(
     };
 
     usage::check_and_apply(transaction, upload_ref.bucket, &state, change)?;
-    if let Some(references) = references {
+    if let Some(shared_blob_references) = shared_blob_references {
         let metadata_size = upload.shared_parts_metadata_size.saturating_add(part.estimated_metadata_size());
         if !is_encrypted || metadata_size > UPLOAD_MANIFEST_BYTES_MAX {
             return Err(Rejection::BlobNotShareable.into());
@@ -106,7 +106,7 @@ pub(super) fn put_part(
             transaction,
             account_and_object,
             (&part.segments, part.manifest.as_deref(), &part.origin_blob_ids),
-            references,
+            shared_blob_references,
         )?;
     } else {
         blobs::add_references(transaction, upload_ref.bucket, upload_ref.key, &part.segments, is_encrypted)?;

@@ -35,9 +35,9 @@ impl UsageChange {
         }
     }
 
-    /// Returns the change to apply to the cell's usage. The account of the health probes is left out and has only its
-    /// own quota, so that probes work in a full cell and an empty cell shows no usage.
-    fn for_cell(self, owner: AccountId) -> Self {
+    /// Returns the change to apply to the cell's usage. The account that probes use is left out and is limited only by
+    /// its own quota, so that probes work in a full cell and an empty cell shows no usage.
+    fn counted_in_cell_usage(self, owner: AccountId) -> Self {
         if owner == AccountId::PROBE { Self::default() } else { self }
     }
 
@@ -55,7 +55,7 @@ impl UsageChange {
 
     /// Returns an upper bound on the growth of the stored size. It is zero for the completion of an upload, which only
     /// reuses the stored parts.
-    fn stored_growth_max(&self) -> u64 {
+    fn max_stored_size_growth(&self) -> u64 {
         if self.uploads_removed > 0 { 0 } else { self.added.bytes }
     }
 
@@ -88,7 +88,7 @@ fn check_stored_size_quota(
 ) -> ApplyResult<()> {
     if transaction.cell_format < V15
         || !transaction.cell_state.blob_sharing.has_ever_shared_blobs
-        || change.stored_growth_max() == 0
+        || change.max_stored_size_growth() == 0
     {
         return Ok(());
     }
@@ -114,14 +114,14 @@ pub(super) fn check_capacity(
     change: UsageChange,
 ) -> ApplyResult<()> {
     let used = transaction.cell_state.usage;
-    let usage_after = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
+    let usage_after = change.counted_in_cell_usage(state.owner).apply_to(transaction.cell_state.usage);
     let saved_bytes = transaction.cell_state.blob_sharing.saved_bytes;
     let unused_blob_bytes = saved_bytes.min(0).unsigned_abs();
     let (used_bytes, bytes_after) =
         if transaction.cell_format >= V15 && saved_bytes > 0 && usage_after.bytes > transaction.capacity.bytes {
             // The removed bytes may be shared, so they do not count as freed.
             let stored_bytes = transaction.cell_state.stored_bytes();
-            (stored_bytes, stored_bytes + change.for_cell(state.owner).stored_growth_max())
+            (stored_bytes, stored_bytes + change.counted_in_cell_usage(state.owner).max_stored_size_growth())
         } else {
             (used.bytes + unused_blob_bytes, usage_after.bytes + unused_blob_bytes)
         };
@@ -163,7 +163,7 @@ pub(super) fn apply_unchecked(
 ) -> ApplyResult<()> {
     let mut state = state.clone();
     metering::accrue_storage_usage(transaction, bucket, &mut state)?;
-    transaction.cell_state.usage = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
+    transaction.cell_state.usage = change.counted_in_cell_usage(state.owner).apply_to(transaction.cell_state.usage);
 
     let upload_count = change.apply_to_upload_count(state.upload_count);
     let new_state = BucketState { usage: change.apply_to(state.usage), upload_count, ..state };
@@ -177,7 +177,8 @@ pub(super) fn apply_unchecked(
     Ok(())
 }
 
-/// Replaces the cell's simulated usage, with which a full cell is tested. It is not counted for any bucket or account.
+/// Replaces the cell's simulated usage: usage without data, which makes the cell appear full in load tests. It is not
+/// counted for any bucket or account.
 pub(super) fn set_simulated_usage(transaction: &mut Transaction<'_>, simulated_usage: Usage) -> ApplyResult {
     let row = keys::meta::simulated_usage();
     let old_simulated_usage = transaction.get(&row)?.unwrap_or_default();
@@ -220,7 +221,7 @@ fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, u
 /// Subtracts a deleted bucket and everything in it from the totals of its account and the cell.
 pub(super) fn subtract_bucket(transaction: &mut Transaction<'_>, state: &BucketState) -> ApplyResult<()> {
     let change = UsageChange { removed: state.usage, uploads_removed: state.upload_count, ..UsageChange::default() };
-    transaction.cell_state.usage = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
+    transaction.cell_state.usage = change.counted_in_cell_usage(state.owner).apply_to(transaction.cell_state.usage);
     transaction.cell_state.bucket_count =
         transaction.cell_state.bucket_count.saturating_sub(u64::from(state.owner != AccountId::PROBE));
 

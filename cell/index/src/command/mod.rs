@@ -1,21 +1,22 @@
 //! The commands through which every change to the index is made. A node proposes a command, and every replica applies
 //! it.
 //!
-//! The proposer sets times and ids, and `apply` decides the outcome. Commands are stored in the Raft log, so their
-//! existing encodings must never change: see [`crate::format`].
+//! The proposing node sets times and ids, and the state machine (`apply`) decides the outcome. Commands are stored in
+//! the Raft log, so their existing encodings must never change. "Format N" below means version N of that encoding: see
+//! [`crate::format`].
 
 use super::{
     access::{CorsRules, Grants, ObjectOwnership, PublicAccessBlock},
+    access_logging::LoggingConfig,
     bookkeeping::{LifecyclePass, LifecycleReport},
     cell_recovery::RecoveryCommand,
     coding::CodingCommand,
     encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
     feed::FeedCommand,
     format::Record,
-    identity::{AccessKeyLastUse, IdentitiesRevision, IdentityChange},
+    identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision},
     lifecycle::{LifecycleRule, TransitionMinSize},
-    logging::LoggingConfig,
-    metering::MeterCommand,
+    metering::MeteringCommand,
     move_state::MoveCommand,
     notification::{ListenerCommand, NotificationRules, RequestDetails},
     queue::{QueueId, command::QueueCommand},
@@ -41,7 +42,7 @@ use serde::{Deserialize, Serialize};
 mod outcome;
 
 pub use outcome::{
-    BucketModeConflict, CapacityDimension, CommandResponse, DeleteResult, ExpirationOutcome, Outcome, Rejection,
+    BucketModeConflict, CapacityDimension, CommandResponse, DeleteResult, LifecycleActionOutcome, Outcome, Rejection,
 };
 
 /// A command with the fields that all commands have.
@@ -135,7 +136,8 @@ pub enum Command {
     ExpireGarbage {
         rows: Vec<(Timestamp, BlobId)>,
     },
-    /// Sets an account's rate limits. Changes nothing unless the version is newer than the stored one.
+    /// Sets an account's rate limits. Changes nothing unless `limits` has a higher version number than the stored
+    /// limits.
     PutLimits {
         account: AccountId,
         limits: RateLimitsRecord,
@@ -145,8 +147,8 @@ pub enum Command {
     SetSimulatedUsage {
         simulated_usage: Usage,
     },
-    /// Sets an account's quota, reservation, suspension and disabled keys. Changes nothing unless the version is newer
-    /// than the stored one.
+    /// Sets an account's quota, capacity reservation, suspension and disabled access keys. Changes nothing unless
+    /// `settings` has a higher version number than the stored settings.
     PutSettings {
         account: AccountId,
         settings: AccountSettingsRecord,
@@ -194,17 +196,18 @@ pub enum Command {
         revision: u64,
         items: Vec<ExpirationTarget>,
     },
-    /// Saves the progress of the lifecycle pass and, when a bucket is finished, that bucket's report.
-    ReportLifecycle {
+    /// Saves the progress of the lifecycle pass (the daily scan that applies lifecycle rules) and, when a bucket is
+    /// finished, that bucket's report.
+    RecordLifecycleProgress {
         pass: LifecyclePass,
         bucket_report: Option<(BucketId, LifecycleReport)>,
     },
-    /// Atomically changes users, groups, managed policies and users' access keys. Rejected if they have changed since
-    /// `revision`.
-    ChangeIdentities {
+    /// Atomically changes an account's configuration: its IAM identities, policies, users' access keys, KMS keys,
+    /// queues and topics. Rejected if the configuration has changed since `revision`.
+    ChangeAccountConfig {
         account: AccountId,
-        revision: IdentitiesRevision,
-        changes: Vec<IdentityChange>,
+        revision: AccountConfigRevision,
+        changes: Vec<AccountConfigChange>,
     },
     /// Records the last uses of access keys.
     RecordAccessKeyUses {
@@ -218,8 +221,8 @@ pub enum Command {
     // The following commands require format 9 or later.
     Feed(FeedCommand),
     /// A placeholder that reserves the variant index of a command that no build has ever proposed.
-    UnusedImport(RetiredCommand),
-    Metering(MeterCommand),
+    NeverProposed(RetiredCommand),
+    Metering(MeteringCommand),
     SetAccount(Box<SetAccount>),
     // The following commands require format 10 or later.
     EncryptionKey(AccountKeyCommand),
@@ -314,7 +317,8 @@ pub enum BucketChange {
     Cors(CorsRules),
     /// Replaces the website configuration. `None` removes it.
     Website(Option<WebsiteConfig>),
-    /// Disables ACLs if true, and removes the ownership controls if false.
+    /// If true, sets the object ownership to `BucketOwnerEnforced`, which disables ACLs. If false, removes the
+    /// ownership controls.
     OwnershipControls(bool),
     // The following changes require format 6 or later.
     /// Sets the ownership controls.
@@ -399,7 +403,7 @@ pub struct DeleteObject {
     /// `None` deletes like a plain DELETE, which adds a delete marker in a versioned bucket.
     pub version: Option<ClientVersionId>,
     pub condition: WriteCondition,
-    /// The object must have been written in this second (`x-amz-if-match-last-modified-time`).
+    /// The object's modification time must be within this second (`x-amz-if-match-last-modified-time`).
     pub if_match_modified_at: Option<Timestamp>,
     /// The object must have this size (`x-amz-if-match-size`).
     pub if_match_size: Option<u64>,

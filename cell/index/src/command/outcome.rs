@@ -31,7 +31,7 @@ pub enum CommandResponse {
         etag: Etag,
         modified_at: Timestamp,
     },
-    /// One result per object of the command, in its order.
+    /// One result per object of the command, in the order of the objects.
     ObjectsDeleted(Vec<Result<(), Rejection>>),
     /// The new upload's id. A retried request gets the id of the upload that its first attempt created.
     UploadCreated {
@@ -51,21 +51,22 @@ pub enum CommandResponse {
         version: VersionId,
         response: Box<CommandResponse>,
     },
-    /// One result per object of a deletion in a versioned bucket, in its order.
+    /// One result per object of a deletion in a versioned bucket, in the order of the objects.
     VersionsDeleted(Vec<Result<DeleteResult, Rejection>>),
-    /// One result per item of [`Command::ExpireByLifecycle`](super::Command::ExpireByLifecycle), in its order.
-    Expired(Vec<ExpirationOutcome>),
+    /// One result per item of [`Command::ExpireByLifecycle`](super::Command::ExpireByLifecycle) or
+    /// [`Command::TransitionStorageClass`](super::Command::TransitionStorageClass), in the order of the items.
+    LifecycleActionsApplied(Vec<LifecycleActionOutcome>),
     /// A change feed consumer was added. `next_entry` is the number of the first entry that it will read.
-    ConsumerAdded {
+    FeedConsumerAdded {
         next_entry: u64,
     },
-    /// Whether a scan that takes several commands, such as computing a bucket's digest or counting versions, has now
+    /// Whether a scan that takes several commands, such as hashing a bucket's rows or counting versions, has now
     /// covered all rows.
     ScanProgress {
         is_complete: bool,
     },
     /// The progress of deleting expired metering rows: the key at which to continue, if there are more rows.
-    ExpiryProgress {
+    MeteringCleanupProgress {
         resume_key: Option<Vec<u8>>,
     },
     Queue(QueueResponse),
@@ -91,13 +92,13 @@ pub struct DeleteResult {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExpirationOutcome {
+pub enum LifecycleActionOutcome {
     Applied {
         freed_bytes: u64,
     },
     /// Nothing was deleted, because retention or a legal hold protects the version.
     Locked,
-    /// Nothing was deleted, because the version was changed or deleted in the meantime, or the bucket's rules have
+    /// Nothing was done, because the version was changed or deleted in the meantime, or the bucket's rules have
     /// changed.
     ChangedConcurrently,
 }
@@ -152,7 +153,7 @@ pub enum Rejection {
     #[error("the account has {used} of at most {max} uploads in progress")]
     TooManyUploads { used: u64, max: u64 },
     #[error("the request deletes {keys} keys, but at most {max} are allowed")]
-    TooManyDeletes { keys: u64, max: u64 },
+    TooManyKeysInBatch { keys: u64, max: u64 },
     /// The table of recorded outcomes is full. Expiring an outcome early could execute a retried request twice.
     #[error("the cell has recorded the outcomes of {max} recent requests and accepts no writes until some expire")]
     TooManyRecentRequests { max: u64 },
@@ -174,13 +175,13 @@ pub enum Rejection {
     IsDeleteMarker { version: Version, is_current: bool },
     /// The caller must prepare the change again from a new view.
     #[error("the account's users, groups or policies have changed meanwhile")]
-    IdentitiesChanged,
+    AccountConfigChanged,
     #[error("the cell belongs to fleet {fleet}")]
     BelongsToOtherFleet { fleet: FleetId },
     #[error("the cell has reached its limit of {max} accounts with change feeds")]
     TooManyFeeds { max: u64 },
     #[error("the account's change feed has reached its limit of {max} followers")]
-    TooManyFeedConsumers { max: u64 },
+    TooManyConsumersOrListeners { max: u64 },
     #[error("the account has no change feed")]
     NoChangeFeed,
     #[error("the next step of the import is {expected_step}")]
@@ -214,7 +215,7 @@ pub enum Rejection {
     BlobNotShareable,
 }
 
-/// Why a bucket's mode cannot be changed.
+/// Why a bucket's versioning or object lock setting cannot be changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum BucketModeConflict {
     #[error("object lock needs versioning to be enabled")]
@@ -234,7 +235,7 @@ impl Rejection {
             | Self::MayBeLastCopy
             | Self::BlobNotShareable
             | Self::TooManyRecentRequests { .. }
-            | Self::IdentitiesChanged
+            | Self::AccountConfigChanged
             | Self::ClockBehind
             | Self::EncryptionKeysChanged => false,
             Self::NoSuchAccount
@@ -257,7 +258,7 @@ impl Rejection {
             | Self::TooManyBuckets { .. }
             | Self::TooManyAccessKeys { .. }
             | Self::TooManyUploads { .. }
-            | Self::TooManyDeletes { .. }
+            | Self::TooManyKeysInBatch { .. }
             | Self::ObjectLocked { .. }
             | Self::NoSuchVersion
             | Self::TooManyTags { .. }
@@ -266,7 +267,7 @@ impl Rejection {
             | Self::IsDeleteMarker { .. }
             | Self::BelongsToOtherFleet { .. }
             | Self::TooManyFeeds { .. }
-            | Self::TooManyFeedConsumers { .. }
+            | Self::TooManyConsumersOrListeners { .. }
             | Self::NoChangeFeed
             | Self::ImportOutOfOrder { .. }
             | Self::UnexpectedAccountState(_)

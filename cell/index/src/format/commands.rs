@@ -1,4 +1,5 @@
-//! The formats of commands. Like a record, a command can be extended with more fields at its end.
+//! The encodings of commands. Like a stored record, a command can be extended with more fields at its end. A *format*
+//! is a version of the encoding.
 //!
 //! A command's *number* is the index of its variant in `Command`. Four commands got a new number when format 4 added
 //! fields to them. Without these fields they are still written under their legacy numbers, so that nodes that read only
@@ -10,7 +11,7 @@
 use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, format_for_algorithm, format_for_checksum};
 use crate::{
     command::{BucketChange, Command, CommandEnvelope, DeleteObject, ObjectChange, PutObject},
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     move_state::MoveCommand,
     replication::{IncomingVersion, ReplicationCommand},
     undo::{UndoCommand, transfer::UndoLogTransfer},
@@ -67,20 +68,22 @@ fn format_for_attributes(attributes: &VersionAttributes) -> u8 {
 }
 
 /// The oldest format that can express this change.
-fn format_for_identity_change(change: &IdentityChange) -> u8 {
+fn format_for_config_change(change: &AccountConfigChange) -> u8 {
     match change {
-        IdentityChange::Identity { .. } | IdentityChange::Policy { .. } | IdentityChange::AccessKey { .. } => V5,
-        IdentityChange::Provider { .. } => V8,
-        IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
-        IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
-        IdentityChange::RevokeSession(_)
-        | IdentityChange::RevokeSessionAndShareLinks(_)
-        | IdentityChange::AddRestrictions(_) => V15,
+        AccountConfigChange::Identity { .. }
+        | AccountConfigChange::Policy { .. }
+        | AccountConfigChange::AccessKey { .. } => V5,
+        AccountConfigChange::Provider { .. } => V8,
+        AccountConfigChange::NamedKey { .. } | AccountConfigChange::Alias { .. } => V10,
+        AccountConfigChange::Queue { .. } | AccountConfigChange::Topic { .. } => V14,
+        AccountConfigChange::RevokeSession(_)
+        | AccountConfigChange::RevokeSessionAndShareLinks(_)
+        | AccountConfigChange::AddRestrictions(_) => V15,
     }
 }
 
-/// Whether a command of an older format carries an object that needs format 14. Older builds would apply such a command
-/// differently.
+/// Whether a command that already existed before format 14 carries an object that needs format 14. Older builds would
+/// apply such a command differently.
 fn has_object_of_format_14(command: &Command) -> bool {
     if let Command::PutObject(PutObject { headers, .. }) | Command::CreateUpload { headers, .. } = command {
         return headers.storage_class().min_format() == V14;
@@ -101,7 +104,7 @@ fn restores_object_locks(command: &Command) -> bool {
 
 fn format_for_move(command: &MoveCommand) -> u8 {
     match command {
-        // The rows of a page are encoded in the formats that the source cell wrote.
+        // The rows of an imported page are encoded in the formats that the source cell wrote.
         MoveCommand::Import { page, .. } => page.required_formats().fold(V11, u8::max),
         MoveCommand::ImportWithSharedBlobs { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
             page.required_formats().fold(V14, u8::max)
@@ -109,11 +112,11 @@ fn format_for_move(command: &MoveCommand) -> u8 {
         MoveCommand::ChangePresence { .. } | MoveCommand::AddFeedConsumer { .. } | MoveCommand::CleanUp => V11,
         MoveCommand::AddPermanentFeedConsumer { .. }
         | MoveCommand::DeleteCopy { .. }
-        | MoveCommand::RecordKeyRegion { .. } => V13,
+        | MoveCommand::RecordKmsKeyRegion { .. } => V13,
         MoveCommand::ChangePresenceWithProof { .. }
         | MoveCommand::DeleteCopyWithProof { .. }
-        | MoveCommand::StartImportSeries { .. }
-        | MoveCommand::CreatePrivateKey(_) => V14,
+        | MoveCommand::StartImportSession { .. }
+        | MoveCommand::CreateTransferPrivateKey(_) => V14,
         MoveCommand::ChangeStandbySource { .. } => V15,
     }
 }
@@ -142,8 +145,8 @@ impl Record for CommandEnvelope {
             Command::CreateUpload { checksum, attributes, .. } => {
                 format_for_algorithm(checksum.map(|(algorithm, _)| algorithm)).max(format_for_attributes(attributes))
             }
-            Command::ChangeIdentities { changes, .. } => {
-                changes.iter().map(format_for_identity_change).fold(V5, u8::max)
+            Command::ChangeAccountConfig { changes, .. } => {
+                changes.iter().map(format_for_config_change).fold(V5, u8::max)
             }
             Command::CreateBucket { changes, .. } => {
                 changes.iter().map(BucketChange::required_format).fold(V1, u8::max)
@@ -189,9 +192,9 @@ impl Record for CommandEnvelope {
             Command::DeleteObjects { .. }
             | Command::ChangeObject { .. }
             | Command::ExpireByLifecycle { .. }
-            | Command::ReportLifecycle { .. } => V4,
+            | Command::RecordLifecycleProgress { .. } => V4,
             Command::CreateBucketV1(placeholder)
-            | Command::UnusedImport(placeholder)
+            | Command::NeverProposed(placeholder)
             | Command::PutObjectV1(placeholder)
             | Command::DeleteObjectsV1(placeholder)
             | Command::CreateUploadV1(placeholder) => match *placeholder {},

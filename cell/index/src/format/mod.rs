@@ -1,11 +1,12 @@
-//! The formats of everything that the index stores or sends through its log. [`bulkhead_raft_store::record`] explains
-//! how formats work.
+//! The encodings of everything that the index stores or sends through its Raft log. A *format* is a version of these
+//! encodings. [`bulkhead_raft_store::record`] explains how formats work.
 
 mod commands;
 mod rules;
 
 use super::{
     access::{BucketAccess, CorsConfig},
+    access_logging::LoggingConfig,
     bookkeeping::{
         AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
@@ -17,9 +18,8 @@ use super::{
     directory_recovery::{FleetRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    identity::{AccessKeyLastUse, IdentitiesRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
+    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
     lifecycle::Lifecycle,
-    logging::LoggingConfig,
     metering::{MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
     move_state::{AccountSecret, KmsKeyRegion, MoveState, TransferPrivateKey},
     named_key::{KeyAlias, NamedKey},
@@ -60,7 +60,8 @@ const V6: u8 = 6;
 const V7: u8 = 7;
 /// Adds identity providers.
 const V8: u8 = 8;
-/// Adds change feeds, digests, atomic account updates, account imports, access logs and hourly usage.
+/// Adds change feeds, the hashes of buckets' rows, atomic account updates, account imports, access logs and hourly
+/// usage.
 const V9: u8 = 9;
 /// Adds encryption at rest.
 const V10: u8 = 10;
@@ -117,7 +118,7 @@ records! {
     V5;
     CorsConfig => "a bucket's CORS rules",
     WebsiteConfig => "a bucket's website configuration",
-    IdentitiesRevision => "a revision of identities",
+    AccountConfigRevision => "a revision of identities",
     Identity => "a user or group",
     ManagedPolicy => "a managed policy",
     UserAccessKey => "a user's access key";
@@ -212,7 +213,7 @@ impl Record for FeedEntry {
     const TYPE_NAME: &'static str = "an entry of a change feed";
     const NEWEST_FORMAT: u8 = V14;
 
-    fields_added_later! { |_| V9; is_relocation: V14 }
+    fields_added_later! { |_| V9; is_storage_maintenance: V14 }
 }
 
 impl Record for DeleteMarker {
@@ -235,7 +236,7 @@ impl Record for CellState {
     const TYPE_NAME: &'static str = "the cell's state";
     const NEWEST_FORMAT: u8 = V14;
 
-    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, fenced_or_copy_account_count: V11, undo_logs: V12, has_had_pinned_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
+    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, fenced_or_copy_account_count: V11, undo_logs: V12, has_had_permanent_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
 }
 
 impl Record for UndoLog {
@@ -352,9 +353,9 @@ impl Record for CommandResponse {
 
     fn version(&self) -> u8 {
         match self {
-            Self::Versioned { .. } | Self::VersionsDeleted(_) | Self::Expired(_) => V4,
+            Self::Versioned { .. } | Self::VersionsDeleted(_) | Self::LifecycleActionsApplied(_) => V4,
             Self::UploadCompleted { checksum, .. } => format_for_checksum(checksum.as_ref()),
-            Self::ConsumerAdded { .. } | Self::ScanProgress { .. } | Self::ExpiryProgress { .. } => V9,
+            Self::FeedConsumerAdded { .. } | Self::ScanProgress { .. } | Self::MeteringCleanupProgress { .. } => V9,
             Self::Queue(_) => V14,
             Self::Ok
             | Self::UploadEpochOpened { .. }
@@ -382,10 +383,10 @@ impl Record for Rejection {
             | Self::ObjectLockNotEnabled
             | Self::BucketModeConflict(_)
             | Self::IsDeleteMarker { .. } => V4,
-            Self::IdentitiesChanged => V5,
+            Self::AccountConfigChanged => V5,
             Self::BelongsToOtherFleet { .. } => V7,
             Self::TooManyFeeds { .. }
-            | Self::TooManyFeedConsumers { .. }
+            | Self::TooManyConsumersOrListeners { .. }
             | Self::NoChangeFeed
             | Self::ImportOutOfOrder { .. }
             | Self::InvalidImport => V9,
@@ -415,7 +416,7 @@ impl Record for Rejection {
             | Self::TooManyBuckets { .. }
             | Self::TooManyAccessKeys { .. }
             | Self::TooManyUploads { .. }
-            | Self::TooManyDeletes { .. }
+            | Self::TooManyKeysInBatch { .. }
             | Self::TooManyRecentRequests { .. } => V1,
         }
     }

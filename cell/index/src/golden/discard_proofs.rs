@@ -7,7 +7,7 @@ use crate::{
     move_state::MoveCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams, discard::DiscardProof};
+use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams, copy_deletion::DiscardProof};
 
 #[test]
 fn discard_proofs_match_golden_bytes() {
@@ -15,15 +15,15 @@ fn discard_proofs_match_golden_bytes() {
     let account = account();
     let epoch = Epoch(2);
     let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, expected_import_step: 1, proof };
-    let order = PresenceOrder::Discard { start_epoch: epoch };
-    let parameters = PresenceOrderParams::default();
+    let presence_command = PresenceCommand::Discard { start_epoch: epoch };
+    let parameters = PresenceCommandParams::default();
 
     for (name, command) in [
         (
             "Provisional",
             MoveCommand::ChangePresenceWithProof {
                 account,
-                order,
+                presence_command,
                 parameters,
                 proof: DiscardProof::IncompleteOrRestored,
             },
@@ -31,7 +31,7 @@ fn discard_proofs_match_golden_bytes() {
         ("Tombstone", delete_copy(DiscardProof::Tombstone { epoch })),
         ("Verified", delete_copy(DiscardProof::Verified { cell: "c1".parse().expect("a valid cell id"), epoch })),
         ("Released", delete_copy(DiscardProof::ReleasedByAdmin)),
-        ("BeginSeries", MoveCommand::StartImportSeries { account, copy_start_epoch: epoch }),
+        ("BeginSeries", MoveCommand::StartImportSession { account, copy_start_epoch: epoch }),
     ] {
         let envelope = CommandEnvelope {
             proposed_at: Timestamp(3),

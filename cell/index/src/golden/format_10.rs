@@ -7,14 +7,14 @@ use crate::{
     command::{BucketChange, Command, CommandEnvelope, Outcome, PutObject, Rejection},
     encryption::{
         AccountKey, AccountKeyCommand, AccountKeyId, BucketEncryption, DefaultEncryption, DefaultKey, EncryptObject,
-        Encryption, KeyKind, NamedKeyId, NamedKeyRef, RootKeyName, RootKeys, UploadEncryptionHeaders,
+        Encryption, EncryptionKeyKind, NamedKeyId, NamedKeyRef, RootKeyName, RootKeys, UploadEncryptionHeaders,
     },
     record::{Bucket, BucketId, ContentHeaders, Layout, Object, Upload, UploadId, Usage},
     version::{ClientVersionId, VersionAttributes},
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
-fn encryption(kind: KeyKind) -> Encryption {
+fn encryption(kind: EncryptionKeyKind) -> Encryption {
     Encryption::new(AccountKeyId([1; 8]), kind)
 }
 
@@ -32,15 +32,15 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let moved_object_encryption = Encryption {
         request_headers: UploadEncryptionHeaders::AlgorithmOnly,
         origin_blob_ids: [(blob(), 1.into())].into(),
-        ..encryption(KeyKind::Account)
+        ..encryption(EncryptionKeyKind::Account)
     };
 
     let kms_encryption = Encryption {
         request_headers: UploadEncryptionHeaders::AlgorithmAndKey("k".into()),
-        ..encryption(KeyKind::Named(Box::new(key_ref)))
+        ..encryption(EncryptionKeyKind::Named(Box::new(key_ref)))
     };
 
-    let customer_encryption = encryption(KeyKind::Customer { key_check_value: [3; 16] });
+    let customer_encryption = encryption(EncryptionKeyKind::Customer { key_check_value: [3; 16] });
     for (name, encryption) in
         [("moved", moved_object_encryption), ("named", kms_encryption), ("customer", customer_encryption.clone())]
     {
@@ -112,7 +112,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 fn commands() -> Vec<(&'static str, Command)> {
     let bucket = BucketId(1);
     let account = account();
-    let account_encryption = encryption(KeyKind::Account);
+    let account_encryption = encryption(EncryptionKeyKind::Account);
     let put =
         PutObject { encryption: Some(account_encryption.clone()), assumes_no_default_kms_key: true, ..put_object() };
     let create = Command::CreateUpload {

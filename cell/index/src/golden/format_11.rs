@@ -7,12 +7,12 @@ use crate::{
     command::{Command, CommandEnvelope, Outcome, Rejection},
     feed::RowChange,
     move_state::{
-        AccountSecret, BucketMetadata, BucketPage, CopyPosition, ImportPage, MoveCommand, MoveState, ScanProgress,
+        AccountSecret, BucketMetadata, BucketPage, CopyPosition, CopyScanProgress, ImportPage, MoveCommand, MoveState,
     },
     record::{Bucket, BucketId, Usage},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
-use bulkhead_transfer::{AccountPresence, PresenceOrder, call::PresenceOrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceCommand, call::PresenceCommandParams};
 use bytes::Bytes;
 
 const KEY: Bytes = Bytes::from_static(b"k");
@@ -48,10 +48,10 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("AccountSecret", &AccountSecret(vec![1, 2]));
     let epoch = Epoch(3);
     for (name, presence, scan) in [
-        ("Absent", AccountPresence::Absent { last_epoch: epoch }, ScanProgress::NotStarted),
-        ("Serving", AccountPresence::Serving { epoch }, ScanProgress::Done),
-        ("Fenced", AccountPresence::Fenced { epoch }, ScanProgress::Account { after: KEY }),
-        ("Copy", AccountPresence::Copy { start_epoch: epoch }, ScanProgress::AccessKeys { after: KEY }),
+        ("Absent", AccountPresence::Absent { last_epoch: epoch }, CopyScanProgress::NotStarted),
+        ("Serving", AccountPresence::Serving { epoch }, CopyScanProgress::Done),
+        ("Fenced", AccountPresence::Fenced { epoch }, CopyScanProgress::Account { after: KEY }),
+        ("Copy", AccountPresence::Copy { start_epoch: epoch }, CopyScanProgress::AccessKeys { after: KEY }),
     ] {
         let position = CopyPosition { feed_position: Some((300, 1)), scan };
         let metered_since = Some(Timestamp(6));
@@ -88,16 +88,17 @@ fn commands() -> Vec<(&'static str, MoveCommand)> {
     let start_epoch = Epoch(3);
     let epoch = Epoch(4);
     let parameters =
-        || PresenceOrderParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_feed_entry_as_owner: 6 };
-    let change_presence = |order| MoveCommand::ChangePresence { account, order, parameters: parameters() };
+        || PresenceCommandParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_feed_entry_as_owner: 6 };
+    let change_presence =
+        |presence_command| MoveCommand::ChangePresence { account, presence_command, parameters: parameters() };
 
     vec![
-        ("Prepare", change_presence(PresenceOrder::Prepare { start_epoch, kept_copy_epoch: Some(Epoch(2)) })),
-        ("Fence", change_presence(PresenceOrder::Fence { epoch })),
-        ("Resume", change_presence(PresenceOrder::Resume { epoch })),
-        ("Activate", change_presence(PresenceOrder::Activate { start_epoch, epoch })),
-        ("Keep", change_presence(PresenceOrder::KeepAsCopy { epoch })),
-        ("Discard", change_presence(PresenceOrder::Discard { start_epoch })),
+        ("Prepare", change_presence(PresenceCommand::Prepare { start_epoch, kept_copy_epoch: Some(Epoch(2)) })),
+        ("Fence", change_presence(PresenceCommand::Fence { epoch })),
+        ("Resume", change_presence(PresenceCommand::Resume { epoch })),
+        ("Activate", change_presence(PresenceCommand::Activate { start_epoch, epoch })),
+        ("Keep", change_presence(PresenceCommand::KeepAsCopy { epoch })),
+        ("Discard", change_presence(PresenceCommand::Discard { start_epoch })),
         ("Follow", MoveCommand::AddFeedConsumer { account, feed_consumer: "f".into() }),
         (
             "Import",
@@ -131,7 +132,7 @@ fn page() -> ImportPage {
     ImportPage {
         position: CopyPosition {
             feed_position: None,
-            scan: ScanProgress::Bucket { name: "b".into(), after: Some((3, KEY)) },
+            scan: CopyScanProgress::Bucket { name: "b".into(), after: Some((3, KEY)) },
         },
         source_time: Timestamp(1),
         metered_since: Timestamp(2),

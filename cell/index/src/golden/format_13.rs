@@ -19,7 +19,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let bucket = BucketId(1);
     let version = VersionId(2);
     let time = Timestamp(3);
-    lines.add("CellState.has_pins", &CellState { has_had_pinned_consumer: true, ..CellState::default() });
+    lines.add("CellState.has_pins", &CellState { has_had_permanent_consumer: true, ..CellState::default() });
     lines.add("CellState.replicates", &CellState { has_used_replication: true, ..CellState::default() });
     lines.add("KeyRegion", &KmsKeyRegion("r".into()));
     lines.add("Replication", &replication_config());
@@ -40,7 +40,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     }];
     for (name, command) in [
         ("Pin", Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: "f".into() })),
-        ("KeepRegion", Command::Move(MoveCommand::RecordKeyRegion { account, region: "r".into() })),
+        ("KeepRegion", Command::Move(MoveCommand::RecordKmsKeyRegion { account, region: "r".into() })),
         ("Forget", Command::Move(MoveCommand::DeleteCopy { account, expected_import_step: 1 })),
         (
             "Replication",

@@ -68,7 +68,7 @@ fn format_15_matches_golden_bytes() {
 
     add_restrictions(&mut lines, account);
     let keys = [
-        keys::meta::recovery().key,
+        keys::meta::latest_recovery().key,
         keys::meta::gc_protected_epochs().key,
         keys::meta::unchecked_after_recovery(account).key,
         keys::sharing::ancestry(blob()).key,
@@ -89,11 +89,11 @@ fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
     lines.add("Withdrawn", &OriginalConfigItem { item, original_value: Some("b".into()) });
 
     let mut replication_summary = ReplicationSummary::default();
-    replication_summary.add(Timestamp(1), Timestamp(2));
+    replication_summary.record_delivery(Timestamp(1), Timestamp(2));
     lines.add("Deliveries", &replication_summary);
 
     let restrictions = Restrictions::from(vec![(Restriction::EvictionMarker, restriction_state)]);
-    let merge = RestrictionCommand::Merge(restrictions.clone());
+    let merge_command = RestrictionCommand::Merge(restrictions.clone());
     let activation = ActivateCopy {
         copy_start_epoch: Epoch(4),
         epoch: Epoch(5),
@@ -103,7 +103,7 @@ fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
     };
 
     for (name, command) in [
-        ("Command.Merge", merge),
+        ("Command.Merge", merge_command),
         ("Command.Activate", RestrictionCommand::Activate { activation, day_length_ms: 7 }),
         ("Command.Confirm", RestrictionCommand::ConfirmPausedItems { bucket: None, restores_withdrawn_access: true }),
     ] {

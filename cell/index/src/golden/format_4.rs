@@ -6,7 +6,7 @@ use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport, LifecycleRuleReport, RecordedOutcome},
     command::{
         BucketChange, BucketModeConflict, Command, CommandEnvelope, CommandResponse, DeleteObject, DeleteResult,
-        ExpirationOutcome, ExpirationTarget, ObjectChange, Outcome, PutObject, Rejection,
+        ExpirationTarget, LifecycleActionOutcome, ObjectChange, Outcome, PutObject, Rejection,
     },
     lifecycle::{
         Expiration, FilterXmlForm, Lifecycle, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize,
@@ -39,7 +39,7 @@ fn attributes() -> VersionAttributes {
     }
 }
 
-fn mode() -> BucketMode {
+fn bucket_mode() -> BucketMode {
     let default_retention =
         Some(DefaultRetention { mode: RetentionMode::Governance, period: RetentionPeriod::Years(2) });
     BucketMode {
@@ -86,7 +86,9 @@ fn lifecycle_report() -> LifecycleReport {
 fn bucket_changes() -> Vec<BucketChange> {
     vec![
         BucketChange::Versioning { enabled: true },
-        BucketChange::ObjectLock { default_retention: mode().object_lock.and_then(|lock| lock.default_retention) },
+        BucketChange::ObjectLock {
+            default_retention: bucket_mode().object_lock.and_then(|lock| lock.default_retention),
+        },
         BucketChange::Tags(tags()),
         BucketChange::MergeTags { put: tags(), remove: vec!["c".into()] },
         BucketChange::Lifecycle {
@@ -158,7 +160,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "ReportLifecycle",
-            Command::ReportLifecycle { pass: lifecycle_pass(), bucket_report: Some((bucket, lifecycle_report())) },
+            Command::RecordLifecycleProgress {
+                pass: lifecycle_pass(),
+                bucket_report: Some((bucket, lifecycle_report())),
+            },
         ),
     ]
 }
@@ -175,10 +180,10 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("VersionsDeleted", Ok(CommandResponse::VersionsDeleted(delete_results))),
         (
             "Expired",
-            Ok(CommandResponse::Expired(vec![
-                ExpirationOutcome::Applied { freed_bytes: 300 },
-                ExpirationOutcome::Locked,
-                ExpirationOutcome::ChangedConcurrently,
+            Ok(CommandResponse::LifecycleActionsApplied(vec![
+                LifecycleActionOutcome::Applied { freed_bytes: 300 },
+                LifecycleActionOutcome::Locked,
+                LifecycleActionOutcome::ChangedConcurrently,
             ])),
         ),
         ("Locked", Err(Rejection::ObjectLocked { until: None })),
@@ -219,19 +224,19 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         created_at: Timestamp(2),
         claim_id: claim,
         location: None,
-        mode: mode(),
+        mode: bucket_mode(),
         encryption: Default::default(),
     };
 
     lines.add("Bucket.mode", &bucket);
     let name = "bucket".into();
-    let mode = mode();
+    let bucket_mode = bucket_mode();
     let state = BucketState {
         owner,
         name,
         usage,
         upload_count: 1,
-        mode,
+        mode: bucket_mode,
         version_counter: 300,
         last_lifecycle_revision: 4,
         storage_meter: StorageMeter::default(),

@@ -6,8 +6,8 @@ use crate::{
     access::{BucketAccess, CorsConfig, CorsRule, PublicAccessBlock},
     command::{BucketChange, Command, CommandEnvelope, Outcome, Rejection},
     identity::{
-        IdentitiesRevision, Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion, Role,
-        UserAccessKey,
+        AccountConfigChange, AccountConfigRevision, Identity, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion,
+        Role, UserAccessKey,
     },
     record::BucketId,
     website::{KeyReplacement, Protocol, Redirect, RoutingRule, WebsiteConfig, WebsitePages},
@@ -80,7 +80,7 @@ fn policy() -> ManagedPolicy {
 fn add_identities(lines: &mut GoldenLines) {
     let user_key =
         UserAccessKey { user: "n".into(), created_at: Timestamp(1), is_active: true, expires_at: Some(Timestamp(300)) };
-    lines.add("Revision", &IdentitiesRevision(300));
+    lines.add("Revision", &AccountConfigRevision(300));
     lines.add("Identity", &user());
 
     let role = Role { trust_policy: "{}".into(), description: Some("d".into()), session_seconds_max: 3_600 };
@@ -88,14 +88,14 @@ fn add_identities(lines: &mut GoldenLines) {
     lines.add("ManagedPolicy", &policy());
     lines.add("UserKey", &user_key);
 
-    let command = Command::ChangeIdentities {
+    let command = Command::ChangeAccountConfig {
         account: account(),
-        revision: IdentitiesRevision(3),
+        revision: AccountConfigRevision(3),
         changes: vec![
-            IdentityChange::Identity { kind: IdentityKind::User, name: "n".into(), identity: Some(user()) },
-            IdentityChange::Identity { kind: IdentityKind::Group, name: "g".into(), identity: None },
-            IdentityChange::Policy { name: "m".into(), policy: Some(policy()) },
-            IdentityChange::AccessKey { key_id: access_key_id(), value: Some((credential(), user_key)) },
+            AccountConfigChange::Identity { kind: IdentityKind::User, name: "n".into(), identity: Some(user()) },
+            AccountConfigChange::Identity { kind: IdentityKind::Group, name: "g".into(), identity: None },
+            AccountConfigChange::Policy { name: "m".into(), policy: Some(policy()) },
+            AccountConfigChange::AccessKey { key_id: access_key_id(), value: Some((credential(), user_key)) },
         ],
     };
 
@@ -109,7 +109,7 @@ fn add_identities(lines: &mut GoldenLines) {
             command,
         },
     );
-    lines.add("Outcome.IdentitiesChanged", &Outcome::Err(Rejection::IdentitiesChanged));
+    lines.add("Outcome.IdentitiesChanged", &Outcome::Err(Rejection::AccountConfigChanged));
 }
 
 pub(super) fn add_samples(lines: &mut GoldenLines) {

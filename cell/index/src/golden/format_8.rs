@@ -3,7 +3,7 @@
 use super::{GoldenLines, account};
 use crate::{
     command::{Command, CommandEnvelope},
-    identity::{IdentitiesRevision, IdentityChange, IdentityProvider},
+    identity::{AccountConfigChange, AccountConfigRevision, IdentityProvider},
 };
 use bulkhead_model::Timestamp;
 
@@ -19,11 +19,11 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("IdentityProvider", &provider);
     let name = || "i/a".to_owned();
     let changes = vec![
-        IdentityChange::Provider { name: name(), provider: Some(provider) },
-        IdentityChange::Provider { name: name(), provider: None },
+        AccountConfigChange::Provider { name: name(), provider: Some(provider) },
+        AccountConfigChange::Provider { name: name(), provider: None },
     ];
 
-    let command = Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(2), changes };
+    let command = Command::ChangeAccountConfig { account: account(), revision: AccountConfigRevision(2), changes };
     lines.add(
         "Command.ChangeIdentities.Provider",
         &CommandEnvelope {

@@ -1,15 +1,16 @@
-//! Golden-test samples of the records and commands that format 9 added: change feeds, digests, access logs and
-//! metering. The labels must match the golden file, so some are former names of the types and commands.
+//! Golden-test samples of the records and commands that format 9 added: change feeds, bucket digests (hashes of a
+//! bucket's rows), access logs and metering. The labels must match the golden file, so some are former names of the
+//! types and commands.
 
 use super::{GoldenLines, access_key_id, account, account_record, credential, rate_limits, settings};
 use crate::{
+    access_logging::{LogKeyFormat, LoggingConfig},
     bookkeeping::{BucketState, CellState},
     command::{BucketChange, Command, CommandEnvelope, CommandResponse, Outcome, Rejection, SetAccount},
     digest::{BucketDigest, HashSum},
     feed::{Feed, FeedCommand, FeedConsumer, FeedEntry, RowChange},
-    logging::{LogKeyFormat, LoggingConfig},
     metering::{
-        Hour, MeterCommand, MeteredBucketName, MeteredHour, MeteredTraffic, StorageMeter, VersionCountProgress,
+        Hour, MeteredBucketName, MeteredHour, MeteredTraffic, MeteringCommand, StorageMeter, VersionCountProgress,
     },
     record::{BucketId, Usage},
     version::BucketMode,
@@ -24,7 +25,10 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     let row = RowChange { family_index: 3, key: b"k".to_vec().into(), value: Some(b"v".to_vec().into()) };
     let deleted_row = RowChange { family_index: 4, key: b"k".to_vec().into(), value: None };
-    lines.add("FeedEntry", &FeedEntry { time: Timestamp(1), rows: vec![row, deleted_row], is_relocation: false });
+    lines.add(
+        "FeedEntry",
+        &FeedEntry { time: Timestamp(1), rows: vec![row, deleted_row], is_storage_maintenance: false },
+    );
     lines.add(
         "BucketDigest",
         &BucketDigest { sum: HashSum([1, 2, 3, 300]), row_count: 4, hashed_up_to: Some((3, b"k".to_vec())) },
@@ -65,7 +69,8 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("Logging", &logging);
 
     let account = account();
-    let add_traffic_command = MeterCommand::AddTraffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
+    let add_traffic_command =
+        MeteringCommand::AddTraffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
     let new_key = Some((access_key_id(), credential()));
     let deleted_keys = vec![access_key_id()];
     let record = account_record();
@@ -82,11 +87,11 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         ("Feed.Follow", Command::Feed(FeedCommand::AddConsumer { account, consumer: consumer() })),
         ("Feed.Read", Command::Feed(FeedCommand::Acknowledge { account, consumer: consumer(), next_entry: 300 })),
         ("Feed.Unfollow", Command::Feed(FeedCommand::RemoveConsumer { account, consumer: consumer() })),
-        ("Feed.Sum", Command::Feed(FeedCommand::ExtendDigest { bucket: BucketId(1) })),
-        ("Meter.CountVersions", Command::Metering(MeterCommand::CountVersions)),
-        ("Meter.Start", Command::Metering(MeterCommand::Start)),
+        ("Feed.Sum", Command::Feed(FeedCommand::HashNextDigestBatch { bucket: BucketId(1) })),
+        ("Meter.CountVersions", Command::Metering(MeteringCommand::CountVersions)),
+        ("Meter.Start", Command::Metering(MeteringCommand::Start)),
         ("Meter.Traffic", Command::Metering(add_traffic_command)),
-        ("Meter.Expire", Command::Metering(MeterCommand::Expire { before: Hour(300), from: b"k".to_vec() })),
+        ("Meter.Expire", Command::Metering(MeteringCommand::DeleteOldRows { before: Hour(300), from: b"k".to_vec() })),
     ] {
         lines.add(
             &format!("Command.{name}"),
@@ -105,11 +110,11 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
 fn add_outcomes(lines: &mut GoldenLines) {
     for (name, outcome) in [
-        ("Following", Ok(CommandResponse::ConsumerAdded { next_entry: 300 })),
+        ("Following", Ok(CommandResponse::FeedConsumerAdded { next_entry: 300 })),
         ("Summed", Ok(CommandResponse::ScanProgress { is_complete: true })),
-        ("Expiring", Ok(CommandResponse::ExpiryProgress { resume_key: Some(b"k".to_vec()) })),
+        ("Expiring", Ok(CommandResponse::MeteringCleanupProgress { resume_key: Some(b"k".to_vec()) })),
         ("TooManyFeeds", Err(Rejection::TooManyFeeds { max: 2 })),
-        ("TooManyFollowers", Err(Rejection::TooManyFeedConsumers { max: 2 })),
+        ("TooManyFollowers", Err(Rejection::TooManyConsumersOrListeners { max: 2 })),
         ("NotFollowed", Err(Rejection::NoChangeFeed)),
         ("ImportSkips", Err(Rejection::ImportOutOfOrder { expected_step: 2 })),
         ("NotImported", Err(Rejection::InvalidImport)),

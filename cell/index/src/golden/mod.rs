@@ -24,6 +24,7 @@ use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, Node
 use std::fmt::Debug;
 
 mod coding;
+mod directory_recovery;
 mod discard_proofs;
 mod format_10;
 mod format_11;
@@ -40,7 +41,6 @@ mod named_keys;
 mod notifications;
 mod private_key;
 mod queues;
-mod recovery;
 mod relocation;
 mod rewinds;
 mod sharing;
@@ -309,7 +309,7 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("TooManyBuckets", Err(Rejection::TooManyBuckets { used: 1, max: 1 })),
         ("TooManyKeys", Err(Rejection::TooManyAccessKeys { used: 1, max: 1 })),
         ("TooManyUploads", Err(Rejection::TooManyUploads { used: 1, max: 1 })),
-        ("TooManyDeletes", Err(Rejection::TooManyDeletes { keys: 2, max: 1 })),
+        ("TooManyDeletes", Err(Rejection::TooManyKeysInBatch { keys: 2, max: 1 })),
         ("TooManyRecent", Err(Rejection::TooManyRecentRequests { max: 1 })),
         (
             "AccountFull",
@@ -402,7 +402,7 @@ fn cell_state(usage: Usage) -> CellState {
         metering_started_at: Timestamp(0),
         fenced_or_copy_account_count: 0,
         undo_logs: Default::default(),
-        has_had_pinned_consumer: false,
+        has_had_permanent_consumer: false,
         has_used_replication: false,
         queues: Default::default(),
         blob_sharing: Default::default(),
@@ -529,7 +529,7 @@ fn every_format_matches_golden_bytes() {
         let has_version = |line: &&String| line.contains(&format!(" {version:02x}"));
         let actual: Vec<_> = lines.iter().filter(has_version).collect();
         let expected: Vec<_> = expected.lines().collect();
-        assert_eq!(actual, expected, "version {version} now:\n{actual:#?}\n");
+        assert_eq!(actual, expected, "format {version} is now encoded as:\n{actual:#?}\n");
     }
 }
 

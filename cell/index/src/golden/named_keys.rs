@@ -4,7 +4,7 @@ use super::{GoldenLines, account};
 use crate::{
     command::{Command, CommandEnvelope},
     encryption::NamedKeyId,
-    identity::{IdentitiesRevision, IdentityChange},
+    identity::{AccountConfigChange, AccountConfigRevision},
     named_key::{KeyAlias, KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
 };
 use bulkhead_model::Timestamp;
@@ -37,13 +37,16 @@ fn named_keys_match_golden_bytes() {
     let alias = KeyAlias { name: "alias/a".into(), key_id: id, created_at: Timestamp(1), updated_at: Timestamp(2) };
     lines.add("Alias", &alias);
     for (name, change) in [
-        ("NamedKey", IdentityChange::NamedKey { id, key: Some(key) }),
-        ("NamedKey.deleted", IdentityChange::NamedKey { id, key: None }),
-        ("Alias", IdentityChange::Alias { name: alias.name.clone(), alias: Some(alias) }),
-        ("Alias.deleted", IdentityChange::Alias { name: "alias/a".into(), alias: None }),
+        ("NamedKey", AccountConfigChange::NamedKey { id, key: Some(key) }),
+        ("NamedKey.deleted", AccountConfigChange::NamedKey { id, key: None }),
+        ("Alias", AccountConfigChange::Alias { name: alias.name.clone(), alias: Some(alias) }),
+        ("Alias.deleted", AccountConfigChange::Alias { name: "alias/a".into(), alias: None }),
     ] {
-        let command =
-            Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(2), changes: vec![change] };
+        let command = Command::ChangeAccountConfig {
+            account: account(),
+            revision: AccountConfigRevision(2),
+            changes: vec![change],
+        };
         let envelope = CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,

@@ -1,4 +1,5 @@
-//! Golden tests for the records and commands of bucket notifications, which format 14 added.
+//! Golden tests for the records and commands of bucket notifications, which format 14 added. The labels must match the
+//! golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, etag};
 use crate::{

@@ -12,7 +12,7 @@ fn private_key_matches_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let key = TransferPrivateKey(vec![7]);
     lines.add("PrivateKey", &key);
-    let command = Command::Move(MoveCommand::CreatePrivateKey(key));
+    let command = Command::Move(MoveCommand::CreateTransferPrivateKey(key));
     lines.add(
         "Command",
         &CommandEnvelope {

@@ -7,7 +7,7 @@ use crate::{
     command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
     digest::HashSum,
     encryption::AccountKeyId,
-    identity::{IdentitiesRevision, IdentityChange},
+    identity::{AccountConfigChange, AccountConfigRevision},
     keys::queues,
     queue::{
         CellQueueState, Message, MessageBody, MessageDestination, MessageId, MessagePlacement, MessageTotals, Queue,
@@ -63,14 +63,14 @@ fn add_queue_and_topic(lines: &mut GoldenLines) {
         tags: single_entry_list("t"),
     };
     let changes = vec![
-        IdentityChange::Queue { name: "q".into(), queue: Some(queue) },
-        IdentityChange::Topic { name: "t".into(), topic: Some(topic) },
+        AccountConfigChange::Queue { name: "q".into(), queue: Some(queue) },
+        AccountConfigChange::Topic { name: "t".into(), topic: Some(topic) },
     ];
 
     add_command(
         lines,
         "ChangeIdentities",
-        Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(1), changes },
+        Command::ChangeAccountConfig { account: account(), revision: AccountConfigRevision(1), changes },
     );
 }
 

@@ -1,5 +1,5 @@
 //! Golden tests for the commands that maintain packs (blobs of deduplicated data), and for the change feed entry of a
-//! relocation. Format 14 added both.
+//! relocation, which moves data to a new blob. Format 14 added both.
 
 use super::{GoldenLines, blob};
 use crate::{
@@ -17,7 +17,7 @@ fn relocations_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let mut kept_ranges = ByteRanges::default();
     let time = Timestamp(3);
-    lines.add("FeedEntry", &FeedEntry { time, rows: Vec::new(), is_relocation: true });
+    lines.add("FeedEntry", &FeedEntry { time, rows: Vec::new(), is_storage_maintenance: true });
     kept_ranges.add(4..9);
 
     let new_blob = SourceBlob {

@@ -10,7 +10,7 @@ use crate::{
     rewind::{Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope},
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::call::PresenceOrderParams;
+use bulkhead_transfer::call::PresenceCommandParams;
 use bytes::Bytes;
 
 #[test]
@@ -45,7 +45,7 @@ fn rewind_safeguards_match_golden_bytes() {
     let version = IncomingVersion::ReplicaKeepingLegalHold { object: Bytes::from_static(&[1]), body: None };
     let copy_start_epoch = Epoch(1);
     let epoch = Epoch(2);
-    let parameters = PresenceOrderParams::default();
+    let parameters = PresenceCommandParams::default();
 
     for (name, command) in [
         (

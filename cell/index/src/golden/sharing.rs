@@ -1,4 +1,5 @@
-//! Golden tests for manifests and shared blobs, which format 14 added.
+//! Golden tests for manifests and for blobs that several objects share, which format 14 added. The labels must match
+//! the golden file, so some differ from the names of the types and commands.
 
 use super::{GoldenLines, account, blob, object, part, put_object};
 use crate::{

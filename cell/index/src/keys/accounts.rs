@@ -31,46 +31,46 @@ const TOTALS: u8 = AccountTag::Totals as u8;
 const LIMITS: u8 = AccountTag::Limits as u8;
 const SETTINGS: u8 = AccountTag::Settings as u8;
 
-/// Prefix of the keys of an account's rows of one kind.
-pub fn kind_prefix(kind: AccountTag, account: AccountId) -> Vec<u8> {
-    tagged_key(kind as u8, account)
+/// Prefix of the keys of an account's rows of one type.
+pub fn row_type_prefix(row_type: AccountTag, account: AccountId) -> Vec<u8> {
+    key_with_row_type(row_type as u8, account)
 }
 
 /// The row of the account's main record.
 pub fn record(account: AccountId) -> Row<Account> {
-    Row::new(FAMILY, tagged_key(RECORD, account))
+    Row::new(FAMILY, key_with_row_type(RECORD, account))
 }
 
 /// The account's totals. The row exists as long as the account does.
 pub fn totals(account: AccountId) -> Row<AccountTotals> {
-    Row::new(FAMILY, tagged_key(TOTALS, account))
+    Row::new(FAMILY, key_with_row_type(TOTALS, account))
 }
 
 /// The account's rate limits. Absent until some are set.
 pub fn rate_limits(account: AccountId) -> Row<RateLimitsRecord> {
-    Row::new(FAMILY, tagged_key(LIMITS, account))
+    Row::new(FAMILY, key_with_row_type(LIMITS, account))
 }
 
 /// The account's quota, suspension and disabled keys. Absent until set.
 pub fn settings(account: AccountId) -> Row<AccountSettingsRecord> {
-    Row::new(FAMILY, tagged_key(SETTINGS, account))
+    Row::new(FAMILY, key_with_row_type(SETTINGS, account))
 }
 
 pub fn secret(account: AccountId) -> Row<AccountSecret> {
-    Row::new(FAMILY, kind_prefix(AccountTag::Secret, account))
+    Row::new(FAMILY, row_type_prefix(AccountTag::Secret, account))
 }
 
 pub fn kms_key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion> {
-    Row::new(FAMILY, kind_prefix(AccountTag::KeyRegion, account))
+    Row::new(FAMILY, row_type_prefix(AccountTag::KeyRegion, account))
 }
 
 pub fn undo_days(account: AccountId) -> Row<UndoDays> {
-    Row::new(FAMILY, kind_prefix(AccountTag::UndoDays, account))
+    Row::new(FAMILY, row_type_prefix(AccountTag::UndoDays, account))
 }
 
-/// Returns the key of a row that is identified by a name within its account, such as a user. `tag` is the row type.
-pub fn key_with_name(tag: u8, account: AccountId, name: &str) -> Vec<u8> {
-    [&tagged_key(tag, account), name.as_bytes()].concat()
+/// Returns the key of a row that is identified by a name within its account, such as a user.
+pub fn key_with_name(row_type: u8, account: AccountId, name: &str) -> Vec<u8> {
+    [&key_with_row_type(row_type, account), name.as_bytes()].concat()
 }
 
 /// Returns the account and the name in a key built by [`key_with_name`].
@@ -78,10 +78,10 @@ pub fn key_with_name(tag: u8, account: AccountId, name: &str) -> Vec<u8> {
 /// # Errors
 /// Fails if the key is malformed.
 pub fn parse_key_with_name(key: &[u8]) -> Result<(AccountId, String), StoreError> {
-    const DESCRIPTION: &str = "the key of an identity";
+    const NAME_IN_ERRORS: &str = "the key of an identity";
     Ok((
-        parse_account(DESCRIPTION, key.get(1..9).unwrap_or_default())?,
-        super::parse_utf8(DESCRIPTION, key.get(9..).unwrap_or_default())?,
+        parse_account(NAME_IN_ERRORS, key.get(1..9).unwrap_or_default())?,
+        super::parse_utf8(NAME_IN_ERRORS, key.get(9..).unwrap_or_default())?,
     ))
 }
 
@@ -122,13 +122,13 @@ pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountSett
     Ok(Some((parse_account("an account's settings", id)?, format::decode(value)?)))
 }
 
-pub(crate) fn parse_account(row_description: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
+pub(crate) fn parse_account(name_in_errors: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
     let id = <[u8; 8]>::try_from(id).ok().and_then(|id| AccountId::new(u64::from_be_bytes(id)).ok());
-    id.ok_or_else(|| StoreError::Corrupt { subject: row_description, reason: "its key is no id".into() })
+    id.ok_or_else(|| StoreError::Corrupt { subject: name_in_errors, reason: "its key is no id".into() })
 }
 
-fn tagged_key(tag: u8, account: AccountId) -> Vec<u8> {
-    let mut key = vec![tag];
+fn key_with_row_type(row_type: u8, account: AccountId) -> Vec<u8> {
+    let mut key = vec![row_type];
     key.extend_from_slice(&account.value().to_be_bytes());
     key
 }

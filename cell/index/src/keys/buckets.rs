@@ -26,10 +26,10 @@ use super::{
 };
 use crate::{
     access::{BucketAccess, CorsConfig},
+    access_logging::LoggingConfig,
     bookkeeping::{BucketState, ClaimFence, LifecycleReport},
     digest::BucketDigest,
     lifecycle::Lifecycle,
-    logging::LoggingConfig,
     notification::NotificationRules,
     record::{Bucket, BucketId},
     replication::ReplicationConfig,
@@ -69,7 +69,7 @@ pub const REPLICATION_PREFIX: [u8; 1] = [BucketTag::Replication as u8];
 
 /// The row of the bucket with this name.
 pub fn by_name(name: &str) -> Row<Bucket> {
-    Row::new(FAMILY, tagged_key(BY_NAME, name.as_bytes()))
+    Row::new(FAMILY, key_with_row_type(BY_NAME, name.as_bytes()))
 }
 
 /// An empty row that records that `owner` has a bucket with this name.
@@ -81,13 +81,13 @@ pub fn by_owner(owner: AccountId, name: &str) -> Row<()> {
 
 /// Prefix of the keys of all of an owner's buckets.
 pub fn owner_prefix(owner: AccountId) -> Vec<u8> {
-    tagged_key(BY_OWNER, &owner.value().to_be_bytes())
+    key_with_row_type(BY_OWNER, &owner.value().to_be_bytes())
 }
 
 /// Returns the key at which the [`by_owner`] rows of reserved accounts start. These are internal accounts for testing
 /// the cell, and their rows sort after those of tenants.
 pub fn first_reserved_owner_key() -> Vec<u8> {
-    tagged_key(BY_OWNER, &AccountId::FIRST_RESERVED.to_be_bytes())
+    key_with_row_type(BY_OWNER, &AccountId::FIRST_RESERVED_FOR_TESTING.to_be_bytes())
 }
 
 /// Returns the owner and name in a key of [`by_owner`], or `None` for any other key.
@@ -111,78 +111,78 @@ pub fn parse_name(rest: &[u8]) -> Result<String, StoreError> {
 
 /// The row that stores the owner, name and totals of the bucket with this id.
 pub fn state(bucket: BucketId) -> Row<BucketState> {
-    Row::new(FAMILY, tagged_key(STATE, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(STATE, &bucket.0.to_be_bytes()))
 }
 
 /// The row that stores the name's fence. Claims up to and including the stored one can no longer create a bucket with
 /// this name.
 pub fn claim_fence(name: &str) -> Row<ClaimFence> {
-    Row::new(FAMILY, tagged_key(CLAIM_FENCE, name.as_bytes()))
+    Row::new(FAMILY, key_with_row_type(CLAIM_FENCE, name.as_bytes()))
 }
 
 pub fn tags(bucket: BucketId) -> Row<BucketTags> {
-    Row::new(FAMILY, tagged_key(TAGS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(TAGS, &bucket.0.to_be_bytes()))
 }
 
 pub fn lifecycle(bucket: BucketId) -> Row<Lifecycle> {
-    Row::new(FAMILY, tagged_key(LIFECYCLE, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(LIFECYCLE, &bucket.0.to_be_bytes()))
 }
 
-/// The row that stores the report of the bucket's last lifecycle pass.
+/// The row that stores the results of the last run of the bucket's lifecycle rules.
 pub fn lifecycle_report(bucket: BucketId) -> Row<LifecycleReport> {
-    Row::new(FAMILY, tagged_key(LIFECYCLE_REPORT, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(LIFECYCLE_REPORT, &bucket.0.to_be_bytes()))
 }
 
 /// The bucket's access settings. Without this row, only the owner has access.
 pub fn access(bucket: BucketId) -> Row<BucketAccess> {
-    Row::new(FAMILY, tagged_key(ACCESS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(ACCESS, &bucket.0.to_be_bytes()))
 }
 
 pub fn cors(bucket: BucketId) -> Row<CorsConfig> {
-    Row::new(FAMILY, tagged_key(CORS, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(CORS, &bucket.0.to_be_bytes()))
 }
 
 pub fn website(bucket: BucketId) -> Row<WebsiteConfig> {
-    Row::new(FAMILY, tagged_key(WEBSITE, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(WEBSITE, &bucket.0.to_be_bytes()))
 }
 
 pub fn logging(bucket: BucketId) -> Row<LoggingConfig> {
-    Row::new(FAMILY, tagged_key(LOGGING, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(LOGGING, &bucket.0.to_be_bytes()))
 }
 
 pub fn replication(bucket: BucketId) -> Row<ReplicationConfig> {
-    Row::new(FAMILY, tagged_key(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn notifications(bucket: BucketId) -> Row<NotificationRules> {
-    Row::new(FAMILY, tagged_key(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn deduplication(bucket: BucketId) -> Row<DeduplicationEnabled> {
-    Row::new(FAMILY, tagged_key(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
-    Row::new(FAMILY, tagged_key(DIGEST, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(DIGEST, &bucket.0.to_be_bytes()))
 }
 
 /// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell: those
 /// whose category, as returned by `belongs`, is [`RowCategory::Tenant`].
-pub fn setting_kinds() -> impl Iterator<Item = BucketTag> {
-    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == RowCategory::Tenant)
+pub fn setting_row_types() -> impl Iterator<Item = BucketTag> {
+    BucketTag::ALL.iter().copied().filter(|row_type| row_type.belongs() == RowCategory::Tenant)
 }
 
-/// Returns the key of the bucket's row of type `kind`, which must be one of the [`setting_kinds`].
-pub fn setting_key(kind: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
-    match kind {
+/// Returns the key of the bucket's row of type `row_type`, which must be one of the [`setting_row_types`].
+pub fn setting_key(row_type: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
+    match row_type {
         BucketTag::ByName => by_name(name).key,
-        kind => tagged_key(kind as u8, &bucket.0.to_be_bytes()),
+        row_type => key_with_row_type(row_type as u8, &bucket.0.to_be_bytes()),
     }
 }
 
-/// Returns the bucket's row key for each of the [`setting_kinds`].
+/// Returns the bucket's row key for each of the [`setting_row_types`].
 pub fn setting_keys(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
-    setting_kinds().map(|kind| setting_key(kind, bucket, name)).collect()
+    setting_row_types().map(|row_type| setting_key(row_type, bucket, name)).collect()
 }
 
 /// Whether `key` is the key of a [`by_name`] row.
@@ -199,9 +199,9 @@ pub fn parse_id(rest: &[u8]) -> Result<BucketId, StoreError> {
     Ok(BucketId(take_u64("a bucket's row", rest)?.0))
 }
 
-fn tagged_key(tag: u8, rest: &[u8]) -> Vec<u8> {
+fn key_with_row_type(row_type: u8, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
-    key.push(tag);
+    key.push(row_type);
     key.extend_from_slice(rest);
     key
 }

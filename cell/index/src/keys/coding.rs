@@ -8,7 +8,7 @@
 //! | `32`, blob | [`CodedBlob`] |
 //! | `33`, blob | [`CodingDueTime`], while the blob waits to be coded |
 
-use super::{Row, blobs, recorded_outcomes::SHARED_FAMILY, take_u64};
+use super::{Row, blobs, shared_family::SHARED_FAMILY, take_u64};
 use crate::{
     coding::{CodedBlob, CodingDueTime, CodingQueue, CodingQueuePosition, CodingUsage},
     record::{BlobId, Segment},

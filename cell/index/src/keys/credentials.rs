@@ -18,15 +18,15 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for access keys.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "credentials", has_large_values: false };
 
-pub const BY_KEY: u8 = CredentialTag::Credential as u8;
+pub const BY_ACCESS_KEY: u8 = CredentialTag::Credential as u8;
 const BY_ACCOUNT: u8 = CredentialTag::ByAccount as u8;
 
 /// Prefix of the keys of [`by_account`].
 pub const BY_ACCOUNT_PREFIX: [u8; 1] = [BY_ACCOUNT];
 
 /// The credential of an access key.
-pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
-    let mut bytes = vec![BY_KEY];
+pub fn by_access_key(key: &AccessKeyId) -> Row<Credential> {
+    let mut bytes = vec![BY_ACCESS_KEY];
     bytes.extend_from_slice(key.as_str().as_bytes());
     Row::new(FAMILY, bytes)
 }
@@ -34,8 +34,8 @@ pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
 /// The keys of all rows that an access key can have, except for its [`by_account`] row. `belongs` returns the category
 /// of a row type.
 pub fn row_keys(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
-    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == RowCategory::Tenant);
-    kinds.map(|kind| [&[*kind as u8], key.as_str().as_bytes()].concat())
+    let row_types = CredentialTag::ALL.iter().filter(|row_type| row_type.belongs() == RowCategory::Tenant);
+    row_types.map(|row_type| [&[*row_type as u8], key.as_str().as_bytes()].concat())
 }
 
 /// An empty row that records that the access key `key` belongs to `account`.
@@ -57,6 +57,6 @@ pub fn account_prefix(account: AccountId) -> Vec<u8> {
 /// # Errors
 /// Fails if the bytes are not an access key id.
 pub fn parse_access_key(rest: &[u8]) -> Result<AccessKeyId, StoreError> {
-    const DESCRIPTION: &str = "an account's access key";
-    parse_utf8(DESCRIPTION, rest)?.parse().map_err(|_| key_too_short(DESCRIPTION))
+    const NAME_IN_ERRORS: &str = "an account's access key";
+    parse_utf8(NAME_IN_ERRORS, rest)?.parse().map_err(|_| key_too_short(NAME_IN_ERRORS))
 }

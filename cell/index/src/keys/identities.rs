@@ -3,7 +3,7 @@
 //!
 //! | family | key | value |
 //! |---|---|---|
-//! | `accounts` | `05`, account | [`IdentitiesRevision`] |
+//! | `accounts` | `05`, account | [`AccountConfigRevision`] |
 //! | `accounts` | `06`, account, name in lower case | [`Identity`], a user |
 //! | `accounts` | `07`, account, name in lower case | [`Identity`], a group |
 //! | `accounts` | `08`, account, name in lower case | [`ManagedPolicy`] |
@@ -17,11 +17,11 @@ use super::{
     row_types::{AccountTag, CredentialTag},
 };
 use crate::identity::{
-    AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
+    AccessKeyLastUse, AccountConfigRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
 };
 use bulkhead_model::{AccessKeyId, AccountId};
 
-const REVISION: u8 = AccountTag::Revision as u8;
+const CONFIG_REVISION: u8 = AccountTag::Revision as u8;
 const USER: u8 = AccountTag::User as u8;
 const GROUP: u8 = AccountTag::Group as u8;
 const POLICY: u8 = AccountTag::Policy as u8;
@@ -30,8 +30,8 @@ const PROVIDER: u8 = AccountTag::Provider as u8;
 const USER_KEY: u8 = CredentialTag::UserKey as u8;
 const KEY_USE: u8 = CredentialTag::KeyUse as u8;
 
-pub fn revision(account: AccountId) -> Row<IdentitiesRevision> {
-    Row::new(accounts::FAMILY, prefix(REVISION, account))
+pub fn config_revision(account: AccountId) -> Row<AccountConfigRevision> {
+    Row::new(accounts::FAMILY, prefix(CONFIG_REVISION, account))
 }
 
 pub fn identity(account: AccountId, kind: IdentityKind, name: &str) -> Row<Identity> {
@@ -40,12 +40,12 @@ pub fn identity(account: AccountId, kind: IdentityKind, name: &str) -> Row<Ident
 
 /// Prefix of the keys of all users, groups or roles of an account.
 pub fn kind_prefix(account: AccountId, kind: IdentityKind) -> Vec<u8> {
-    let tag = match kind {
+    let row_type = match kind {
         IdentityKind::User => USER,
         IdentityKind::Group => GROUP,
         IdentityKind::Role => ROLE,
     };
-    prefix(tag, account)
+    prefix(row_type, account)
 }
 
 pub fn policy(account: AccountId, name: &str) -> Row<ManagedPolicy> {
@@ -76,6 +76,6 @@ pub fn access_key_last_use(key: &AccessKeyId) -> Row<AccessKeyLastUse> {
     Row::new(credentials::FAMILY, [&[KEY_USE], key.as_str().as_bytes()].concat())
 }
 
-fn prefix(tag: u8, account: AccountId) -> Vec<u8> {
-    [&[tag][..], &account.value().to_be_bytes()].concat()
+fn prefix(row_type: u8, account: AccountId) -> Vec<u8> {
+    [&[row_type][..], &account.value().to_be_bytes()].concat()
 }

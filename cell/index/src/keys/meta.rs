@@ -40,7 +40,7 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 12, name: "meta", has_large_values: false };
 
 const CELL_STATE: u8 = 1;
-const OPEN_EPOCH: u8 = 2;
+const OPEN_UPLOAD_EPOCH: u8 = 2;
 const DELETED_BUCKET: u8 = 3;
 const SIMULATED_USAGE: u8 = 4;
 const LIFECYCLE_PASS: u8 = 5;
@@ -51,14 +51,14 @@ const ROOT_KEYS: u8 = 9;
 const INLINE_USAGE: u8 = 0x0a;
 const FLEET_RECOVERY_NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
-const PRIVATE_KEY: u8 = 0x22;
+const TRANSFER_PRIVATE_KEY: u8 = 0x22;
 const REPLICATION_JOB: u8 = 0x23;
-const RECOVERY: u8 = 0x24;
+const LATEST_RECOVERY: u8 = 0x24;
 const GC_PROTECTED_EPOCHS: u8 = 0x25;
 const FRESHNESS_MARKER: u8 = 0x28;
 
-/// Prefix of the keys of [`open_epoch`].
-pub const OPEN_EPOCH_PREFIX: [u8; 1] = [OPEN_EPOCH];
+/// Prefix of the keys of [`open_upload_epoch`].
+pub const OPEN_UPLOAD_EPOCH_PREFIX: [u8; 1] = [OPEN_UPLOAD_EPOCH];
 /// Prefix of the keys of [`deleted_bucket`].
 pub const DELETED_BUCKET_PREFIX: [u8; 1] = [DELETED_BUCKET];
 /// Prefix of the keys of [`move_state`].
@@ -75,8 +75,8 @@ pub fn cell_state() -> Row<CellState> {
 }
 
 /// The row that identifies the node that writes blobs in this upload epoch. It exists only while the epoch is open.
-pub fn open_epoch(epoch: UploadEpoch) -> Row<OpenUploadEpoch> {
-    Row::new(FAMILY, tagged_key(OPEN_EPOCH, epoch.0))
+pub fn open_upload_epoch(epoch: UploadEpoch) -> Row<OpenUploadEpoch> {
+    Row::new(FAMILY, key_with_row_type(OPEN_UPLOAD_EPOCH, epoch.0))
 }
 
 /// The row that stores the simulated usage, which makes the cell appear fuller in load tests.
@@ -89,7 +89,8 @@ pub fn inline_usage() -> Row<Usage> {
     Row::new(FAMILY, vec![INLINE_USAGE])
 }
 
-/// The row that stores the progress of the current or most recent lifecycle pass.
+/// The row that stores the progress of the current or most recent lifecycle pass, the daily scan that applies lifecycle
+/// rules.
 pub fn lifecycle_pass() -> Row<LifecyclePass> {
     Row::new(FAMILY, vec![LIFECYCLE_PASS])
 }
@@ -108,7 +109,7 @@ pub fn fleet_id() -> Row<StoredFleetId> {
 }
 
 pub fn transfer_private_key() -> Row<TransferPrivateKey> {
-    Row::new(FAMILY, vec![PRIVATE_KEY])
+    Row::new(FAMILY, vec![TRANSFER_PRIVATE_KEY])
 }
 
 pub fn fleet_recovery_notes() -> Row<FleetRecoveryNotes> {
@@ -121,17 +122,17 @@ pub fn tombstone(storage_key: &str) -> Row<StoredTombstone> {
 }
 
 pub fn move_state(account: AccountId) -> Row<MoveState> {
-    Row::new(FAMILY, tagged_key(MOVE_STATE, account.value()))
+    Row::new(FAMILY, key_with_row_type(MOVE_STATE, account.value()))
 }
 
 /// The row that stores the number of the account's latest replication job. It remains when the account leaves the cell,
 /// so that the credentials of earlier jobs are still rejected if the account returns.
 pub fn latest_replication_job(account: AccountId) -> Row<LatestReplicationJob> {
-    Row::new(FAMILY, tagged_key(REPLICATION_JOB, account.value()))
+    Row::new(FAMILY, key_with_row_type(REPLICATION_JOB, account.value()))
 }
 
-pub fn recovery() -> Row<RecoveryRecord> {
-    Row::new(FAMILY, vec![RECOVERY])
+pub fn latest_recovery() -> Row<RecoveryRecord> {
+    Row::new(FAMILY, vec![LATEST_RECOVERY])
 }
 
 pub fn last_freshness_marker() -> Row<LastFreshnessMarker> {
@@ -143,15 +144,15 @@ pub fn gc_protected_epochs() -> Row<GcProtectedEpochs> {
 }
 
 pub fn unchecked_after_recovery(account: AccountId) -> Row<UncheckedAccountRecord> {
-    Row::new(FAMILY, tagged_key(UNCHECKED_ACCOUNT_PREFIX[0], account.value()))
+    Row::new(FAMILY, key_with_row_type(UNCHECKED_ACCOUNT_PREFIX[0], account.value()))
 }
 
 /// The progress of removing a deleted bucket's rows.
 pub fn deleted_bucket(bucket: BucketId) -> Row<DeletedBucket> {
-    Row::new(FAMILY, tagged_key(DELETED_BUCKET, bucket.0))
+    Row::new(FAMILY, key_with_row_type(DELETED_BUCKET, bucket.0))
 }
 
-/// Returns the number that follows [`OPEN_EPOCH_PREFIX`], [`DELETED_BUCKET_PREFIX`] or [`MOVE_STATE_PREFIX`].
+/// Returns the number that follows [`OPEN_UPLOAD_EPOCH_PREFIX`], [`DELETED_BUCKET_PREFIX`] or [`MOVE_STATE_PREFIX`].
 ///
 /// # Errors
 /// Fails if the key is too short.
@@ -159,8 +160,8 @@ pub fn parse_number(rest: &[u8]) -> Result<u64, StoreError> {
     Ok(take_u64("a numbered row of the cell", rest)?.0)
 }
 
-fn tagged_key(tag: u8, number: u64) -> Vec<u8> {
-    let mut key = vec![tag];
+fn key_with_row_type(row_type: u8, number: u64) -> Vec<u8> {
+    let mut key = vec![row_type];
     key.extend_from_slice(&number.to_be_bytes());
     key
 }

@@ -33,14 +33,14 @@ pub fn traffic(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredT
     Row::new(accounts::FAMILY, [bucket_prefix(TRAFFIC_TAG, account, bucket), hour.0.to_be_bytes().to_vec()].concat())
 }
 
-/// Prefix of the keys of an account's rows of type `kind`.
-pub fn account_prefix(kind: u8, account: AccountId) -> Vec<u8> {
-    [&[kind][..], &account.value().to_be_bytes()].concat()
+/// Prefix of the keys of an account's rows of type `row_type`.
+pub fn account_prefix(row_type: u8, account: AccountId) -> Vec<u8> {
+    [&[row_type][..], &account.value().to_be_bytes()].concat()
 }
 
-/// Prefix of the keys of a bucket's rows of type `kind`.
-pub fn bucket_prefix(kind: u8, account: AccountId, bucket: BucketId) -> Vec<u8> {
-    [account_prefix(kind, account), bucket.0.to_be_bytes().to_vec()].concat()
+/// Prefix of the keys of a bucket's rows of type `row_type`.
+pub fn bucket_prefix(row_type: u8, account: AccountId, bucket: BucketId) -> Vec<u8> {
+    [account_prefix(row_type, account), bucket.0.to_be_bytes().to_vec()].concat()
 }
 
 /// Returns the bucket id that follows [`account_prefix`] in a key.

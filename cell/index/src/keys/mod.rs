@@ -22,10 +22,10 @@ pub mod outbox;
 pub mod owner;
 pub mod parts;
 pub mod queues;
-pub mod recorded_outcomes;
 pub mod replication;
 pub mod restrictions;
 pub mod row_types;
+pub mod shared_family;
 pub mod sharing;
 pub mod undo;
 pub mod uploads;
@@ -50,7 +50,7 @@ pub static FAMILIES: [StateColumnFamily; 13] = [
     parts::FAMILY,
     blobs::FAMILY,
     garbage::FAMILY,
-    recorded_outcomes::SHARED_FAMILY,
+    shared_family::SHARED_FAMILY,
     outbox::FAMILY,
     inline::FAMILY,
     meta::FAMILY,
@@ -155,19 +155,19 @@ pub fn parse_version_row(
     Ok((BucketId(bucket), key, Some(kind)))
 }
 
-fn take_u64<'k>(row_description: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
-    let (number, rest) = key.split_first_chunk().ok_or_else(|| key_too_short(row_description))?;
+fn take_u64<'k>(name_in_errors: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
+    let (number, rest) = key.split_first_chunk().ok_or_else(|| key_too_short(name_in_errors))?;
     Ok((u64::from_be_bytes(*number), rest))
 }
 
-fn key_too_short(row_description: &'static str) -> StoreError {
-    StoreError::Corrupt { subject: row_description, reason: "its key is too short".into() }
+fn key_too_short(name_in_errors: &'static str) -> StoreError {
+    StoreError::Corrupt { subject: name_in_errors, reason: "its key is too short".into() }
 }
 
-fn parse_utf8(row_description: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
+fn parse_utf8(name_in_errors: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
-        Err(error) => Err(StoreError::Corrupt { subject: row_description, reason: error.to_string() }),
+        Err(error) => Err(StoreError::Corrupt { subject: name_in_errors, reason: error.to_string() }),
     }
 }
 
@@ -193,12 +193,12 @@ mod escaped {
     }
 
     /// Reads an escaped key. Returns the key and the bytes after its terminator.
-    pub fn take<'k>(row_description: &'static str, input: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
+    pub fn take<'k>(name_in_errors: &'static str, input: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
         let mut key = Vec::with_capacity(input.len());
         let mut rest = input;
         loop {
             match rest {
-                [0, 1, tail @ ..] => return Ok((super::parse_utf8(row_description, &key)?, tail)),
+                [0, 1, tail @ ..] => return Ok((super::parse_utf8(name_in_errors, &key)?, tail)),
                 [0, 0xFF, tail @ ..] => {
                     key.push(0);
                     rest = tail;
@@ -207,7 +207,7 @@ mod escaped {
                     key.push(*byte);
                     rest = tail;
                 }
-                [] | [_, ..] => return Err(super::key_too_short(row_description)),
+                [] | [_, ..] => return Err(super::key_too_short(name_in_errors)),
             }
         }
     }

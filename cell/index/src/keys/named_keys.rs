@@ -16,7 +16,7 @@ use bulkhead_raft_store::{StateReader, StoreError};
 
 const KEY: u8 = AccountTag::NamedKey as u8;
 const ALIAS: u8 = AccountTag::Alias as u8;
-const DESCRIPTION: &str = "a named key";
+const NAME_IN_ERRORS: &str = "a named key";
 
 pub fn key(account: AccountId, id: NamedKeyId) -> Row<NamedKey> {
     Row::new(accounts::FAMILY, [&key_prefix(account)[..], &id.0].concat())
@@ -44,7 +44,7 @@ pub fn ids(reader: &dyn StateReader, account: AccountId) -> Result<Vec<NamedKeyI
     let mut ids = Vec::new();
     cursor.seek(&prefix)?;
     while let Some((id, _)) = entry_with_prefix(&*cursor, &prefix) {
-        ids.push(NamedKeyId(id.try_into().map_err(|_| key_too_short(DESCRIPTION))?));
+        ids.push(NamedKeyId(id.try_into().map_err(|_| key_too_short(NAME_IN_ERRORS))?));
         cursor.advance()?;
     }
     Ok(ids)
@@ -61,7 +61,7 @@ pub fn list_after(
     cursor.seek(&after.map_or(vec![KEY], |(account, id)| [key(account, id).key, vec![0]].concat()))?;
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &[KEY]).filter(|_| listed_keys.len() < max) {
         listed_keys
-            .push((accounts::parse_account(DESCRIPTION, rest.get(..8).unwrap_or(rest))?, format::decode(value)?));
+            .push((accounts::parse_account(NAME_IN_ERRORS, rest.get(..8).unwrap_or(rest))?, format::decode(value)?));
         cursor.advance()?;
     }
 

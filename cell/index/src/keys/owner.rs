@@ -2,9 +2,8 @@
 
 use super::{
     accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parse_utf8, parts,
-    recorded_outcomes,
     row_types::{AccountTag, BucketTag, CredentialTag, RowCategory},
-    take_u64, uploads, versions,
+    shared_family, take_u64, uploads, versions,
 };
 use crate::record::BucketId;
 use bulkhead_model::{AccessKeyId, AccountId};
@@ -28,40 +27,42 @@ pub enum RowOwner {
 /// # Errors
 /// Fails if the key is not valid for this family.
 pub fn owner_from_key(family: StateColumnFamily, key: &[u8]) -> Result<RowOwner, StoreError> {
-    const DESCRIPTION: &str = "a row's key";
+    const NAME_IN_ERRORS: &str = "a row's key";
     let rest = key.get(1..).unwrap_or_default();
-    let unknown_tag_error =
-        || StoreError::Corrupt { subject: DESCRIPTION, reason: format!("family {} has no such tag", family.name) };
-    let owned_by_bucket = |key| Ok(RowOwner::Bucket(BucketId(take_u64(DESCRIPTION, key)?.0)));
+    let unknown_row_type_error =
+        || StoreError::Corrupt { subject: NAME_IN_ERRORS, reason: format!("family {} has no such tag", family.name) };
+    let owned_by_bucket = |key| Ok(RowOwner::Bucket(BucketId(take_u64(NAME_IN_ERRORS, key)?.0)));
 
     match family {
-        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
+        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown_row_type_error)?.belongs() {
             RowCategory::CellLocal => Ok(RowOwner::Cell),
             RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
-                Ok(RowOwner::Account(accounts::parse_account(DESCRIPTION, rest.get(..8).unwrap_or(rest))?))
+                Ok(RowOwner::Account(accounts::parse_account(NAME_IN_ERRORS, rest.get(..8).unwrap_or(rest))?))
             }
         },
-        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
+        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown_row_type_error)?.belongs() {
             RowCategory::CellLocal => Ok(RowOwner::Cell),
             RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
                 Ok(RowOwner::AccessKey(credentials::parse_access_key(rest)?))
             }
         },
-        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown_tag_error)? {
-            BucketTag::ByName => Ok(RowOwner::BucketByName(parse_utf8(DESCRIPTION, rest)?)),
-            kind if kind.belongs() == RowCategory::CellLocal => Ok(RowOwner::Cell),
+        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown_row_type_error)? {
+            BucketTag::ByName => Ok(RowOwner::BucketByName(parse_utf8(NAME_IN_ERRORS, rest)?)),
+            row_type if row_type.belongs() == RowCategory::CellLocal => Ok(RowOwner::Cell),
             _ => owned_by_bucket(rest),
         },
-        versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::NullVersion => Ok(RowOwner::Cell),
+        versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::NullVersionPointer => {
+            Ok(RowOwner::Cell)
+        }
         objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => owned_by_bucket(key),
         blobs::FAMILY
         | garbage::FAMILY
         | inline::FAMILY
         | meta::FAMILY
         | outbox::FAMILY
-        | recorded_outcomes::SHARED_FAMILY => Ok(RowOwner::Cell),
+        | shared_family::SHARED_FAMILY => Ok(RowOwner::Cell),
         StateColumnFamily { name, .. } => {
-            Err(StoreError::Corrupt { subject: DESCRIPTION, reason: format!("there is no family {name}") })
+            Err(StoreError::Corrupt { subject: NAME_IN_ERRORS, reason: format!("there is no family {name}") })
         }
     }
 }

@@ -14,7 +14,7 @@
 
 use super::{
     Row,
-    accounts::{FAMILY, key_with_name, kind_prefix, parse_account},
+    accounts::{FAMILY, key_with_name, parse_account, row_type_prefix},
     row_types::AccountTag,
     take_u64,
 };
@@ -25,7 +25,7 @@ use crate::{
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
-const DESCRIPTION: &str = "the key of a queue's row";
+const NAME_IN_ERRORS: &str = "the key of a queue's row";
 
 pub fn queue(account: AccountId, name: &str) -> Row<Queue> {
     Row::new(FAMILY, key_with_name(AccountTag::Queue as u8, account, name))
@@ -39,7 +39,7 @@ pub fn activity(account: AccountId, name: &str) -> Row<QueueActivity> {
     Row::new(FAMILY, key_with_name(AccountTag::QueueActivity as u8, account, name))
 }
 
-pub fn listeners(account: AccountId, bucket: &str) -> Row<Listeners> {
+pub fn event_listeners(account: AccountId, bucket: &str) -> Row<Listeners> {
     Row::new(FAMILY, key_with_name(AccountTag::Listeners as u8, account, bucket))
 }
 
@@ -48,7 +48,7 @@ pub fn backlog(account: AccountId, queue: QueueId) -> Row<QueueBacklog> {
 }
 
 pub fn totals(account: AccountId) -> Row<MessageTotals> {
-    Row::new(FAMILY, kind_prefix(AccountTag::MessageTotals, account))
+    Row::new(FAMILY, row_type_prefix(AccountTag::MessageTotals, account))
 }
 
 pub fn message(account: AccountId, number: u64) -> Row<Message> {
@@ -73,9 +73,9 @@ pub fn schedule_key(account: AccountId, queue: QueueId, (time, number): (Timesta
 /// # Errors
 /// Fails if the bytes are not such a key.
 pub fn parse_schedule_key(key: &[u8]) -> Result<(MessagePlacement, u64), StoreError> {
-    let (queue, rest) = take_u64(DESCRIPTION, key.get(9..).unwrap_or_default())?;
-    let (visible_at, rest) = take_u64(DESCRIPTION, rest)?;
-    let (number, rest) = take_u64(DESCRIPTION, rest)?;
+    let (queue, rest) = take_u64(NAME_IN_ERRORS, key.get(9..).unwrap_or_default())?;
+    let (visible_at, rest) = take_u64(NAME_IN_ERRORS, rest)?;
+    let (number, rest) = take_u64(NAME_IN_ERRORS, rest)?;
     Ok((
         MessagePlacement { queue: QueueId(queue), visible_at: Timestamp(visible_at), is_received: rest == [1] },
         number,
@@ -88,14 +88,14 @@ pub fn parse_schedule_key(key: &[u8]) -> Result<(MessagePlacement, u64), StoreEr
 /// Fails if the bytes are not such a key.
 pub fn parse_numbered_key(key: &[u8]) -> Result<(AccountId, u64), StoreError> {
     Ok((
-        parse_account(DESCRIPTION, key.get(1..9).unwrap_or_default())?,
-        take_u64(DESCRIPTION, key.get(9..).unwrap_or_default())?.0,
+        parse_account(NAME_IN_ERRORS, key.get(1..9).unwrap_or_default())?,
+        take_u64(NAME_IN_ERRORS, key.get(9..).unwrap_or_default())?.0,
     ))
 }
 
-fn numbered_key(kind: AccountTag, account: AccountId, numbers: &[u64]) -> Vec<u8> {
+fn numbered_key(row_type: AccountTag, account: AccountId, numbers: &[u64]) -> Vec<u8> {
     let mut key = Vec::with_capacity(10 + 8 * numbers.len());
-    key.push(kind as u8);
+    key.push(row_type as u8);
     [account.value()].iter().chain(numbers).for_each(|number| key.extend_from_slice(&number.to_be_bytes()));
     key
 }

@@ -5,16 +5,16 @@
 //! |---|---|
 //! | `0b`, bucket id, 0 for pending or 1 for failed, escaped object key, version id | – |
 
-use super::{Row, escaped, key_too_short, recorded_outcomes::SHARED_FAMILY, take_u64};
+use super::{Row, escaped, key_too_short, shared_family::SHARED_FAMILY, take_u64};
 use crate::{record::BucketId, version::VersionId};
 use bulkhead_raft_store::StoreError;
 
-const DESCRIPTION: &str = "a queued version";
+const NAME_IN_ERRORS: &str = "a queued version";
 
 /// Prefix of the keys of all queues.
 pub const PREFIX: [u8; 1] = [0x0b];
 
-/// Prefix of the keys of one queue.
+/// Prefix of the keys of one queue: a bucket's pending versions, or those whose replication has failed.
 pub fn queue_prefix(bucket: BucketId, has_failed: bool) -> Vec<u8> {
     [&PREFIX[..], &bucket.0.to_be_bytes(), &[has_failed.into()]].concat()
 }
@@ -31,12 +31,12 @@ pub fn row(bucket: BucketId, has_failed: bool, key: &str, version: VersionId) ->
 /// # Errors
 /// Fails if the bytes are not such a key.
 pub fn parse_queue(rest: &[u8]) -> Result<(BucketId, bool), StoreError> {
-    let (bucket, rest) = take_u64(DESCRIPTION, rest)?;
-    Ok((BucketId(bucket), *rest.first().ok_or_else(|| key_too_short(DESCRIPTION))? == 1))
+    let (bucket, rest) = take_u64(NAME_IN_ERRORS, rest)?;
+    Ok((BucketId(bucket), *rest.first().ok_or_else(|| key_too_short(NAME_IN_ERRORS))? == 1))
 }
 
 /// Returns the object key and version id that follow [`queue_prefix`]. Fails if the bytes are not such a key.
 pub fn parse_version(rest: &[u8]) -> Result<(String, VersionId), StoreError> {
-    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
-    Ok((key, VersionId(u128::from_be_bytes(rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?))))
+    let (key, rest) = escaped::take(NAME_IN_ERRORS, rest)?;
+    Ok((key, VersionId(u128::from_be_bytes(rest.try_into().map_err(|_| key_too_short(NAME_IN_ERRORS))?))))
 }

@@ -25,7 +25,7 @@ pub const ROW_TYPES: [AccountTag; 4] =
 pub const UNREPORTED_CHANGES_PREFIX: [u8; 1] = [0x27];
 
 pub fn entry(account: AccountId, restriction: &Restriction) -> Row<StoredRestriction> {
-    let mut row = hashed_row(AccountTag::Restriction, account, restriction);
+    let mut row = row_keyed_by_hash(AccountTag::Restriction, account, restriction);
     if let Restriction::LostChanges { .. } = restriction {
         let prefix = lost_changes_prefix(account);
         row.key[..prefix.len()].copy_from_slice(&prefix);
@@ -36,26 +36,26 @@ pub fn entry(account: AccountId, restriction: &Restriction) -> Row<StoredRestric
 /// Prefix of the keys of an account's `Restriction::LostChanges` entries. The first four bytes of their hashes are
 /// replaced with zeros, so that a request can find these entries without reading all of the account's restrictions.
 pub fn lost_changes_prefix(account: AccountId) -> Vec<u8> {
-    [accounts::kind_prefix(AccountTag::Restriction, account), vec![0; 4]].concat()
+    [accounts::row_type_prefix(AccountTag::Restriction, account), vec![0; 4]].concat()
 }
 
 pub fn paused_item(account: AccountId, item: &ConfigItem) -> Row<PausedItem> {
-    hashed_row(AccountTag::Paused, account, item)
+    row_keyed_by_hash(AccountTag::Paused, account, item)
 }
 
 pub fn saved_original(account: AccountId, item: &ConfigItem) -> Row<OriginalConfigItem> {
-    hashed_row(AccountTag::Withdrawn, account, item)
+    row_keyed_by_hash(AccountTag::Withdrawn, account, item)
 }
 
 pub fn replication_summary(account: AccountId, destination: &str) -> Row<ReplicationSummary> {
-    hashed_row(AccountTag::Deliveries, account, &destination)
+    row_keyed_by_hash(AccountTag::Deliveries, account, &destination)
 }
 
 pub fn unreported_changes_marker(account: AccountId) -> Row<()> {
     Row::new(meta::FAMILY, [&UNREPORTED_CHANGES_PREFIX[..], &account.value().to_be_bytes()].concat())
 }
 
-fn hashed_row<T: Record>(tag: AccountTag, account: AccountId, identifier: &impl Serialize) -> Row<T> {
+fn row_keyed_by_hash<T: Record>(row_type: AccountTag, account: AccountId, identifier: &impl Serialize) -> Row<T> {
     let hash = Sha256::digest(append_unversioned(identifier, Vec::new()));
-    Row::new(accounts::FAMILY, [&accounts::kind_prefix(tag, account), &hash[..]].concat())
+    Row::new(accounts::FAMILY, [&accounts::row_type_prefix(row_type, account), &hash[..]].concat())
 }

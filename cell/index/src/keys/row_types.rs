@@ -7,12 +7,13 @@
 /// Determines whether rows move with their account to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowCategory {
-    /// The tenant's data and settings. These rows move, and are included in the checksums that verify a move.
+    /// The tenant's data and settings. These rows are copied in a move, and are included in the checksums that verify
+    /// it.
     Tenant,
-    /// Metered usage. These rows move, but each cell deletes old ones on its own schedule.
+    /// Metered usage. These rows are copied in a move, but each cell deletes old ones on its own schedule.
     Usage,
-    /// Queued messages. These rows move. There can be millions of them, so the state machine updates their checksum
-    /// incrementally.
+    /// Queued messages. These rows are copied in a move. There can be millions of them, so the state machine updates
+    /// their checksum incrementally.
     Messages,
     /// The rows are local to the cell and do not move. They include counters, indexes of other rows and reports.
     CellLocal,

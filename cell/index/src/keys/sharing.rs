@@ -10,7 +10,7 @@
 //! | `24`, bucket id | the bucket's [`DedupSavings`], if there are any |
 //! | `25`, blob | [`BlobAncestry`], if the blob has replaced another |
 
-use super::{Row, blobs, recorded_outcomes::SHARED_FAMILY};
+use super::{Row, blobs, shared_family::SHARED_FAMILY};
 use crate::{
     record::{BlobId, BucketId},
     relocation::BlobAncestry,
@@ -36,7 +36,7 @@ pub fn ancestry(blob: BlobId) -> Row<BlobAncestry> {
 pub fn blob_by_origin(account: AccountId, origin_blob_id: BlobId) -> Row<BlobId> {
     Row::new(
         SHARED_FAMILY,
-        [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin_blob_id)].concat(),
+        [&key_with_row_type(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin_blob_id)].concat(),
     )
 }
 
@@ -46,17 +46,17 @@ pub fn pack_by_fingerprint(account: AccountId, fingerprint_prefix: u64) -> Row<B
 
 /// Prefix of the keys of an account's [`pack_by_fingerprint`] rows.
 pub fn fingerprint_index_prefix(account: AccountId) -> Vec<u8> {
-    tagged_key(FINGERPRINT_PREFIX, account.value())
+    key_with_row_type(FINGERPRINT_PREFIX, account.value())
 }
 
 pub fn account_savings(account: AccountId) -> Row<DedupSavings> {
-    Row::new(SHARED_FAMILY, tagged_key(ACCOUNT_SAVINGS_PREFIX, account.value()))
+    Row::new(SHARED_FAMILY, key_with_row_type(ACCOUNT_SAVINGS_PREFIX, account.value()))
 }
 
 pub fn bucket_savings(bucket: BucketId) -> Row<DedupSavings> {
-    Row::new(SHARED_FAMILY, tagged_key(BUCKET_SAVINGS_PREFIX, bucket.0))
+    Row::new(SHARED_FAMILY, key_with_row_type(BUCKET_SAVINGS_PREFIX, bucket.0))
 }
 
-fn tagged_key(tag: [u8; 1], number: u64) -> Vec<u8> {
-    [&tag[..], &number.to_be_bytes()].concat()
+fn key_with_row_type(row_type: [u8; 1], number: u64) -> Vec<u8> {
+    [&row_type[..], &number.to_be_bytes()].concat()
 }

@@ -14,7 +14,7 @@
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
 
-use super::{Row, accounts, blobs, escaped, key_too_short, recorded_outcomes::SHARED_FAMILY, take_u64};
+use super::{Row, accounts, blobs, escaped, key_too_short, shared_family::SHARED_FAMILY, take_u64};
 use crate::{
     record::BlobId,
     rewind::Rewind,
@@ -23,7 +23,7 @@ use crate::{
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
-const DESCRIPTION: &str = "the key of an undo record";
+const NAME_IN_ERRORS: &str = "the key of an undo record";
 const LOG: u8 = 5;
 const BY_ITEM: u8 = 6;
 const BY_TIME: u8 = 7;
@@ -37,19 +37,19 @@ pub const LOG_PREFIX: [u8; 1] = [LOG];
 pub const RUNNING_REWIND_PREFIX: [u8; 1] = [RUNNING_REWIND];
 
 pub fn log(account: AccountId) -> Row<UndoLog> {
-    Row::new(SHARED_FAMILY, tagged_key(LOG, account))
+    Row::new(SHARED_FAMILY, key_with_row_type(LOG, account))
 }
 
 pub fn latest_rewind(account: AccountId) -> Row<Rewind> {
-    Row::new(SHARED_FAMILY, tagged_key(LATEST_REWIND, account))
+    Row::new(SHARED_FAMILY, key_with_row_type(LATEST_REWIND, account))
 }
 
 pub fn running_rewind_marker(account: AccountId) -> Row<()> {
-    Row::new(SHARED_FAMILY, tagged_key(RUNNING_REWIND, account))
+    Row::new(SHARED_FAMILY, key_with_row_type(RUNNING_REWIND, account))
 }
 
 pub fn log_position(account: AccountId) -> Row<UndoLogPosition> {
-    Row::new(SHARED_FAMILY, tagged_key(LOG_POSITION, account))
+    Row::new(SHARED_FAMILY, key_with_row_type(LOG_POSITION, account))
 }
 
 /// Returns the account that follows [`LOG_PREFIX`] or [`RUNNING_REWIND_PREFIX`].
@@ -57,7 +57,7 @@ pub fn log_position(account: AccountId) -> Row<UndoLogPosition> {
 /// # Errors
 /// Fails if the key is malformed, as do the other parsers in this module.
 pub fn parse_account(rest: &[u8]) -> Result<AccountId, StoreError> {
-    accounts::parse_account(DESCRIPTION, rest)
+    accounts::parse_account(NAME_IN_ERRORS, rest)
 }
 
 pub fn ref_counts(blob: BlobId) -> Row<BlobRefCounts> {
@@ -74,29 +74,29 @@ pub fn by_time(account: AccountId, item: UndoItem<'_>, time: Timestamp) -> Row<(
 
 /// Prefix of the keys of [`by_time`].
 pub fn time_prefix(account: AccountId) -> Vec<u8> {
-    tagged_key(BY_TIME, account)
+    key_with_row_type(BY_TIME, account)
 }
 
 /// Given the bytes after [`time_prefix`] in a key of [`by_time`], returns the record's time, the item's kind, and the
 /// record's [`previous_value`] row.
 pub fn record_for_time_key(account: AccountId, rest: &[u8]) -> Result<(Timestamp, u8, Row<PreviousValue>), StoreError> {
-    let (time, item) = take_u64(DESCRIPTION, rest)?;
-    let kind = *escaped::take(DESCRIPTION, item)?.1.first().ok_or_else(|| key_too_short(DESCRIPTION))?;
+    let (time, item) = take_u64(NAME_IN_ERRORS, rest)?;
+    let kind = *escaped::take(NAME_IN_ERRORS, item)?.1.first().ok_or_else(|| key_too_short(NAME_IN_ERRORS))?;
     Ok((Timestamp(time), kind, Row::new(SHARED_FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat())))
 }
 
 /// Given the bytes after [`time_prefix`] in a key of [`by_time`], returns the time, bucket, kind and key.
 pub fn parse_time_key(rest: &[u8]) -> Result<(Timestamp, String, u8, String), StoreError> {
-    let (time, item) = take_u64(DESCRIPTION, rest)?;
-    let (bucket, rest) = escaped::take(DESCRIPTION, item)?;
-    let (kind, key) = rest.split_first().ok_or_else(|| key_too_short(DESCRIPTION))?;
+    let (time, item) = take_u64(NAME_IN_ERRORS, rest)?;
+    let (bucket, rest) = escaped::take(NAME_IN_ERRORS, item)?;
+    let (kind, key) = rest.split_first().ok_or_else(|| key_too_short(NAME_IN_ERRORS))?;
     Ok((Timestamp(time), bucket, *kind, parse_name(key)?))
 }
 
 /// Prefix of the [`previous_value`] keys of an account. The following functions narrow it to a bucket, a kind and an
 /// item.
 pub fn account_prefix(account: AccountId) -> Vec<u8> {
-    tagged_key(BY_ITEM, account)
+    key_with_row_type(BY_ITEM, account)
 }
 
 pub fn bucket_prefix(account: AccountId, bucket: &str) -> Vec<u8> {
@@ -123,12 +123,12 @@ pub fn seek_key(prefix: &[u8], start: &[u8]) -> Vec<u8> {
 
 /// Returns the bucket name that follows [`account_prefix`], or the key that follows [`kind_prefix`].
 pub fn parse_name(rest: &[u8]) -> Result<String, StoreError> {
-    Ok(escaped::take(DESCRIPTION, rest)?.0)
+    Ok(escaped::take(NAME_IN_ERRORS, rest)?.0)
 }
 
 /// Returns the time that follows [`item_prefix`].
 pub fn parse_record_time(rest: &[u8]) -> Result<Timestamp, StoreError> {
-    Ok(Timestamp(take_u64(DESCRIPTION, rest)?.0))
+    Ok(Timestamp(take_u64(NAME_IN_ERRORS, rest)?.0))
 }
 
 fn append_item(mut bytes: Vec<u8>, UndoItem { bucket, kind, key }: UndoItem<'_>) -> Vec<u8> {
@@ -138,6 +138,6 @@ fn append_item(mut bytes: Vec<u8>, UndoItem { bucket, kind, key }: UndoItem<'_>)
     bytes
 }
 
-fn tagged_key(tag: u8, account: AccountId) -> Vec<u8> {
-    [&[tag][..], &account.value().to_be_bytes()].concat()
+fn key_with_row_type(row_type: u8, account: AccountId) -> Vec<u8> {
+    [&[row_type][..], &account.value().to_be_bytes()].concat()
 }

@@ -12,7 +12,7 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for multipart uploads.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 5, name: "uploads", has_large_values: false };
 
-const DESCRIPTION: &str = "an upload's key";
+const NAME_IN_ERRORS: &str = "an upload's key";
 
 /// The row of the upload with this object key and upload id.
 pub fn row(bucket: BucketId, key: &str, upload_id: UploadId) -> Row<Upload> {
@@ -26,8 +26,8 @@ pub fn row(bucket: BucketId, key: &str, upload_id: UploadId) -> Row<Upload> {
 /// # Errors
 /// Fails if the key was not built by [`row`].
 pub fn parse_key(bytes: &[u8]) -> Result<(String, UploadId), StoreError> {
-    let (_, rest) = take_u64(DESCRIPTION, bytes)?;
-    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
-    let upload_id: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
+    let (_, rest) = take_u64(NAME_IN_ERRORS, bytes)?;
+    let (key, rest) = escaped::take(NAME_IN_ERRORS, rest)?;
+    let upload_id: [u8; 16] = rest.try_into().map_err(|_| key_too_short(NAME_IN_ERRORS))?;
     Ok((key, UploadId(u128::from_be_bytes(upload_id))))
 }

@@ -17,8 +17,8 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for noncurrent versions and delete markers.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 4, name: "versions", has_large_values: false };
 
-const DESCRIPTION: &str = "a version's key";
-const NULL_VERSION: u8 = 0;
+const NAME_IN_ERRORS: &str = "a version's key";
+const NULL_VERSION_POINTER: u8 = 0;
 const VERSION: u8 = 1;
 const OBJECT: u8 = 0;
 const DELETE_MARKER: u8 = 1;
@@ -26,7 +26,7 @@ const DELETE_MARKER: u8 = 1;
 /// The kind of a row in this family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionRowKind {
-    NullVersion,
+    NullVersionPointer,
     Object(VersionId),
     DeleteMarker(VersionId),
 }
@@ -35,16 +35,16 @@ impl VersionRowKind {
     /// The id of the version that is in the row.
     pub fn id(self) -> Option<VersionId> {
         match self {
-            Self::NullVersion => None,
+            Self::NullVersionPointer => None,
             Self::Object(id) | Self::DeleteMarker(id) => Some(id),
         }
     }
 }
 
 /// The row that stores the internal id of the key's null version, which clients address with the version id "null".
-pub fn null_version(bucket: BucketId, key: &str) -> Row<VersionId> {
+pub fn null_version_pointer(bucket: BucketId, key: &str) -> Row<VersionId> {
     let mut bytes = escaped_key_prefix(bucket, key);
-    bytes.push(NULL_VERSION);
+    bytes.push(NULL_VERSION_POINTER);
     Row::new(FAMILY, bytes)
 }
 
@@ -65,7 +65,7 @@ fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec
     bytes
 }
 
-/// Prefix of the keys of all versions of an object key. It does not match the [`null_version`] row.
+/// Prefix of the keys of all versions of an object key. It does not match the [`null_version_pointer`] row.
 pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(VERSION);
@@ -87,8 +87,8 @@ pub fn is_delete_marker(key: &[u8]) -> bool {
 /// # Errors
 /// Fails if the bytes are not a key of this family.
 pub fn parse_key(bytes: &[u8]) -> Result<(String, VersionRowKind), StoreError> {
-    let (_, rest) = take_u64(DESCRIPTION, bytes)?;
-    let (key, rest) = escaped::take(DESCRIPTION, rest)?;
+    let (_, rest) = take_u64(NAME_IN_ERRORS, bytes)?;
+    let (key, rest) = escaped::take(NAME_IN_ERRORS, rest)?;
     Ok((key, parse_kind(rest)?))
 }
 
@@ -97,20 +97,20 @@ pub fn parse_key(bytes: &[u8]) -> Result<(String, VersionRowKind), StoreError> {
 /// # Errors
 /// Fails if the bytes are not such a key.
 fn parse_kind(rest: &[u8]) -> Result<VersionRowKind, StoreError> {
-    if rest == [NULL_VERSION] {
-        return Ok(VersionRowKind::NullVersion);
+    if rest == [NULL_VERSION_POINTER] {
+        return Ok(VersionRowKind::NullVersionPointer);
     }
 
     let (id, kind) = rest
         .strip_prefix(&[VERSION])
         .and_then(|rest| rest.split_first_chunk())
-        .ok_or_else(|| key_too_short(DESCRIPTION))?;
+        .ok_or_else(|| key_too_short(NAME_IN_ERRORS))?;
 
     let id = VersionId(!u128::from_be_bytes(*id));
     match kind {
         [OBJECT] => Ok(VersionRowKind::Object(id)),
         [DELETE_MARKER] => Ok(VersionRowKind::DeleteMarker(id)),
-        _ => Err(key_too_short(DESCRIPTION)),
+        _ => Err(key_too_short(NAME_IN_ERRORS)),
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
         let old = VersionId(5);
         let new = VersionId(1 << 90);
         let rows = [
-            (null_version(bucket, "a\0b").key, VersionRowKind::NullVersion),
+            (null_version_pointer(bucket, "a\0b").key, VersionRowKind::NullVersionPointer),
             (delete_marker(bucket, "a\0b", new).key, VersionRowKind::DeleteMarker(new)),
             (object(bucket, "a\0b", old).key, VersionRowKind::Object(old)),
         ];

@@ -3,7 +3,7 @@
 //! All keys under a common prefix are skipped with a single seek. Only the entries that are returned are decoded.
 
 mod buckets;
-pub mod deleted;
+pub mod deleted_objects;
 mod objects;
 mod parts;
 mod prefix_grouper;

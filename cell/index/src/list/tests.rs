@@ -196,7 +196,7 @@ fn zero_max_keys_returns_empty_final_page() {
 }
 
 #[test]
-fn object_head_decodes_from_encoded_object() {
+fn encoded_object_can_be_decoded_as_object_head() {
     let object = object(5);
     let head: ObjectHead =
         format::decode(&format::encode(&object)).expect("an encoded object starts with the fields of its head");

@@ -15,10 +15,10 @@ use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 pub struct VersionCursor<'r> {
     bucket: BucketId,
     bucket_prefix: Vec<u8>,
-    current_cursor: Box<dyn Cursor + 'r>,
+    current_objects_cursor: Box<dyn Cursor + 'r>,
     noncurrent_cursor: Box<dyn Cursor + 'r>,
-    /// The key of the current object at which `current_cursor` is positioned.
-    next_current_key: Option<String>,
+    /// The key of the current object at which `current_objects_cursor` is positioned.
+    next_current_object_key: Option<String>,
     /// The key and version at which `noncurrent_cursor` is positioned, and whether that version is a delete marker.
     next_noncurrent: Option<(String, Version, bool)>,
     /// The last key whose newest version the cursor has passed.
@@ -60,16 +60,16 @@ impl<'r> VersionCursor<'r> {
         let mut version_cursor = Self {
             bucket,
             bucket_prefix: keys::objects::key_prefix(bucket, &[]),
-            current_cursor: reader.cursor(keys::objects::FAMILY),
+            current_objects_cursor: reader.cursor(keys::objects::FAMILY),
             noncurrent_cursor: reader.cursor(versions::FAMILY),
-            next_current_key: None,
+            next_current_object_key: None,
             next_noncurrent: None,
             last_passed_key: None,
             null_version_id: None,
         };
 
         if let StartPosition::AfterVersion(key, _) = start {
-            version_cursor.null_version_id = versions::null_version(bucket, key).get(reader)?;
+            version_cursor.null_version_id = versions::null_version_pointer(bucket, key).get(reader)?;
         }
 
         version_cursor.seek(start)?;
@@ -102,9 +102,9 @@ impl<'r> VersionCursor<'r> {
         if newest_version.is_none_or(|newest| newest >= version) {
             self.last_passed_key = Some(key.to_owned());
             if current.is_some() {
-                self.next_current_key = None;
-                self.current_cursor.advance()?;
-                self.read_current_key()?;
+                self.next_current_object_key = None;
+                self.current_objects_cursor.advance()?;
+                self.read_current_object_key()?;
             }
         }
 
@@ -137,9 +137,9 @@ impl<'r> VersionCursor<'r> {
 
         // No bucket has the maximum id, so some key always follows any prefix within a bucket.
         let overflow_error = || StoreError::Corrupt { subject: "a bucket's id", reason: "no key can follow it".into() };
-        self.current_cursor.seek(&object_start.ok_or_else(overflow_error)?)?;
+        self.current_objects_cursor.seek(&object_start.ok_or_else(overflow_error)?)?;
         self.noncurrent_cursor.seek(&version_start.ok_or_else(overflow_error)?)?;
-        self.read_current_key()?;
+        self.read_current_object_key()?;
         self.read_noncurrent()
     }
 
@@ -147,9 +147,9 @@ impl<'r> VersionCursor<'r> {
     pub fn entry(&self) -> Option<(&str, bool, EncodedVersion<'_>)> {
         if self.is_at_current_object() {
             return Some((
-                self.next_current_key.as_deref()?,
+                self.next_current_object_key.as_deref()?,
                 true,
-                EncodedVersion::Current(self.current_cursor.entry()?.1),
+                EncodedVersion::Current(self.current_objects_cursor.entry()?.1),
             ));
         }
 
@@ -166,9 +166,9 @@ impl<'r> VersionCursor<'r> {
     /// Moves to the following version.
     pub fn advance(&mut self) -> Result<(), StoreError> {
         if self.is_at_current_object() {
-            self.last_passed_key = self.next_current_key.take();
-            self.current_cursor.advance()?;
-            self.read_current_key()
+            self.last_passed_key = self.next_current_object_key.take();
+            self.current_objects_cursor.advance()?;
+            self.read_current_object_key()
         } else {
             self.last_passed_key = self.next_noncurrent.take().map(|(key, _, _)| key);
             self.noncurrent_cursor.advance()?;
@@ -178,16 +178,16 @@ impl<'r> VersionCursor<'r> {
 
     /// Whether the next entry is a current object. A current object is listed before the older versions of its key.
     fn is_at_current_object(&self) -> bool {
-        match (&self.next_current_key, &self.next_noncurrent) {
+        match (&self.next_current_object_key, &self.next_noncurrent) {
             (Some(key), Some((version_key, _, _))) => key <= version_key,
             (Some(_), None) => true,
             (None, _) => false,
         }
     }
 
-    fn read_current_key(&mut self) -> Result<(), StoreError> {
-        let entry = entry_with_prefix(&*self.current_cursor, &self.bucket_prefix);
-        self.next_current_key = entry.map(|(key, _)| keys::objects::parse_key(key)).transpose()?;
+    fn read_current_object_key(&mut self) -> Result<(), StoreError> {
+        let entry = entry_with_prefix(&*self.current_objects_cursor, &self.bucket_prefix);
+        self.next_current_object_key = entry.map(|(key, _)| keys::objects::parse_key(key)).transpose()?;
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl<'r> VersionCursor<'r> {
         {
             let (key, kind) = versions::parse_key(bytes)?;
             let (id, is_delete_marker) = match kind {
-                VersionRowKind::NullVersion => {
+                VersionRowKind::NullVersionPointer => {
                     self.null_version_id = Some(format::decode(value)?);
                     self.noncurrent_cursor.advance()?;
                     continue;

@@ -12,7 +12,7 @@ use bulkhead_raft_store::{StateReader, StoreError};
 
 /// The last version that a scan has read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScanPosition {
+pub struct VersionScanPosition {
     bucket: String,
     key: String,
     version: VersionId,
@@ -25,10 +25,10 @@ pub struct ScanPosition {
 pub fn scan_object_lock_buckets<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    after: Option<&ScanPosition>,
+    after: Option<&VersionScanPosition>,
     max: usize,
     mut visit: impl FnMut(&Object),
-) -> Result<Option<ScanPosition>, StoreError> {
+) -> Result<Option<VersionScanPosition>, StoreError> {
     scan_buckets(
         view,
         account,
@@ -48,10 +48,10 @@ pub fn scan_buckets<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     is_selected: impl Fn(&Bucket) -> bool,
-    after: Option<&ScanPosition>,
+    after: Option<&VersionScanPosition>,
     max: usize,
     mut visit: impl FnMut(BucketId, &str, VersionId, Option<&Object>) -> Result<(), StoreError>,
-) -> Result<Option<ScanPosition>, StoreError> {
+) -> Result<Option<VersionScanPosition>, StoreError> {
     let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
     let mut buckets = view.list_buckets(account, &query)?.buckets;
     let mut version_count = 0;
@@ -75,7 +75,7 @@ pub fn scan_buckets<R: StateReader>(
             visit(bucket.id, key, version, object.as_ref())?;
             version_count += 1;
             if version_count == max {
-                return Ok(Some(ScanPosition { bucket: name, key: key.to_owned(), version }));
+                return Ok(Some(VersionScanPosition { bucket: name, key: key.to_owned(), version }));
             }
             version_cursor.advance()?;
         }
@@ -84,7 +84,7 @@ pub fn scan_buckets<R: StateReader>(
     Ok(None)
 }
 
-impl ScanPosition {
+impl VersionScanPosition {
     /// Encodes the position as text. This is unambiguous, because bucket names and version ids contain no slash.
     pub fn encode(&self) -> String {
         format!("{}/{:032x}/{}", self.bucket, self.version.0, self.key)

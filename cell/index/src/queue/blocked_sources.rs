@@ -11,11 +11,11 @@ use bulkhead_policy::{
 
 pub const ATTRIBUTE_NAME: &str = "BulkheadBlockedSources";
 
-pub fn bucket_source(name: &str) -> String {
+pub fn entry_for_bucket(name: &str) -> String {
     format!("bucket/{name}")
 }
 
-pub fn topic_source(name: &str) -> String {
+pub fn entry_for_topic(name: &str) -> String {
     format!("topic/{name}")
 }
 

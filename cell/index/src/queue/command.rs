@@ -36,7 +36,7 @@ pub enum QueueCommand {
         queue: QueueRef,
         changes: Vec<(Receipt, u32)>,
     },
-    /// Deletes a batch of expired messages, or of the messages of a queue that was deleted or purged.
+    /// Deletes a batch of expired messages, or of the messages of a queue that was deleted or emptied with PurgeQueue.
     CleanUpMessages {
         queue_id: QueueId,
     },

@@ -7,7 +7,7 @@
 //! Each queue has a schedule: an index of its messages, ordered by the time at which they become visible.
 //!
 //! Queues and topics are created and changed like IAM users, through
-//! [`IdentityChange`](crate::identity::IdentityChange).
+//! [`AccountConfigChange`](crate::identity::AccountConfigChange).
 
 pub mod blocked_sources;
 pub mod command;
@@ -29,8 +29,8 @@ pub struct QueueId(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
-    /// The name of the queue. The internal queues of webhooks and listeners have a slash in their names, which SQS does
-    /// not allow.
+    /// The name of the queue. The internal queues of webhooks and of ListenBucketNotification requests have a slash in
+    /// their names, which SQS does not allow.
     pub name: String,
     pub id: QueueId,
     pub created_at: Timestamp,
@@ -126,8 +126,8 @@ pub struct Message {
 
 impl Message {
     /// Whether `self` and `other` are the same message, possibly in different states. For bucket events the bodies are
-    /// compared too, because an event's id is derived from its number, and two cells can assign the same number to
-    /// different events.
+    /// compared too, because an event's id is derived from its message number, and two cells can assign the same number
+    /// to different events.
     pub fn is_same_message(&self, other: &Self) -> bool {
         self.id == other.id && (matches!(self.body, MessageBody::Encrypted(_)) || self.body == other.body)
     }
@@ -161,8 +161,8 @@ pub enum MessageBody {
     Event(Box<BucketEvent>),
 }
 
-/// A queue's counts of dropped and expired messages, and its latest redrive. The row with an empty queue name counts
-/// the messages whose destination did not exist.
+/// A queue's counts of dropped and expired messages, and its latest [`Redrive`]. The row with an empty queue name
+/// counts the messages whose destination did not exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueActivity {
     /// Messages that could not be stored, and the time of the last one.
@@ -175,13 +175,13 @@ pub struct QueueActivity {
     pub redrive: Option<Redrive>,
 }
 
-/// A message move task of SQS.
+/// Moves the messages of a dead-letter queue to other queues. SQS calls this a message move task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redrive {
     pub started_at: Timestamp,
     /// `None` returns each message to its source queue.
     pub destination: Option<String>,
-    /// The queues that the caller may send to.
+    /// The queues to which the principal that started the redrive may send messages.
     pub allowed_queues: Vec<String>,
     pub messages_per_second: Option<u32>,
     pub total_count: u64,
@@ -239,7 +239,7 @@ pub struct CellQueueState {
     /// skips the lookups for them.
     pub has_ever_been_used: bool,
     pub bytes: u64,
-    /// The last number that was assigned to a message, or to an event as its sequencer.
+    /// The last number that was assigned to a message, or to the `sequencer` field of a bucket event.
     pub last_message_number: u64,
 }
 

@@ -15,22 +15,22 @@ use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Up to `max` rows of the family `accounts` whose keys begin with `prefix` and are not before `from`, with their keys.
-pub fn rows<T: Record>(
+pub fn account_family_rows<T: Record>(
     view: &dyn StateReader,
     prefix: &[u8],
     from: &[u8],
     max: usize,
 ) -> Result<Vec<(Vec<u8>, T)>, StoreError> {
-    let mut rows = Vec::new();
+    let mut found_rows = Vec::new();
     scan(view, from.max(prefix), &keys::prefix_end(prefix).unwrap_or_default(), |key, value| {
-        rows.push((key.to_vec(), format::decode(value)?));
-        Ok(rows.len() < max)
+        found_rows.push((key.to_vec(), format::decode(value)?));
+        Ok(found_rows.len() < max)
     })?;
-    Ok(rows)
+    Ok(found_rows)
 }
 
-/// Returns all queues of an account in the order of their names, including the internal queues of webhooks and
-/// listeners.
+/// Returns all queues of an account in the order of their names, including the internal queues of webhooks and of
+/// ListenBucketNotification requests.
 pub fn queues(view: &dyn StateReader, account: AccountId) -> Result<Vec<Queue>, StoreError> {
     load_all(view, AccountTag::Queue, account)
 }
@@ -40,7 +40,10 @@ pub fn topics(view: &dyn StateReader, account: AccountId) -> Result<Vec<Topic>, 
 }
 
 fn load_all<T: Record>(view: &dyn StateReader, kind: AccountTag, account: AccountId) -> Result<Vec<T>, StoreError> {
-    Ok(rows(view, &accounts::kind_prefix(kind, account), &[], usize::MAX)?.into_iter().map(|(_, row)| row).collect())
+    Ok(account_family_rows(view, &accounts::row_type_prefix(kind, account), &[], usize::MAX)?
+        .into_iter()
+        .map(|(_, row)| row)
+        .collect())
 }
 
 /// Returns the message totals of up to `max` queues across all accounts, starting after `after`. Accounts that the cell
@@ -54,7 +57,7 @@ pub fn backlogs(
     let parse = |(key, backlog): (Vec<u8>, _)| {
         queues::parse_numbered_key(&key).map(|(account, id)| (account, QueueId(id), backlog))
     };
-    rows(view, &[AccountTag::Backlog as u8], &from, max)?.into_iter().map(parse).collect()
+    account_family_rows(view, &[AccountTag::Backlog as u8], &from, max)?.into_iter().map(parse).collect()
 }
 
 /// Calls `visit` with the placement and number of each message that becomes visible between `from` and `until`,
@@ -149,14 +152,18 @@ pub fn message_counts(
 
 /// Returns the limit, in bytes, on the queued messages of all accounts in the cell. It applies when clients send
 /// messages.
-pub fn cell_quota(capacity: &Capacity) -> u64 {
+pub fn cell_message_quota(capacity: &Capacity) -> u64 {
     (capacity.bytes / MESSAGE_QUOTA_DIVISOR).min(CELL_MESSAGE_BYTES_MAX)
 }
 
 /// Returns the limit, in bytes, on the queued messages of one account. It applies when clients send messages.
-pub fn account_quota(view: &dyn StateReader, capacity: &Capacity, account: AccountId) -> Result<u64, StoreError> {
+pub fn account_message_quota(
+    view: &dyn StateReader,
+    capacity: &Capacity,
+    account: AccountId,
+) -> Result<u64, StoreError> {
     let bytes = accounts::settings(account).get(view)?.and_then(|settings| settings.bytes_max).unwrap_or(u64::MAX);
-    Ok((bytes / MESSAGE_QUOTA_DIVISOR).min(cell_quota(capacity) / ACCOUNT_SHARE_DIVISOR))
+    Ok((bytes / MESSAGE_QUOTA_DIVISOR).min(cell_message_quota(capacity) / ACCOUNT_SHARE_DIVISOR))
 }
 
 fn scan(

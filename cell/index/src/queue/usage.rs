@@ -12,12 +12,12 @@ pub fn for_account(
     account: AccountId,
 ) -> Result<Option<QueueUsage>, StoreError> {
     let Some(MessageTotals { messages, bytes, .. }) = queues::totals(account).get(view)? else { return Ok(None) };
-    Ok(Some(QueueUsage { messages, bytes, quota_bytes: read::account_quota(view, capacity, account)? }))
+    Ok(Some(QueueUsage { messages, bytes, quota_bytes: read::account_message_quota(view, capacity, account)? }))
 }
 
-/// Returns the number of messages that deleting the account would lose, or `None` if it does not use queues. Messages
-/// of listeners and of deleted queues are not counted.
-pub fn queued_messages(view: &dyn StateReader, account: AccountId) -> Result<Option<u64>, StoreError> {
+/// Returns the number of messages that deleting the account would lose, or `None` if it does not use queues. The
+/// messages of deleted queues and of ListenBucketNotification requests (listeners) are not counted.
+pub fn queued_message_count(view: &dyn StateReader, account: AccountId) -> Result<Option<u64>, StoreError> {
     if queues::totals(account).get(view)?.is_none() {
         return Ok(None);
     }
@@ -29,8 +29,12 @@ pub fn queued_messages(view: &dyn StateReader, account: AccountId) -> Result<Opt
 }
 
 /// Returns the first account after `after` that uses queues, whether or not the cell serves it.
-pub fn next_account(view: &dyn StateReader, after: Option<AccountId>) -> Result<Option<AccountId>, StoreError> {
+pub fn next_account_with_queues(
+    view: &dyn StateReader,
+    after: Option<AccountId>,
+) -> Result<Option<AccountId>, StoreError> {
     let from = after.map(|account| [queues::totals(account).key, vec![0]].concat()).unwrap_or_default();
-    let next_row = read::rows::<MessageTotals>(view, &[AccountTag::MessageTotals as u8], &from, 1)?.pop();
+    let next_row =
+        read::account_family_rows::<MessageTotals>(view, &[AccountTag::MessageTotals as u8], &from, 1)?.pop();
     next_row.map(|(key, _)| Ok(accounts::parse_key_with_name(&key)?.0)).transpose()
 }

@@ -83,7 +83,8 @@ pub fn without_superseded_entries(selected: &Restrictions, all_restrictions: &Re
     })
 }
 
-/// Returns, for each of the `values`, the time at which its attribute was last changed, if that is recorded.
+/// For each entry in `values`, returns the time at which the attribute that it sets was last changed, if `restrictions`
+/// records that.
 pub fn last_change_times(restrictions: &Restrictions, values: &[Restriction]) -> Vec<Option<Timestamp>> {
     let all_restrictions = restrictions.with_indirect_denials_as_direct();
     let mut last_changed = BTreeMap::<_, Timestamp>::new();
@@ -125,7 +126,7 @@ fn single_valued_attribute(restriction: &Restriction) -> Option<(&str, &str)> {
     Some((scope, key))
 }
 
-/// Returns the condition key in lower case, if the restriction's scope ends with `scope_suffix`.
+/// Returns the `KEY` part of the entry's text in lower case, if the entry's scope ends with `scope_suffix`.
 pub fn condition_key(restriction: &Restriction, scope_suffix: &str) -> Option<String> {
     let (Restriction::RevokedGrant { scope, description } | Restriction::Denial { scope, description }) = restriction
     else {

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 /// The operator that tests whether a key is missing from the request.
 const NULL_OPERATOR: &str = "Null";
 
-/// Whether every request that meets `narrow` provably meets `wide`.
+/// Whether every request that meets the condition `narrow` provably meets the condition `wide`.
 pub fn condition_covers(wide: &Value, narrow: &Value) -> bool {
     condition_tests(wide).all(|(operator, key, wide_values)| {
         if passes_without_key(operator) && narrow[NULL_OPERATOR][key] == "true" {

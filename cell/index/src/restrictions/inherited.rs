@@ -22,16 +22,16 @@ pub enum StatementSource {
 impl StatementSource {
     /// Returns the scope of the restriction entries that list which of the identity's managed policies or groups
     /// contain `Deny` statements. A scope is the string that identifies a resource in an entry.
-    pub fn scope(self, identity_id: &str) -> String {
+    pub fn restriction_scope(self, identity_id: &str) -> String {
         match self {
             Self::Policy => format!("{identity_id}:policies"),
             Self::Group => format!("{identity_id}:groups"),
         }
     }
 
-    /// Extracts the identity's id from a scope that was built by [`Self::scope`].
+    /// Extracts the identity's id from a scope that was built by [`Self::restriction_scope`].
     pub fn parse_identity_id(scope: &str) -> Option<&str> {
-        [Self::Policy, Self::Group].into_iter().find_map(|source| scope.strip_suffix(&source.scope("")))
+        [Self::Policy, Self::Group].into_iter().find_map(|source| scope.strip_suffix(&source.restriction_scope("")))
     }
 
     /// Returns the id and the creation time of the policy or group.
@@ -72,8 +72,8 @@ impl StatementSource {
         };
 
         match self {
-            // A policy without a row is a predefined one. Those contain no `Deny` statements, so represent it with a
-            // generic `Allow`.
+            // A policy without a row is a predefined one. Predefined policies contain no `Deny` statements, so a
+            // generic `Allow` statement can represent it.
             Self::Policy => Ok(rows
                 .get_row(&identities::policy(account, name))?
                 .and_then(policy_statements)

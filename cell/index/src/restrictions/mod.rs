@@ -11,7 +11,7 @@ pub(crate) mod grants;
 mod inherited;
 pub(crate) mod predecessors;
 pub mod replication_history;
-pub mod requests;
+pub mod request_restrictions;
 pub(crate) mod revocations;
 mod rules;
 pub mod safeguards;
@@ -24,7 +24,7 @@ pub(crate) mod withdrawals;
 use crate::{
     keys::{self, accounts, entry_with_prefix, row_types::AccountTag},
     named_key::NamedKey,
-    queue::{Queue, read::rows},
+    queue::{Queue, read::account_family_rows},
     record::BucketId,
 };
 use bulkhead_model::{
@@ -38,13 +38,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// A value for `Restriction::RevokedRoleSessions` that selects all sessions that were obtained with the token of an
-/// identity provider.
+/// A value for `Restriction::RevokedRoleSessions` that selects all sessions that were obtained with a web identity
+/// token.
 pub const WEB_IDENTITY_SESSIONS: &str = "identity providers";
 /// A value for `Restriction::RevokedRoleSessions` that selects all sessions that were obtained with the session of
 /// another role.
 pub const CHAINED_ROLE_SESSIONS: &str = "roles";
-/// In the name of a `ConfigItemKind::LateRevocation` item, this text precedes the resource to which access was revoked.
+/// In the name of a `ConfigItemKind::LateRevocation` item, this text precedes the name of the resource to which access
+/// was revoked.
 pub const LOST_ACCESS_PREFIX: &str = "principals that lost access to ";
 /// The name of the inline policy to which an identity's missing `Deny` statements are added.
 pub const RESTRICTIONS_POLICY_NAME: &str = "BulkheadRestrictions";
@@ -57,7 +58,8 @@ pub(crate) const REMOVED_SUBSCRIPTION_ATTRIBUTE: &str = "BulkheadRemovedSubscrip
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestrictionCommand {
-    /// Applies restrictions from the control plane, unless the account is a copy or is being moved.
+    /// Applies restrictions from the control plane, unless the account is being moved or this cell holds only a copy of
+    /// it.
     Merge(Restrictions),
     Activate {
         activation: ActivateCopy,
@@ -91,14 +93,13 @@ pub enum RestrictionCommand {
 pub struct StoredRestriction {
     pub restriction: Restriction,
     pub state: RestrictionState,
-    /// The time since which the account's rows reflect the entry. This can be long after another cell imposed the
-    /// entry.
+    /// The time since which the account's rows reflect the restriction. This can be long after another cell imposed it.
     pub applied_at: Timestamp,
 }
 
 impl StoredRestriction {
-    /// Whether a cell without this entry may delete versions or messages that it should have kept, either automatically
-    /// or at the request of a principal that has lost access.
+    /// Whether a cell that lacks this restriction may delete object versions or queue messages that it should have
+    /// kept, either automatically or at the request of a principal that has lost access.
     pub fn may_prevent_deletions(&self) -> bool {
         let setting_suffixes = [
             attributes::VERSIONING_SUFFIX,
@@ -116,8 +117,8 @@ impl StoredRestriction {
     }
 }
 
-/// A row of an account's configuration, or a pause or warning that has no row. It is identified in the same way in
-/// every cell.
+/// Identifies a row of an account's configuration, or a pause or warning that has no row. The identification is the
+/// same in every cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigItem {
     pub kind: ConfigItemKind,
@@ -152,11 +153,11 @@ pub enum ConfigItemKind {
     /// row, and is only reported to the operator.
     LostObjectProtection,
     Logging,
-    /// A key or principal kept its access for a while after that access was revoked or restricted. This kind is only
-    /// reported to the operator.
+    /// An access key or principal kept its access for a while after that access was revoked or restricted. This kind is
+    /// only reported to the operator.
     LateRevocation,
-    /// Any version in a bucket may have lost its lock, so none can be deleted. This kind is always paused together with
-    /// `LostObjectProtection`.
+    /// Any version in a bucket may have lost its retention or legal hold, so none can be deleted. This kind is always
+    /// paused together with `LostObjectProtection`.
     LostObjectLocks,
     /// Some of the account's restrictions were dropped for lack of space, so any policy may be missing a `Deny`
     /// statement. This kind is only reported to the operator.
@@ -215,10 +216,12 @@ pub fn load_since(
     past_time: Timestamp,
 ) -> Result<Restrictions, StoreError> {
     let mut entries = Vec::new();
-    for (_, stored) in rows(view, &accounts::kind_prefix(AccountTag::Restriction, account), &[], usize::MAX)? {
+    for (_, stored) in
+        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Restriction, account), &[], usize::MAX)?
+    {
         let StoredRestriction { restriction, state, applied_at } = stored;
         // The `EvictionMarker` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it
-        // was applied. Its `imposed_at` is that of the last entry that was dropped.
+        // was applied. Its `imposed_at` is that of the last entry that was evicted.
         let effective_at = if restriction == Restriction::EvictionMarker {
             state.imposed_at
         } else {
@@ -232,14 +235,15 @@ pub fn load_since(
     Ok(entries.into())
 }
 
-/// Whether another cell or a backup may have changes of the account that are missing from this cell. If so, even a
-/// request that changes nothing here must be recorded, because it may withdraw access that those changes grant.
-pub fn has_missing_changes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(missing_changes_since(view, account)?.is_some())
+/// Whether the account lost changes in a failover or recovery that another cell or a backup may still have. If so, even
+/// a request that changes nothing here must be recorded as a restriction, because it may withdraw access that those
+/// changes grant.
+pub fn has_unrecovered_changes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(unrecovered_changes_since(view, account)?.is_some())
 }
 
 /// Returns the time of the earliest failover or recovery whose lost changes are still missing.
-pub fn missing_changes_since(view: &dyn StateReader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
+pub fn unrecovered_changes_since(view: &dyn StateReader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
     let unresolved_losses = lost_changes_entries(view, account)?.filter(|loss| !loss.state.is_lifted);
     Ok(unresolved_losses.map(|loss| loss.state.imposed_at.min(loss.applied_at)).min())
 }
@@ -258,8 +262,8 @@ pub(crate) fn lost_periods_before(
 
     let mut periods = lost_periods(&load(view, account)?);
     periods.retain(|period| *period.end() >= first_loss_at && *period.end() < time);
-    // A period can be missing because a later loss with the same start time has replaced its entry. In that case,
-    // assume that any change before the first loss may be missing.
+    // `periods` can be empty if the entry of a loss was replaced by that of a later loss with the same start time. In
+    // that case, assume that any change before the first loss may be missing.
     Ok(if periods.is_empty() { vec![Timestamp::default()..=first_loss_at] } else { periods })
 }
 
@@ -298,21 +302,25 @@ pub(crate) fn lost_changes_entries(
     view: &dyn StateReader,
     account: AccountId,
 ) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
-    let stored_entries =
-        rows::<StoredRestriction>(view, &keys::restrictions::lost_changes_prefix(account), &[], usize::MAX)?;
+    let stored_entries = account_family_rows::<StoredRestriction>(
+        view,
+        &keys::restrictions::lost_changes_prefix(account),
+        &[],
+        usize::MAX,
+    )?;
     Ok(stored_entries
         .into_iter()
         .map(|(_, loss)| loss)
         .filter(|loss| matches!(loss.restriction, Restriction::LostChanges { .. })))
 }
 
-/// Whether the account is missing changes, or has writes that were recovered after a failover but are not yet merged
-/// into their buckets.
+/// Whether the account has unrecovered changes, or has writes that were recovered after a failover but are not yet
+/// merged into their buckets.
 pub fn may_have_unsent_writes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(crate::unsent::hidden_bucket(view, account)?.is_some() || has_missing_changes(view, account)?)
+    Ok(crate::unsent::hidden_bucket(view, account)?.is_some() || has_unrecovered_changes(view, account)?)
 }
 
-pub fn load_state(
+pub fn load_restriction_state(
     view: &dyn StateReader,
     account: AccountId,
     restriction: &Restriction,
@@ -321,7 +329,8 @@ pub fn load_state(
 }
 
 pub fn paused_config_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
-    let paused_rows = rows(view, &accounts::kind_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
+    let paused_rows =
+        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
     Ok(paused_rows.into_iter().map(|(_, PausedItem(item))| item).collect())
 }
 
@@ -349,19 +358,20 @@ pub(crate) fn tags_confirmation_entry(bucket: &str) -> Restriction {
     Restriction::Denial { scope: format!("confirmed tags of {bucket}"), description: "before".into() }
 }
 
-/// Whether the objects that a bucket had at `time` may have had outdated tags.
+/// Whether the objects that a bucket had at `time` may have had outdated tags, because later changes of those tags were
+/// lost.
 pub(crate) fn had_outdated_tags(
     view: &dyn StateReader,
     account: AccountId,
     bucket: &str,
     time: Timestamp,
 ) -> Result<bool, StoreError> {
-    let confirmation = load_state(view, account, &tags_confirmation_entry(bucket))?;
-    let eviction_marker = load_state(view, account, &Restriction::EvictionMarker)?;
+    let confirmation = load_restriction_state(view, account, &tags_confirmation_entry(bucket))?;
+    let eviction_marker = load_restriction_state(view, account, &Restriction::EvictionMarker)?;
     Ok(confirmation.or(eviction_marker).is_some_and(|entry| time <= entry.imposed_at))
 }
 
-/// Whether the item is a webhook whose subscription was withdrawn.
+/// Whether the item is a webhook whose subscription was removed by a restriction.
 pub fn is_removed_webhook(view: &dyn StateReader, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
     Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION_ATTRIBUTE)))
@@ -378,15 +388,17 @@ pub fn must_record_object_copy(
         return Ok(!is_paused(view, account, ConfigItemKind::ObjectTags, destination)?);
     }
     let Some(epoch) = epoch_for_new_restrictions(view, account)? else { return Ok(false) };
-    Ok(has_missing_changes(view, account)?
-        && load_state(view, account, &Restriction::for_copy_between_buckets(source, destination, epoch))?.is_none())
+    Ok(has_unrecovered_changes(view, account)?
+        && load_restriction_state(view, account, &Restriction::for_copy_between_buckets(source, destination, epoch))?
+            .is_none())
 }
 
 pub fn original_config_items(
     view: &dyn StateReader,
     account: AccountId,
 ) -> Result<Vec<OriginalConfigItem>, StoreError> {
-    let original_rows = rows(view, &accounts::kind_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
+    let original_rows =
+        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
     Ok(original_rows.into_iter().map(|(_, original)| original).collect())
 }
 

@@ -10,17 +10,17 @@ use bulkhead_model::restrictions::{Restriction, Restrictions};
 
 const PREDECESSOR_SCOPE_PREFIX: &str = "earlier ";
 
-pub fn predecessor_scope(original: &str) -> String {
-    format!("{PREDECESSOR_SCOPE_PREFIX}{original}")
+pub fn predecessor_scope(original_scope: &str) -> String {
+    format!("{PREDECESSOR_SCOPE_PREFIX}{original_scope}")
 }
 
-/// Returns a copy of `restriction` in the predecessor scope, or `None` if it does not apply to `resource`. The resource
-/// is given by kind and name, such as `queue jobs`.
+/// Returns a copy of `restriction` in the predecessor scope, or `None` if the restriction does not apply to `resource`.
+/// The resource is given by kind and name, such as `queue jobs`.
 pub fn copy_to_predecessor_scope(restriction: &Restriction, resource: &str) -> Option<Restriction> {
-    with_scope(restriction, |original| {
-        let rest = original.strip_prefix(resource)?;
+    with_scope(restriction, |original_scope| {
+        let rest = original_scope.strip_prefix(resource)?;
         let is_same_resource = rest.is_empty() || rest.starts_with([' ', ':']);
-        (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| predecessor_scope(original))
+        (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| predecessor_scope(original_scope))
     })
 }
 
@@ -29,9 +29,9 @@ pub fn is_predecessor_scope(scope: &str) -> bool {
     scope.starts_with(PREDECESSOR_SCOPE_PREFIX)
 }
 
-/// Whether `copied_entry` exempts part of a grant from a withdrawal, although an earlier resource with the same name
-/// has the same withdrawal without that exemption.
-pub fn is_new_exception(restrictions: &Restrictions, copied_entry: &Restriction) -> bool {
+/// Whether `copied_entry` is a `Restriction::StillAllowedPart` that would newly exempt part of a revoked grant. That is
+/// the case if the same grant was revoked, without this exemption, for an earlier resource with the same name.
+pub fn is_new_exemption(restrictions: &Restrictions, copied_entry: &Restriction) -> bool {
     let Restriction::StillAllowedPart { scope, revoked_grant, description } = copied_entry else { return false };
     let withdrawal = Restriction::RevokedGrant { scope: scope.clone(), description: revoked_grant.clone() };
     let is_recorded =

@@ -36,8 +36,8 @@ impl RuleSelector {
 
     fn selects(&self, candidate: ReplicationCandidate<'_>) -> bool {
         match candidate {
-            ReplicationCandidate::Object { filter_input, uses_kms_key: has_named_key } => {
-                self.filter.matches(&filter_input) && (self.replicates_kms_objects || !has_named_key)
+            ReplicationCandidate::Object { filter_input, uses_kms_key } => {
+                self.filter.matches(&filter_input) && (self.replicates_kms_objects || !uses_kms_key)
             }
             ReplicationCandidate::DeleteMarker { key } => {
                 self.replicates_delete_markers
@@ -48,11 +48,12 @@ impl RuleSelector {
     }
 }
 
-/// The JSON that a history entry stores: the time of the change, the digests of the added rules, and the removed rules.
+/// A change of a bucket's rules, stored as JSON in a restriction entry: the time of the change, the digests of the
+/// added rules, and the removed rules.
 #[derive(Serialize, Deserialize)]
-struct Change(Timestamp, Vec<String>, Vec<RuleSelector>);
+struct RuleSetChange(Timestamp, Vec<String>, Vec<RuleSelector>);
 
-fn scope(bucket: &str) -> String {
+fn history_scope(bucket: &str) -> String {
     format!("replication history of {bucket}")
 }
 
@@ -64,8 +65,8 @@ fn selectors_by_digest(replication: Option<&ReplicationConfig>) -> BTreeMap<Stri
         .collect()
 }
 
-/// Returns the history entry for a change of a bucket's replication configuration, or `None` if the new rules select
-/// the same versions as the old ones.
+/// Returns the restriction entry that records a change of a bucket's replication configuration, or `None` if the new
+/// rules select the same versions as the old ones.
 pub(crate) fn history_entry(
     bucket: &str,
     before: Option<&ReplicationConfig>,
@@ -79,14 +80,14 @@ pub(crate) fn history_entry(
         return None;
     }
 
-    let change = Change(now, added, removed.into_values().collect());
+    let change = RuleSetChange(now, added, removed.into_values().collect());
     Some(Restriction::Denial {
-        scope: scope(bucket),
+        scope: history_scope(bucket),
         description: serde_json::to_string(&change).expect("a change can always be serialized"),
     })
 }
 
-/// A rule that a bucket has or once had.
+/// The history of one replication rule that a bucket has or once had.
 struct RuleHistory {
     rule_selector: RuleSelector,
     is_in_current_config: bool,
@@ -108,15 +109,15 @@ impl RuleHistory {
 
 /// The current and the earlier rules of a bucket.
 pub struct ReplicationHistory {
-    pub current: ReplicationConfig,
+    pub current_config: ReplicationConfig,
     rules: Vec<RuleHistory>,
-    /// The time of the last change whose entry cannot be parsed. The rules before it are unknown.
+    /// The time of the last change whose restriction entry cannot be parsed. The rules before that time are unknown.
     unknown_until: Option<Timestamp>,
 }
 
 impl ReplicationHistory {
-    pub fn new(restrictions: &Restrictions, bucket: &str, current: ReplicationConfig) -> Self {
-        let bucket_scope = scope(bucket);
+    pub fn new(restrictions: &Restrictions, bucket: &str, current_config: ReplicationConfig) -> Self {
+        let bucket_scope = history_scope(bucket);
         let mut selectors = BTreeMap::new();
         let mut changes = BTreeMap::<_, Vec<_>>::new();
         let mut unknown_until = None;
@@ -126,7 +127,7 @@ impl ReplicationHistory {
             if *scope != bucket_scope {
                 continue;
             }
-            let Ok(Change(changed_at, added, removed)) = serde_json::from_str(description) else {
+            let Ok(RuleSetChange(changed_at, added, removed)) = serde_json::from_str(description) else {
                 unknown_until = unknown_until.max(Some(entry.imposed_at));
                 continue;
             };
@@ -139,7 +140,7 @@ impl ReplicationHistory {
         }
 
         selectors.extend(
-            selectors_by_digest(Some(&current))
+            selectors_by_digest(Some(&current_config))
                 .into_iter()
                 .map(|(digest, rule_selector)| (digest, (rule_selector, true))),
         );
@@ -149,7 +150,7 @@ impl ReplicationHistory {
             changes.sort_unstable();
             RuleHistory { rule_selector, is_in_current_config, changes }
         };
-        Self { current, rules: selectors.into_iter().map(to_rule_history).collect(), unknown_until }
+        Self { current_config, rules: selectors.into_iter().map(to_rule_history).collect(), unknown_until }
     }
 
     /// Returns the current destinations of a version that were also its destinations when it was written.
@@ -166,20 +167,20 @@ impl ReplicationHistory {
             self.rules.iter().filter(|rule| rule.rule_selector.selects(candidate) && rule.was_active_at(written_at));
         let original_buckets = Vec::from_iter(matching_rules.map(|rule| &rule.rule_selector.destination));
 
-        let mut destinations = self.current.destinations(candidate);
+        let mut destinations = self.current_config.destinations(candidate);
         destinations.retain(|destination| original_buckets.contains(&&destination.bucket));
         destinations
     }
 
-    /// Returns the destinations of a pending version. If none of its original destinations remains, returns the current
-    /// ones.
+    /// Returns the destinations to which a pending version must be replicated: its [`Self::original_destinations`] or,
+    /// if there are none, the current ones.
     pub fn destinations(
         &self,
         candidate: ReplicationCandidate<'_>,
         written_at: Timestamp,
     ) -> Vec<&ReplicationDestination> {
         let original = self.original_destinations(candidate, written_at);
-        if original.is_empty() { self.current.destinations(candidate) } else { original }
+        if original.is_empty() { self.current_config.destinations(candidate) } else { original }
     }
 }
 
@@ -213,10 +214,15 @@ mod tests {
 
     #[test]
     fn rule_restored_by_recovery_applies_from_its_addition() {
-        let [narrow, wide, intermediate] = ["a/b", "a", "a/"].map(|prefix| config_with_prefixes([prefix]));
-        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &intermediate)];
+        let [narrow_config, wide_config, intermediate_config] =
+            ["a/b", "a", "a/"].map(|prefix| config_with_prefixes([prefix]));
+        let changes = [
+            (10, None, &narrow_config),
+            (20, Some(&narrow_config), &wide_config),
+            (40, Some(&narrow_config), &intermediate_config),
+        ];
 
-        for (change_count, current) in [(2, &narrow), (3, &intermediate)] {
+        for (change_count, current) in [(2, &narrow_config), (3, &intermediate_config)] {
             let mut restrictions = Restrictions::default();
             for (time_ms, before, after) in &changes[..change_count] {
                 restrictions.impose(
@@ -258,7 +264,8 @@ mod tests {
     #[test]
     fn version_before_unreadable_entry_has_no_original_destination() {
         let mut restrictions = Restrictions::default();
-        restrictions.impose(Restriction::Denial { scope: scope("from"), description: "{".into() }, Timestamp(10));
+        restrictions
+            .impose(Restriction::Denial { scope: history_scope("from"), description: "{".into() }, Timestamp(10));
         let history = ReplicationHistory::new(&restrictions, "from", config_with_prefixes(["a"]));
 
         let destination_count_at = |time_ms| {

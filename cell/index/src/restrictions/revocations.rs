@@ -2,8 +2,8 @@
 //! in which one cell serves the account.
 //!
 //! A revocation may not reach the standby before a failover. If the tenant repeats it in the new cell, the newer entry
-//! replaces the first one. The record of the earlier epoch still arrives, and shows that the access remained valid for
-//! too long.
+//! replaces the original one. The new cell can still receive the separate record of the original epoch from the old
+//! cell, and thereby learns that the access remained valid for too long.
 //!
 //! An *epoch marker* records the epoch for a whole kind of revocation. An *epoch hint* records it for a single
 //! restriction.
@@ -21,7 +21,7 @@ use bulkhead_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The suffix of the scope of a role's trust policy.
+/// The suffix of the scope of a role's trust policy. A scope is the string that identifies a resource in a restriction.
 pub const TRUST_SUFFIX: &str = " trust";
 /// The suffix of the scope of epoch hints: `Restriction::IndirectDenial` entries that record in which epochs a
 /// restriction was imposed.
@@ -75,15 +75,15 @@ impl RevocationKind {
     }
 
     fn epoch_marker(self, epoch: Epoch) -> Restriction {
-        Restriction::Denial { scope: self.scope().into(), description: epoch.0.to_string() }
+        Restriction::Denial { scope: self.epoch_marker_scope().into(), description: epoch.0.to_string() }
     }
 
     pub fn from_epoch_marker(restriction: &Restriction) -> Option<Self> {
         let Restriction::Denial { scope, .. } = restriction else { return None };
-        [Self::AccessKey, Self::TrustPolicy, Self::Other].into_iter().find(|kind| kind.scope() == scope)
+        [Self::AccessKey, Self::TrustPolicy, Self::Other].into_iter().find(|kind| kind.epoch_marker_scope() == scope)
     }
 
-    fn scope(self) -> &'static str {
+    fn epoch_marker_scope(self) -> &'static str {
         match self {
             Self::AccessKey => "revoked keys",
             Self::TrustPolicy => "revoked trust policies",
@@ -114,9 +114,9 @@ pub fn session_duration_revocation(changes: &[(Restriction, bool)]) -> Option<(R
     })
 }
 
-/// Records in which epoch a command's changes were made: one marker for each kind of revocation, and one
-/// `Restriction::IndirectDenial` for each restriction that has an [`epoch_hint_scope`]. Each change is a restriction
-/// that the command adds (true) or removes (false).
+/// Records in which epoch a command's changes were made: one epoch marker for each kind of revocation, and one epoch
+/// hint for each restriction that has an [`epoch_hint_scope`]. Each change is a restriction that the command adds
+/// (true) or removes (false).
 pub fn record_epoch_markers(
     restrictions: &mut Restrictions,
     changes: &[(Restriction, bool)],
@@ -174,8 +174,9 @@ pub fn repeated_revocations(local: &Restrictions, received: &Restrictions) -> Re
         .filter(|restriction, _| epoch_hint_scope(restriction).is_some_and(|scope| hint_scopes.contains(&scope)))
 }
 
-/// Returns the withdrawals of a statement since the given time that are still in force. If none is, returns the lifted
-/// ones, because one of those has replaced the withdrawal that the other cell had not sent.
+/// Returns the entries that have withdrawn `grant` since the given time and are still in force. If there are none,
+/// returns the lifted ones, because one of those has replaced the withdrawal that the account's former cell had not
+/// sent.
 fn withdrawals_since(restrictions: &Restrictions, grant: &Restriction, since: Timestamp) -> Vec<Restriction> {
     let matching_entries = restrictions.entries().filter(|(restriction, entry)| {
         entry.imposed_at >= since && withdrawn_grant(restriction).as_ref() == Some(grant)
@@ -189,15 +190,15 @@ fn withdrawals_since(restrictions: &Restrictions, grant: &Restriction, since: Ti
 /// restriction is a disabled key, a withdrawn permission, a `Deny` statement or a setting that blocks access. Such a
 /// setting is a denial with an empty description.
 fn epoch_hint_scope(restriction: &Restriction) -> Option<String> {
-    let is_denial = |description: &str| {
+    let is_deny_statement_or_block = |description: &str| {
         description.is_empty() || description.starts_with('{') || description.starts_with(STATEMENT_DIGEST_PREFIX)
     };
     match restriction {
-        // Only the latest hints of each kind are kept. Disabled keys use their own suffix, so that hints for denials
-        // cannot evict theirs.
+        // Only the latest hints with each scope suffix are kept. Disabled access keys use their own suffix, so that
+        // hints for denials cannot evict theirs.
         Restriction::DisabledKey(key) => Some(format!("{key}{EPOCH_HINT_SUFFIX} of key")),
         Restriction::Denial { scope, description }
-            if is_denial(description) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
+            if is_deny_statement_or_block(description) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
         {
             (!is_key_deletion(restriction)).then(|| value_digest(restriction) + EPOCH_HINT_SUFFIX)
         }

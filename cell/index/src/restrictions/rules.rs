@@ -1,7 +1,8 @@
 //! Expresses notification and replication rules as policy statements, so that the code that compares and narrows
 //! policies also works for them.
 //!
-//! Prefixes and suffixes are in hex, because object keys can contain wildcard characters.
+//! The key prefixes and suffixes of the rules' filters are written in hex, because object keys can contain wildcard
+//! characters.
 
 use super::{grants::value_digest, values::as_list};
 use crate::{
@@ -22,7 +23,7 @@ const DELETE_MARKERS_ACTION: &str = "delete markers";
 /// The characters that are percent-encoded in the filter of a notification rule.
 const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 pub fn notification_statement(rule: &notification::NotificationRule) -> Value {
     let notification::EventFilter { kinds, prefix, suffix } = &rule.filter;
     json!({
@@ -35,7 +36,7 @@ pub fn notification_statement(rule: &notification::NotificationRule) -> Value {
 }
 
 /// Converts `parts`, the parts of a rule's statement that are still allowed, back into notification rules.
-pub fn narrow_notification(
+pub fn narrow_notification_rule(
     rule: &notification::NotificationRule,
     parts: &[Value],
 ) -> Vec<notification::NotificationRule> {
@@ -55,7 +56,7 @@ pub fn narrow_notification(
 
         let filter = notification::EventFilter { kinds, prefix, suffix };
         Some(notification::NotificationRule {
-            id: split_rule_id(&rule.id, number),
+            id: rule_id_for_part(&rule.id, number),
             destination: rule.destination.clone(),
             filter,
             original_rule,
@@ -65,7 +66,7 @@ pub fn narrow_notification(
     parts.iter().enumerate().filter_map(narrow).collect()
 }
 
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 pub fn replication_statement(role: &str, rule: &replication::ReplicationRule) -> Value {
     let mut actions = vec![OBJECTS_ACTION.to_owned()];
     actions.extend((rule.replicates_delete_markers != Some(false)).then(|| DELETE_MARKERS_ACTION.into()));
@@ -82,9 +83,12 @@ pub fn replication_statement(role: &str, rule: &replication::ReplicationRule) ->
 
 /// Converts `parts`, the parts of a rule's statement that are still allowed, back into replication rules. If they allow
 /// no objects to be replicated, returns a disabled copy of the rule.
-pub fn narrow_replication(rule: &replication::ReplicationRule, parts: &[Value]) -> Vec<replication::ReplicationRule> {
+pub fn narrow_replication_rule(
+    rule: &replication::ReplicationRule,
+    parts: &[Value],
+) -> Vec<replication::ReplicationRule> {
     let narrow = |(number, part): (usize, &Value)| {
-        let mut narrowed_rule = replication::ReplicationRule { id: split_rule_id(&rule.id, number), ..rule.clone() };
+        let mut narrowed_rule = replication::ReplicationRule { id: rule_id_for_part(&rule.id, number), ..rule.clone() };
         if !allows(part, DELETE_MARKERS_ACTION) {
             narrowed_rule.replicates_delete_markers = Some(false);
         }
@@ -109,7 +113,8 @@ pub fn narrow_replication(rule: &replication::ReplicationRule, parts: &[Value]) 
     if rules.is_empty() { vec![replication::ReplicationRule { is_enabled: false, ..rule.clone() }] } else { rules }
 }
 
-/// Renumbers the rules if the parts of a split rule share a priority, which S3 does not allow.
+/// Renumbers the rules if two share a priority, which S3 does not allow. This happens when a rule is split into the
+/// parts that are still allowed.
 pub fn make_priorities_unique(rules: &mut [replication::ReplicationRule]) {
     let mut priorities: Vec<_> = rules.iter_mut().filter_map(|rule| rule.priority.as_mut()).collect();
     priorities.sort();
@@ -121,7 +126,7 @@ pub fn make_priorities_unique(rules: &mut [replication::ReplicationRule]) {
 /// Returns a description of each exception: a rule that overrides a lower-priority rule, and thereby prevents delete
 /// markers or SSE-KMS objects from being replicated.
 pub fn replication_exceptions(rules: &[replication::ReplicationRule]) -> Vec<String> {
-    let replicates_by_action = |rule: &replication::ReplicationRule| {
+    let replicates_markers_and_kms = |rule: &replication::ReplicationRule| {
         [rule.replicates_delete_markers != Some(false), rule.replicates_kms_objects == Some(true)]
     };
     let enabled_rules = || rules.iter().filter(|rule| rule.is_enabled);
@@ -130,11 +135,11 @@ pub fn replication_exceptions(rules: &[replication::ReplicationRule]) -> Vec<Str
     for (index, action) in [DELETE_MARKERS_ACTION, KMS_OBJECTS_ACTION].into_iter().enumerate() {
         for rule in enabled_rules() {
             let differs = |other: &replication::ReplicationRule| {
-                !replicates_by_action(rule)[index]
+                !replicates_markers_and_kms(rule)[index]
                     || action == KMS_OBJECTS_ACTION && rule.destination.kms_key != other.destination.kms_key
             };
             if enabled_rules()
-                .any(|other| replicates_by_action(other)[index] && differs(other) && overrides(rule, other))
+                .any(|other| replicates_markers_and_kms(other)[index] && differs(other) && overrides(rule, other))
             {
                 exceptions.push(format!("{action} {} {}", rule.destination.bucket, value_digest(&rule.filter)));
             }
@@ -178,6 +183,6 @@ fn decode_prefix_or_suffix(pattern: &Value) -> Option<String> {
     String::from_utf8(hex::decode(as_list(pattern).first()?.as_str()?.trim_matches('*')).ok()?).ok()
 }
 
-fn split_rule_id(id: &str, number: usize) -> String {
+fn rule_id_for_part(id: &str, number: usize) -> String {
     if number == 0 { id.into() } else { format!("{id}-part{}", number + 1) }
 }

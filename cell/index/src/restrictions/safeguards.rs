@@ -34,12 +34,8 @@ impl BucketSafeguard {
             Self::Versioning => bucket.mode.versioning == Versioning::Enabled,
             Self::DefaultRetention => bucket.mode.object_lock.is_some_and(|lock| lock.default_retention.is_some()),
             Self::BlockCustomerKeys => !bucket.encryption.allows_customer_keys,
-            Self::BlockPublicAcls => {
-                access.public_access_block.is_some_and(|blocked_kind| blocked_kind.block_public_acls)
-            }
-            Self::BlockPublicPolicy => {
-                access.public_access_block.is_some_and(|blocked_kind| blocked_kind.block_public_policy)
-            }
+            Self::BlockPublicAcls => access.public_access_block.is_some_and(|block| block.block_public_acls),
+            Self::BlockPublicPolicy => access.public_access_block.is_some_and(|block| block.block_public_policy),
         }
     }
 
@@ -62,7 +58,8 @@ impl BucketSafeguard {
         }
     }
 
-    /// Returns the buckets in which the entries enable this safeguard, each with the time at which it was enabled.
+    /// Returns the buckets for which the restriction entries record that this safeguard is on, each with the time at
+    /// which it was enabled.
     pub(crate) fn enabled_buckets(self, entries: &Restrictions) -> impl Iterator<Item = (&str, Timestamp)> {
         let active_entries = entries.entries().filter(|(_, entry)| !entry.is_lifted);
         active_entries.filter_map(move |(restriction, entry)| {
@@ -87,9 +84,9 @@ impl BucketSafeguard {
 }
 
 /// Returns `late_restrictions`, the entries that arrived after the cell had started to serve the account, with
-/// additional public access blocks. If a bucket should have rejected new public ACLs or policies before `served_until`,
-/// it may have accepted some while the safeguard was missing. All of its existing public ACLs or policies are therefore
-/// blocked too.
+/// additional public access blocks. The cell served the account without these entries until `served_until`. If a bucket
+/// should have rejected new public ACLs or policies before that time, it may have accepted some, so all of its existing
+/// public ACLs or policies are blocked too.
 pub(crate) fn with_wider_public_access_blocks(
     late_restrictions: &Restrictions,
     served_until: Timestamp,

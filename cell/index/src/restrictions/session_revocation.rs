@@ -1,7 +1,7 @@
-//! Revokes the sessions that were issued while the cell was missing a revocation, for example after a failover. Earlier
-//! and later sessions stay valid.
+//! Revokes the sessions that were issued while the cell had not yet learnt that their issuer's access was revoked, for
+//! example after a failover. Earlier and later sessions stay valid.
 
-use super::{load, load_state};
+use super::{load, load_restriction_state};
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 
@@ -28,7 +28,7 @@ pub fn is_revoked(
     issued_at: Timestamp,
 ) -> Result<bool, StoreError> {
     let prefix = entry_prefix(issuer);
-    if load_state(view, account, &Restriction::RevokedRoleSessions(prefix.clone()))?
+    if load_restriction_state(view, account, &Restriction::RevokedRoleSessions(prefix.clone()))?
         .is_none_or(|latest_entry| latest_entry.imposed_at < issued_at)
     {
         return Ok(false);

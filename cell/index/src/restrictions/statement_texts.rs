@@ -7,7 +7,7 @@ use super::grants::value_digest;
 use bulkhead_model::restrictions::{Restriction, Restrictions};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The scope of the entries that hold texts.
+/// The scope (resource identifier) of the entries that hold the full texts of statements.
 const TEXTS_SCOPE: &str = "texts";
 /// The prefix of a digest that stands in for a statement.
 pub(super) const STATEMENT_DIGEST_PREFIX: &str = "text ";

@@ -192,7 +192,7 @@ fn intersect_fields(first: &Value, other: &Value) -> Option<Value> {
 ///
 /// This form is the common part of the two grants, because a grant to an account also requires an identity policy,
 /// whereas a grant to one of its users or roles does not.
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 fn as_account_grant(user_grant: &Value, account_grant: &Value) -> Option<Value> {
     let account_id = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
     let is_account = |name: &&str| name.ends_with(":root") || name.bytes().all(|byte| byte.is_ascii_digit());
@@ -233,8 +233,8 @@ fn principals(principal: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// The parts of `statement` whose actions, resources, principals or condition values do not occur in `other`.
-pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
-    let lists =
+pub fn parts_not_in(statement: &Value, other: &Value) -> Vec<Value> {
+    let remaining_lists =
         LIST_FIELDS.into_iter().filter_map(|name| Some((name, values_not_in(statement.get(name)?, other.get(name)?)?)));
     let conditions = conditions::differences(&statement[CONDITION], &other[CONDITION]).map(|rest| (CONDITION, rest));
 
@@ -243,12 +243,12 @@ pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
         part[name] = rest;
         part
     };
-    lists.chain(conditions).map(with_field).collect()
+    remaining_lists.chain(conditions).map(with_field).collect()
 }
 
 /// Removes the actions that apply to none of the statement's resources, because a bucket policy with such actions is
 /// invalid. Returns `None` if no action remains.
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 pub fn remove_inapplicable_actions(mut statement: Value, bucket: &str) -> Option<Value> {
     let Some((actions, resources)) = statement.get("Action").zip(statement.get("Resource")) else {
         return Some(statement);

@@ -10,11 +10,11 @@ const OVERLAP_PATTERNS_MAX: usize = 16;
 pub fn values_not_in(value_list: &Value, other: &Value) -> Option<Value> {
     if let Value::Object(principals) = value_list {
         let other = other.as_object()?;
-        let for_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
+        let remaining_for_principal_type = |(kind, values): (&String, &Value)| match other.get(kind) {
             Some(other) => Some((kind.clone(), values_not_in(values, other)?)),
             None => Some((kind.clone(), values.clone())),
         };
-        let remaining_principals: Map<_, _> = principals.iter().filter_map(for_kind).collect();
+        let remaining_principals: Map<_, _> = principals.iter().filter_map(remaining_for_principal_type).collect();
         return (!remaining_principals.is_empty()).then_some(Value::Object(remaining_principals));
     }
 
@@ -32,9 +32,9 @@ pub fn common_values(value_list: &Value, other: &Value) -> Option<Value> {
     }
 
     if let Value::Object(principals) = value_list {
-        let for_kind =
+        let common_for_principal_type =
             |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
-        let common_principals: Map<_, _> = principals.iter().filter_map(for_kind).collect();
+        let common_principals: Map<_, _> = principals.iter().filter_map(common_for_principal_type).collect();
         return (!common_principals.is_empty()).then_some(Value::Object(common_principals));
     }
 
@@ -82,7 +82,8 @@ fn normalize(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// The id of a user or role, which stays the same when it is renamed.
+/// Returns the id of a user or role, given the pair `["ARN", "ARN ID"]` as which it is stored. The id stays the same
+/// when the identity is renamed.
 fn identity_id(pair: &Value) -> Option<&str> {
     Some(pair[1].as_str()?.rsplit_once(' ')?.1)
 }
@@ -107,8 +108,9 @@ pub fn union_values(first: &Value, other: &Value) -> Value {
     list_elements(first).iter().chain(new_items).cloned().collect()
 }
 
-/// Whether the pattern `wide` provably matches everything that `narrow` does. This relation must be transitive, because
-/// an edit that only widens a statement is not recorded, and several such edits must still add up to a widening.
+/// Whether the pattern `wide` provably matches everything that `narrow` does. This relation must be transitive: a
+/// policy edit that only widens a statement is not recorded as a restriction, so the result of several such edits must
+/// still cover the original statement.
 pub fn pattern_covers(wide: &str, narrow: &str) -> bool {
     if wide == narrow || !wide.contains(['*', '?']) {
         return wide == narrow;
@@ -196,8 +198,8 @@ pub fn is_disjoint_from(value: &Value, excluded: &Value) -> bool {
     !list_elements(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
 }
 
-/// Whether `values` has a policy variable that `other` does not have. A negated condition operator with such a variable
-/// never matches if the variable has no value.
+/// Whether `values` has a policy variable that `other` does not have. This matters because a negated condition operator
+/// never matches if one of its variables has no value.
 pub fn has_extra_variable(values: &Value, other: &Value) -> bool {
     let variables = |values| {
         as_list(values)

@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 pub(super) fn check_consistency(store: &dyn StateReader) {
     let Some(stored_usage) = keys::coding::usage().get(store).expect("in-memory read") else { return };
     let mut coded_blobs =
-        rows_by_blob::<CodedBlob>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::coding::BLOB_PREFIX);
+        rows_by_blob::<CodedBlob>(store, keys::shared_family::SHARED_FAMILY, &keys::coding::BLOB_PREFIX);
     let mut due_times =
-        rows_by_blob::<CodingDueTime>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::coding::DUE_TIME_PREFIX);
-    let entries =
+        rows_by_blob::<CodingDueTime>(store, keys::shared_family::SHARED_FAMILY, &keys::coding::DUE_TIME_PREFIX);
+    let queue_entries =
         |queue: CodingQueue| queue.list_page(store, CodingQueue::start_position(), usize::MAX).expect("in-memory read");
-    for (_, Segment { blob, .. }) in entries(CodingQueue::CopiesToFree) {
+    for (_, Segment { blob, .. }) in queue_entries(CodingQueue::CopiesToFree) {
         assert!(
             coded_blobs.get(&blob).is_none_or(|row| row.phase == CodingPhase::ShardsOnly),
             "{blob:?} is queued to have its copies freed, but still needs them"
@@ -68,7 +68,7 @@ pub(super) fn check_consistency(store: &dyn StateReader) {
         [(CodingQueue::Waiting, waiting_blobs), (CodingQueue::CopiesAndShards, with_copies_and_shards)]
     {
         expected.sort_by_key(|(time, segment)| (*time, segment.blob));
-        assert_eq!(entries(queue), expected, "the coding queue {queue:?}");
+        assert_eq!(queue_entries(queue), expected, "the coding queue {queue:?}");
     }
 }
 

@@ -110,7 +110,7 @@ fn noncurrent_version_sizes(store: &MemoryStore) -> Vec<(BucketId, u64)> {
         let bucket = parse_bucket_id(bytes);
         let is_newest = previous_key.as_ref() != Some(&(bucket, key.clone()));
         let (id, layout, len, is_null) = match kind {
-            VersionRowKind::NullVersion => {
+            VersionRowKind::NullVersionPointer => {
                 assert_eq!(null_version, None, "a null version is missing");
                 null_version = Some(format::decode::<VersionId>(value).expect("stored values can be decoded"));
                 cursor.advance().expect("in-memory read");
@@ -158,18 +158,18 @@ fn compare_usage(store: &MemoryStore, cell_state: &CellState, recounted_usage: &
         totals.upload_count += uploads;
     }
 
-    let mut total = Usage::default();
+    let mut cell_usage = Usage::default();
     for n in [1, 2] {
         let expected = accounts.get(&account(n)).copied().unwrap_or_default();
         let stored = keys::accounts::totals(account(n)).get(store).expect("in-memory read").unwrap_or_default();
         assert_eq!(AccountTotals { access_key_count: 0, ..stored }, expected, "account {n}");
-        total.bytes += expected.usage.bytes;
-        total.objects += expected.usage.objects;
+        cell_usage.bytes += expected.usage.bytes;
+        cell_usage.objects += expected.usage.objects;
     }
 
     assert_eq!(
         (cell_state.usage, cell_state.bucket_count),
-        (total, states.len() as u64),
+        (cell_usage, states.len() as u64),
         "the cell's totals must match the sum over its accounts"
     );
 }
@@ -186,12 +186,12 @@ fn compare_ref_counts(
         references.entry((blob, segment.is_none())).or_default().0 += 1;
     }
 
-    let mut total = UndoSize::default();
-    let logs = rows::<UndoLog>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::undo::LOG_PREFIX).into_iter();
-    let accounts_with_logs = logs.map(|(key, _)| keys::undo::parse_account(&key).expect("stored keys can be parsed"));
+    let mut total_undo_size = UndoSize::default();
+    let undo_logs = rows::<UndoLog>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::LOG_PREFIX).into_iter();
+    let accounts_with_logs =
+        undo_logs.map(|(key, _)| keys::undo::parse_account(&key).expect("stored keys can be parsed"));
     for account in accounts_with_logs.chain([account(1), account(2)]).collect::<BTreeSet<_>>() {
-        let time_index_rows =
-            rows::<()>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::undo::time_prefix(account));
+        let time_index_rows = rows::<()>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::time_prefix(account));
         let mut size = UndoSize::default();
         for (rest, ()) in time_index_rows {
             let (_, kind, row) = keys::undo::record_for_time_key(account, &rest).expect("stored keys can be parsed");
@@ -209,13 +209,14 @@ fn compare_ref_counts(
         }
 
         assert_eq!(
-            rows::<PreviousValue>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::undo::account_prefix(account))
-                .len() as u64,
+            rows::<PreviousValue>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::account_prefix(account)).len()
+                as u64,
             size.records
         );
 
         assert_eq!(keys::undo::log(account).get(store).expect("in-memory read").unwrap_or_default().size, size);
-        total = UndoSize { bytes: total.bytes + size.bytes, records: total.records + size.records };
+        total_undo_size =
+            UndoSize { bytes: total_undo_size.bytes + size.bytes, records: total_undo_size.records + size.records };
     }
 
     let mut inline_keys = BTreeSet::new();
@@ -237,7 +238,7 @@ fn compare_ref_counts(
         };
     }
 
-    assert_eq!((cell_state.undo_logs.size, cell_state.undo_logs.ref_count_rows), (total, ref_count_rows));
+    assert_eq!((cell_state.undo_logs.size, cell_state.undo_logs.ref_count_rows), (total_undo_size, ref_count_rows));
     (inline_keys, blob_keys)
 }
 

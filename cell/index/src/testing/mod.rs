@@ -112,16 +112,16 @@ impl TestIndex {
 
     /// Runs a command that must succeed.
     pub fn run_ok(&mut self, command: Command) -> CommandResponse {
-        let description = format!("{command:?}");
-        self.run(command).unwrap_or_else(|rejection| panic!("{description} was rejected: {rejection}"))
+        let command_text = format!("{command:?}");
+        self.run(command).unwrap_or_else(|rejection| panic!("{command_text} was rejected: {rejection}"))
     }
 
     /// Runs a command that must be rejected.
     pub fn run_rejected(&mut self, command: Command) -> Rejection {
-        let description = format!("{command:?}");
+        let command_text = format!("{command:?}");
         match self.run(command) {
             Err(rejection) => rejection,
-            Ok(output) => panic!("{description} succeeded unexpectedly: {output:?}"),
+            Ok(output) => panic!("{command_text} succeeded unexpectedly: {output:?}"),
         }
     }
 

@@ -4,7 +4,7 @@ use super::{TestIndex, account};
 use crate::{
     command::Command,
     encryption::NamedKeyId,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     named_key::{KeyAlias, KeyState, NamedKey},
 };
 use bulkhead_model::Timestamp;
@@ -31,8 +31,9 @@ impl TestIndex {
         let name = format!("alias/{}", key.id);
         let account = account(owner);
         let alias = Some(KeyAlias { name: name.clone(), key_id: id, created_at: self.time, updated_at: self.time });
-        let changes = vec![IdentityChange::NamedKey { id, key: Some(key) }, IdentityChange::Alias { name, alias }];
-        let revision = self.view().identities_revision(account).expect("the in-memory store cannot fail");
-        self.run_ok(Command::ChangeIdentities { account, revision, changes });
+        let changes =
+            vec![AccountConfigChange::NamedKey { id, key: Some(key) }, AccountConfigChange::Alias { name, alias }];
+        let revision = self.view().account_config_revision(account).expect("the in-memory store cannot fail");
+        self.run_ok(Command::ChangeAccountConfig { account, revision, changes });
     }
 }

@@ -19,7 +19,7 @@ pub fn replication_config() -> ReplicationConfig {
     let filter = ObjectFilter { prefix: Some("a".into()), ..ObjectFilter::default() };
     let replicates_delete_markers = Some(true);
     let replicates_kms_objects = Some(false);
-    let disabled_options = (false, true);
+    let explicitly_disabled_options = (false, true);
     let rule = ReplicationRule {
         id: "r".into(),
         priority: Some(1),
@@ -27,7 +27,7 @@ pub fn replication_config() -> ReplicationConfig {
         filter,
         replicates_delete_markers,
         replicates_kms_objects,
-        explicitly_disabled_options: disabled_options,
+        explicitly_disabled_options,
         destination,
     };
 

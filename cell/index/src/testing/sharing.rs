@@ -3,9 +3,10 @@
 
 use super::consistency::{parse_bucket_id, rows};
 use crate::{
+    account_scan,
     apply::ref_counts,
-    copy, format,
-    keys::{self, inline, objects, parts, recorded_outcomes, versions},
+    format,
+    keys::{self, inline, objects, parts, shared_family, versions},
     manifest::{self, Manifest},
     record::{BlobId, BucketId, Layout, Object, Part},
     sharing::{DedupSavings, SharedBlob},
@@ -28,7 +29,7 @@ fn all_versions(view: &dyn StateReader) -> Vec<(BucketId, Object)> {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("in-memory read");
         while let Some((key, value)) = cursor.entry() {
-            if copy::is_object_row(family, key).expect("the row key can be parsed") {
+            if account_scan::is_object_row(family, key).expect("the row key can be parsed") {
                 all_objects.push((parse_bucket_id(key), format::decode(value).expect("stored values can be decoded")));
             }
             cursor.advance().expect("in-memory read");
@@ -55,11 +56,11 @@ pub(super) fn referrers(view: &dyn StateReader) -> Vec<BlobReferrer> {
 }
 
 pub fn shared_blobs(view: &dyn StateReader) -> BTreeMap<BlobId, SharedBlob> {
-    let entries = rows::<SharedBlob>(view, recorded_outcomes::SHARED_FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
+    let entries = rows::<SharedBlob>(view, shared_family::SHARED_FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
     entries.map(|(key, shared)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), shared)).collect()
 }
 
-fn owner(view: &dyn StateReader, bucket: BucketId) -> Option<AccountId> {
+fn bucket_owner(view: &dyn StateReader, bucket: BucketId) -> Option<AccountId> {
     keys::buckets::state(bucket).get(view).expect("in-memory read").map(|state| state.owner)
 }
 
@@ -68,7 +69,7 @@ fn owner(view: &dyn StateReader, bucket: BucketId) -> Option<AccountId> {
 pub fn duplicate_blobs(view: &dyn StateReader, account: AccountId) -> BTreeMap<BlobId, BTreeSet<BlobId>> {
     let mut blobs_by_origin = BTreeMap::<BlobId, BTreeSet<BlobId>>::new();
     for (bucket, Object { layout, encryption, .. }) in all_versions(view) {
-        let Some(encryption) = encryption.filter(|_| owner(view, bucket) == Some(account)) else { continue };
+        let Some(encryption) = encryption.filter(|_| bucket_owner(view, bucket) == Some(account)) else { continue };
         // Skip inline bodies that have no shared-blob row. The cell cannot look those up by origin, so a transfer may
         // legitimately store a second copy.
         if matches!(layout, Layout::Inline(blob) if keys::sharing::shared_blob(blob).get(view).expect("in-memory read").is_none())
@@ -97,7 +98,9 @@ pub(super) fn check_consistency(view: &dyn StateReader, referrers: &[BlobReferre
         // A deleted bucket's state row is removed before its other rows, so fall back to the account in its savings
         // row.
         let savings = keys::sharing::bucket_savings(*bucket).get(view).expect("in-memory read");
-        owners.extend(owner(view, *bucket).or(savings.map(|savings| savings.account)).map(|owner| (*bucket, owner)));
+        owners.extend(
+            bucket_owner(view, *bucket).or(savings.map(|savings| savings.account)).map(|owner| (*bucket, owner)),
+        );
         for (blob, _) in ref_counts::blob_refs(layout) {
             *recounted_refs.entry(blob).or_default().entry(*bucket).or_default() += 1;
         }
@@ -114,12 +117,12 @@ pub(super) fn check_consistency(view: &dyn StateReader, referrers: &[BlobReferre
     }
 
     for (blob, ref_counts) in recounted_refs {
-        let buckets = ref_counts.keys().filter(|bucket| owner(view, **bucket).is_some()).count();
+        let buckets = ref_counts.keys().filter(|bucket| bucket_owner(view, **bucket).is_some()).count();
         assert!(buckets <= 1, "{blob:?} is in {ref_counts:?}, but has no row as a shared blob");
     }
 
     for prefix in [keys::sharing::ORIGIN_PREFIX, keys::sharing::FINGERPRINT_PREFIX] {
-        for (key, blob) in rows::<BlobId>(view, recorded_outcomes::SHARED_FAMILY, &prefix) {
+        for (key, blob) in rows::<BlobId>(view, shared_family::SHARED_FAMILY, &prefix) {
             let is_same_account = shared
                 .get(&blob)
                 .is_some_and(|shared_blob| key.starts_with(&shared_blob.account.value().to_be_bytes()));
@@ -139,8 +142,8 @@ pub(super) fn check_consistency(view: &dyn StateReader, referrers: &[BlobReferre
             account.value()
         });
 
-    let cell = keys::meta::cell_state().get(view).expect("in-memory read").unwrap_or_default();
-    assert_eq!(cell.blob_sharing.saved_bytes, saved_bytes, "the savings of the cell");
+    let cell_state = keys::meta::cell_state().get(view).expect("in-memory read").unwrap_or_default();
+    assert_eq!(cell_state.blob_sharing.saved_bytes, saved_bytes, "the savings of the cell");
 }
 
 /// Compares the savings rows under `prefix` with a recount, and returns the total bytes saved. `row_id` returns the
@@ -173,7 +176,7 @@ fn compare_savings(
 
     recounted_savings.retain(|_, savings| (savings.bytes, savings.manifest_count) != (0, 0));
     assert_eq!(
-        BTreeMap::from_iter(rows::<DedupSavings>(view, recorded_outcomes::SHARED_FAMILY, &prefix)),
+        BTreeMap::from_iter(rows::<DedupSavings>(view, shared_family::SHARED_FAMILY, &prefix)),
         recounted_savings,
         "savings {prefix:x?}"
     );

@@ -14,7 +14,8 @@ pub fn undo_log_size(test_index: &TestIndex, account_number: u64) -> UndoSize {
     keys::undo::log(account(account_number)).get(&test_index.store).expect("in-memory read").unwrap_or_default().size
 }
 
-/// Advances the clock by a second. Returns the time before the advance, at which all earlier commands are visible.
+/// Advances the clock by a second. Returns the time before the advance. A point-in-time read at that time sees the
+/// effects of all earlier commands.
 pub fn advance_time(test_index: &mut TestIndex) -> Timestamp {
     let now = test_index.time.max(test_index.view().last_command_time().expect("in-memory read"));
     test_index.time = now.plus(SECOND);
@@ -51,8 +52,8 @@ pub fn finish_rewind(test_index: &mut TestIndex) -> Rewind {
     finish_rewind_with_taken_names(test_index, |_| false)
 }
 
-/// Like [`finish_rewind`], but behaves as if the control plane had rejected the bucket names for which `is_taken`
-/// returns true.
+/// Like [`finish_rewind`], but behaves as if the control plane had refused to reserve the names of deleted buckets for
+/// which `is_taken` returns true.
 pub fn finish_rewind_with_taken_names(test_index: &mut TestIndex, is_taken: impl Fn(&str) -> bool) -> Rewind {
     for claim in 1_000..2_000 {
         let stored_rewind = latest_rewind(test_index).expect("a rewind has been started");

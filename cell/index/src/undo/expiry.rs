@@ -18,8 +18,8 @@ use std::{collections::BTreeMap, time::Duration};
 /// command deletes only a limited number of records.
 ///
 /// If all logs together exceed `limit`, the oldest records of the largest log are deleted early, so that a busy account
-/// does not shorten the logs of others. The logs of account copies are shortened before all others, because the cell
-/// that serves the account has the same records.
+/// does not shorten the logs of others. The logs of accounts of which this cell holds only a copy are shortened before
+/// all others, because the cell that serves the account has the same records.
 pub fn due_commands(
     view: &dyn StateReader,
     now: Timestamp,
@@ -29,7 +29,7 @@ pub fn due_commands(
     let size = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
     let amount_of_exceeded_resource = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
-    let mut log_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut log_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let mut commands = Vec::new();
     let mut largest_log = None;
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
@@ -49,8 +49,8 @@ pub fn due_commands(
         let is_served = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),
-            // A copy's records were written in another cell, possibly before undo logs were enabled in this one. Use
-            // the start time of the log itself.
+            // This cell holds only a copy of the account. Its records were written in another cell, possibly before
+            // undo logs were enabled in this one, so use the start time of the log itself.
             Some(window) => keys::undo::log_position(account)
                 .get(view)?
                 .map(|_| UndoWindow { complete_since: log.complete_since, ..window }),
@@ -64,7 +64,7 @@ pub fn due_commands(
 
         let is_absent = matches!(presence, AccountPresence::Absent { .. });
         if is_absent
-            || oldest_time(view, account, &log)?
+            || oldest_record_time(view, account, &log)?
                 .is_some_and(|oldest_time| oldest_time.plus(deletion_delay) <= expire_until)
         {
             commands.push(UndoCommand::ExpireRecords { account, up_to: expire_until, is_before_retention_ends: false });
@@ -97,8 +97,8 @@ pub struct DiskShortage {
     pub reclaim_delay: Duration,
 }
 
-/// Returns the number of bytes that all logs together may keep during a shortage, or `None` if no log should be
-/// shortened now. `current_limit` is the result of the previous call.
+/// Returns the number of bytes that all undo logs together may keep during a shortage of disk space, or `None` if no
+/// log should be shortened now. `current_limit` is the result of the previous call.
 ///
 /// The limit is set once and stays in force until the logs have shrunk to it. No new limit is set until the disks have
 /// had time to reclaim the freed space. If deleting all logs would not end the shortage, none is shortened.
@@ -113,7 +113,7 @@ pub fn bytes_max_during_shortage(
         return Ok(current_limit);
     }
 
-    let mut log_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut log_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
     while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
         if format::decode::<UndoLog>(value)?
@@ -174,7 +174,11 @@ fn find_cutoff_time(
     Ok(last_time)
 }
 
-fn oldest_time(view: &dyn StateReader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
+fn oldest_record_time(
+    view: &dyn StateReader,
+    account: AccountId,
+    log: &UndoLog,
+) -> Result<Option<Timestamp>, StoreError> {
     if log.size.records == 0 {
         return Ok(None);
     }
@@ -191,7 +195,7 @@ fn cursor_at_oldest<'v>(
     account: AccountId,
     log: &UndoLog,
 ) -> Result<Box<dyn Cursor + 'v>, StoreError> {
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&[&keys::undo::time_prefix(account)[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
     Ok(cursor)
 }

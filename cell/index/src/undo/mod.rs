@@ -2,8 +2,9 @@
 //! for some days.
 //!
 //! An item's value at a past time is the value in its first record after that time, or else its current value. A new
-//! object needs no record, since its date shows that it did not exist before. The log is ordered by item, so a past
-//! state of a bucket is read in one pass ([`super::point_in_time`]). The log moves with its account ([`transfer`]).
+//! object needs no record, since its modification time shows that it did not exist before. The log is ordered by item,
+//! so a past state of a bucket is read in one pass ([`super::point_in_time`]). The log moves with its account
+//! ([`transfer`]).
 
 mod expiry;
 pub mod transfer;
@@ -81,7 +82,8 @@ impl UndoSize {
 /// The settings and totals of all undo logs of a cell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellUndoState {
-    /// The setting `cell.undo-days`, and the version of the settings that it comes from.
+    /// The value of the setting `cell.undo-days`. `settings_version` is the version of the cell settings that it comes
+    /// from.
     pub default_days: u16,
     pub settings_version: u64,
     /// The time since which `default_days` has been nonzero.
@@ -180,8 +182,8 @@ pub enum UndoCommand {
 
 /// Returns the period that an account's undo log covers, or `None` if it has no undo log.
 pub fn window(view: &dyn StateReader, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
-    let cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
-    Ok(cell.undo_logs.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
+    let cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    Ok(cell_state.undo_logs.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
 }
 
 /// Like [`window`], except that no record expires while the account is suspended or deleted, or shortly afterwards.

@@ -1,7 +1,7 @@
-//! The index's records and commands for moving an account's undo log (the previous values of changed items) to the
-//! account's copy in another cell.
+//! The index's records and commands for transferring an account's undo log (the previous values of changed items) from
+//! a source cell to the account's copy in another cell.
 //!
-//! Invariant: a copy with a [`UndoLogPosition`] has every record of the account after
+//! Invariant: a copy with an [`UndoLogPosition`] has every record of the account after
 //! [`UndoLog::complete_since`](super::UndoLog::complete_since) up to that position. The records of a copy without a
 //! position are obsolete, and are deleted.
 
@@ -23,7 +23,8 @@ pub struct UndoLogPosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencedSourceState {
     pub epoch: Epoch,
-    /// The end of the account's change feed. The log is only valid for a copy that has read the feed this far.
+    /// The end of the account's change feed. The imported undo log is valid only if the copy has also applied the
+    /// change feed up to this point.
     pub feed_end: u64,
 }
 
@@ -52,7 +53,7 @@ pub struct TransferredUndoRecord {
     /// `reuses_existing_blobs`.
     pub inline_body: Option<Bytes>,
     /// Whether the copy already has the object's blobs, as part of a version or an earlier undo record of the same key.
-    /// Even if this is false, an encrypted object may reference some existing blobs.
+    /// Even if this is false, an encrypted object may reference some blobs that the copy has.
     pub reuses_existing_blobs: bool,
 }
 
@@ -85,7 +86,7 @@ pub enum UndoLogTransfer {
     /// Deletes a copy's position and some of its records, so that its log can start again. Does nothing if the position
     /// is no longer `expected_position`.
     Clear { expected_position: Option<UndoLogPosition> },
-    /// Runs in the source cell after the account has left, and stores the position that the target cell has reached.
-    /// Does nothing unless the source was fenced at that position.
+    /// Runs in the source cell after the account has left, and stores the undo log position that the target cell has
+    /// reached. Does nothing unless the source is still fenced at the epoch that the position records.
     StorePosition(UndoLogPosition),
 }

@@ -1,11 +1,11 @@
 //! Compares a page of this node's chunks and shards with the index, to find those that are unneeded, missing or on the
-//! wrong node. All functions are pure.
+//! wrong node. A chunk is *placed on* the nodes that should store it. All functions are pure.
 
 use bulkhead_cell_chunks::{ChunkId, erasure::shard_len};
 use bulkhead_cell_index::{
+    blob_liveness::{BlobGcVerdicts, BlobLiveness, GcVerdict, chunk_count},
     bookkeeping::BlobState,
     coding::CodedBlob,
-    liveness::{BlobGcVerdicts, BlobLiveness, GcVerdict, chunk_count},
     record::BlobId,
 };
 use bulkhead_cell_limits::{CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS};
@@ -44,17 +44,17 @@ pub fn compare_page<R: StateReader>(
     is_placed_here: impl Fn(ChunkId) -> bool,
 ) -> Result<PageComparison, StoreError> {
     let Some(from) = first_blob_after(after) else { return Ok(PageComparison::default()) };
-    let (rows, is_last) = blob_liveness.blobs(from, CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS)?;
+    let (blob_rows, is_last) = blob_liveness.blobs(from, CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS)?;
     let last_local_chunk = if local_page.is_last { None } else { local_page.chunks.last().copied() };
-    let last_indexed_chunk = if is_last { None } else { rows.last().map(|(blob, _)| max_chunk_id(*blob)) };
+    let last_indexed_chunk = if is_last { None } else { blob_rows.last().map(|(blob, _)| max_chunk_id(*blob)) };
     let last_covered = last_local_chunk.into_iter().chain(last_indexed_chunk).min();
     let is_in_range =
         |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && last_covered.is_none_or(|to| *chunk <= to);
 
     let mut comparison = PageComparison { last_covered, ..PageComparison::default() };
     let is_referenced = |blob: u128| {
-        let row = rows.binary_search_by_key(&blob, |(id, _)| u128::from(*id));
-        row.is_ok_and(|position| matches!(rows[position].1, BlobState::Referenced { .. }))
+        let row = blob_rows.binary_search_by_key(&blob, |(id, _)| u128::from(*id));
+        row.is_ok_and(|position| matches!(blob_rows[position].1, BlobState::Referenced { .. }))
     };
 
     let mut cached_verdicts: Option<(u128, BlobGcVerdicts)> = None;
@@ -78,7 +78,8 @@ pub fn compare_page<R: StateReader>(
     }
 
     let local_chunks: HashSet<_> = local_page.chunks.iter().collect();
-    for (blob, state) in rows.iter().take_while(|(blob, _)| last_covered.is_none_or(|to| u128::from(*blob) <= to.blob))
+    for (blob, state) in
+        blob_rows.iter().take_while(|(blob, _)| last_covered.is_none_or(|to| u128::from(*blob) <= to.blob))
     {
         let BlobState::Referenced { len, chunk_bytes, .. } = state else { continue };
         for (chunk, len) in required_copies_and_shards(*blob, *len, *chunk_bytes, blob_liveness.coded_blob(*blob)?) {

@@ -2,8 +2,8 @@
 //! chunks with the index, finds them.
 
 use crate::{
+    chunk_survey::{ChunkSurvey, RedundancyMargin},
     stats::JobStats,
-    survey::{ChunkSurvey, RedundancyMargin},
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_ROUND_DURATION;
@@ -22,8 +22,8 @@ pub(crate) struct RepairEnqueuer {
     /// Other nodes are not queried about shards without a disk before this time, so that a hung node does not delay
     /// every page of the census.
     next_query_at: Instant,
-    /// Whether this census has found a shard without a disk whose chunk may be lost, but could not confirm that and so
-    /// has not queued it.
+    /// Whether this census has found a missing shard for which this node has no disk, and could not determine whether
+    /// its chunk is still readable. Such a shard has not been queued.
     has_unverified_shards: bool,
 }
 

@@ -21,13 +21,14 @@ mod tests;
 pub use compare::{ChunkPage, PageComparison, compare_page};
 
 use super::{
-    IndexError, Job, JobContext, JobProgress, read_blocking,
+    IndexError, Job, JobContext, JobProgress,
+    chunk_survey::{ChunkSurvey, CopyStatus},
+    read_blocking,
     redundancy::CensusTriggerCounters,
     stats::CensusStats as CensusCounts,
-    survey::{ChunkSurvey, CopyStatus},
 };
 use bulkhead_cell_chunks::{ChunkId, Topology};
-use bulkhead_cell_index::liveness::BlobLiveness;
+use bulkhead_cell_index::blob_liveness::BlobLiveness;
 use bulkhead_cell_limits::{
     CENSUS_PAGE_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_QUEUED_REPAIRS_MAX, CENSUS_TIMEOUT,
     URGENT_REPAIRS_QUEUED_MAX,
@@ -44,14 +45,14 @@ pub struct Census {
     interval: Duration,
     /// When the next census starts, unless nodes or disks change first.
     due_at: Instant,
-    census_run: Option<CensusRun>,
+    running_census: Option<RunningCensus>,
     /// The census pauses while the repair queue has at least this many entries.
     queued_repairs_max: usize,
 }
 
 /// The state of a running census.
 #[derive(Clone)]
-struct CensusRun {
+struct RunningCensus {
     /// The topology when the census began.
     topology: Option<Arc<Topology>>,
     trigger_counters: CensusTriggerCounters,
@@ -59,7 +60,7 @@ struct CensusRun {
     lookahead: Option<Lookahead>,
 }
 
-/// The chunks after [`CensusRun::last_processed`] that were examined while the repair queue was full.
+/// The chunks after [`RunningCensus::last_processed`] that were examined while the repair queue was full.
 #[derive(Clone, Copy)]
 struct Lookahead {
     /// The last chunk examined, or `None` once all chunks have been examined.
@@ -76,41 +77,42 @@ impl Job for Census {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let disk_changes = CensusTriggerCounters::from_store(&self.cx.chunks).disk_changes;
         // Restart the census if the disks have changed, because a lost disk also held chunks that were already checked.
-        self.census_run.take_if(|census_run| census_run.trigger_counters.disk_changes != disk_changes);
+        self.running_census.take_if(|running_census| running_census.trigger_counters.disk_changes != disk_changes);
 
-        let Some(mut census_run) = self.census_run.clone() else { return Ok(self.start_if_due()) };
+        let Some(mut running_census) = self.running_census.clone() else { return Ok(self.start_if_due()) };
         let queued_count = self.cx.chunks.repair_queue().queued_local_count();
         if queued_count >= self.queued_repairs_max {
             self.cx.stats.redundancy.lock().counters_when_fully_queued = None;
             if queued_count >= URGENT_REPAIRS_QUEUED_MAX
-                || census_run.lookahead.is_some_and(|lookahead| lookahead.last_examined.is_none())
+                || running_census.lookahead.is_some_and(|lookahead| lookahead.last_examined.is_none())
             {
                 return Ok(CENSUS_POLL_INTERVAL);
             }
 
-            census_run.lookahead = Some(self.look_ahead(&census_run).await?);
-            self.save_progress(census_run);
+            running_census.lookahead = Some(self.look_ahead(&running_census).await?);
+            self.save_progress(running_census);
             return Ok(Duration::ZERO);
         }
 
-        let comparison = self.process_page(census_run.last_processed).await?;
+        let comparison = self.process_page(running_census.last_processed).await?;
         if let Some(to) = comparison.last_covered {
-            let lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none_or(|end| end > to));
+            let lookahead =
+                running_census.lookahead.filter(|lookahead| lookahead.last_examined.is_none_or(|end| end > to));
             let lookahead = lookahead.map(|lookahead| Lookahead {
                 unqueued_bytes: lookahead.unqueued_bytes.saturating_sub(comparison.missing_bytes),
                 ..lookahead
             });
-            self.save_progress(CensusRun { last_processed: Some(to), lookahead, ..census_run });
-            let is_periodic_census = self.cx.stats.missing_copies(&self.cx.chunks).is_some();
+            self.save_progress(RunningCensus { last_processed: Some(to), lookahead, ..running_census });
+            let is_periodic_census = self.cx.stats.total_missing_count(&self.cx.chunks).is_some();
             return Ok(if is_periodic_census { CENSUS_PAUSE } else { Duration::ZERO });
         }
 
-        self.census_run = None;
-        self.cx.stats.record_census_end(self.cx.env.clock.wall_time(), census_run.topology);
-        let mut redundancy = self.cx.stats.redundancy.lock();
-        redundancy.counters_when_fully_queued = Some(census_run.trigger_counters);
-        redundancy.unqueued_missing_bytes = None;
-        redundancy.unplaceable_shards = redundancy.unplaceable_shards_so_far;
+        self.running_census = None;
+        self.cx.stats.record_census_end(self.cx.env.clock.wall_time(), running_census.topology);
+        let mut redundancy_state = self.cx.stats.redundancy.lock();
+        redundancy_state.counters_when_fully_queued = Some(running_census.trigger_counters);
+        redundancy_state.unqueued_missing_bytes = None;
+        redundancy_state.unplaceable_shards = redundancy_state.unplaceable_shards_so_far;
 
         let interval = self.enqueuer.finish_census(self.interval);
         self.due_at = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
@@ -120,8 +122,11 @@ impl Job for Census {
     fn progress(&self) -> JobProgress {
         let CensusCounts { chunks_checked: chunks, chunks_freed: freed, chunks_missing: missing, .. } =
             self.cx.stats.snapshot().census;
-        let activity =
-            if self.census_run.is_some() { "comparing chunks with the index" } else { "waiting for the next census" };
+        let activity = if self.running_census.is_some() {
+            "comparing chunks with the index"
+        } else {
+            "waiting for the next census"
+        };
         JobProgress {
             activity: activity.to_owned(),
             counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)],
@@ -136,7 +141,7 @@ impl Census {
             enqueuer,
             interval,
             due_at: cx.env.clock.now(),
-            census_run: None,
+            running_census: None,
             queued_repairs_max: CENSUS_QUEUED_REPAIRS_MAX,
             cx,
         }
@@ -148,18 +153,18 @@ impl Census {
         Self { queued_repairs_max, ..self }
     }
 
-    fn save_progress(&mut self, census_run: CensusRun) {
-        let complete_lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none());
+    fn save_progress(&mut self, running_census: RunningCensus) {
+        let complete_lookahead = running_census.lookahead.filter(|lookahead| lookahead.last_examined.is_none());
         self.cx.stats.redundancy.lock().unqueued_missing_bytes =
-            complete_lookahead.map(|lookahead| (census_run.trigger_counters, lookahead.unqueued_bytes));
-        self.census_run = Some(census_run);
+            complete_lookahead.map(|lookahead| (running_census.trigger_counters, lookahead.unqueued_bytes));
+        self.running_census = Some(running_census);
     }
 
     /// Examines one more page ahead of the census, and queues only its chunks that have no redundancy left.
-    async fn look_ahead(&self, census_run: &CensusRun) -> Result<Lookahead, IndexError> {
-        let (after, counted_bytes) = census_run
-            .lookahead
-            .map_or((census_run.last_processed, 0), |lookahead| (lookahead.last_examined, lookahead.unqueued_bytes));
+    async fn look_ahead(&self, running_census: &RunningCensus) -> Result<Lookahead, IndexError> {
+        let (after, counted_bytes) = running_census.lookahead.map_or((running_census.last_processed, 0), |lookahead| {
+            (lookahead.last_examined, lookahead.unqueued_bytes)
+        });
         let (comparison, _) = self.compare(after).await?;
         let unqueued_count = self.enqueuer.enqueue_urgent(&comparison.missing).await;
         let bytes = comparison.missing_bytes * unqueued_count / comparison.missing.len().max(1) as u64;
@@ -176,14 +181,14 @@ impl Census {
         let has_disk_for_shards_now = unplaceable_shards
             .is_some_and(|unplaceable_shards| chunks.local_store().has_disk_for(unplaceable_shards.example));
         let is_due =
-            env.clock.now() >= self.due_at || has_disk_for_shards_now || stats.missing_copies(chunks).is_none();
+            env.clock.now() >= self.due_at || has_disk_for_shards_now || stats.total_missing_count(chunks).is_none();
         if !is_due || topology.is_none() || !index.replica().status().is_ready {
             return CENSUS_POLL_INTERVAL;
         }
 
         stats.redundancy.lock().unplaceable_shards_so_far = None;
         stats.record_census_start(env.clock.wall_time());
-        self.save_progress(CensusRun {
+        self.save_progress(RunningCensus {
             topology,
             trigger_counters: CensusTriggerCounters::from_store(chunks),
             last_processed: None,
@@ -209,7 +214,7 @@ impl Census {
         let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
         let grace_period = self.cx.grace_period;
         let store = self.cx.chunks.clone();
-        let is_placed_here = move |chunk| store.is_placed_here(chunk);
+        let is_placed_here = move |chunk| store.belongs_on_this_node(chunk);
         let mut comparison = read_blocking(&self.cx.env.tasks, move || {
             compare_page(&BlobLiveness::new(view, grace_period)?, after, &local_page, is_placed_here)
         })
@@ -217,13 +222,13 @@ impl Census {
 
         colocated_shards
             .retain(|id| comparison.last_covered.is_none_or(|to| *id <= to) && !comparison.to_free.contains(id));
-        comparison.missing.extend(colocated_shards.into_iter().filter(|id| self.cx.chunks.is_placed_here(*id)));
+        comparison.missing.extend(colocated_shards.into_iter().filter(|id| self.cx.chunks.belongs_on_this_node(*id)));
         Ok((comparison, listed_count))
     }
 
     async fn process_page(&mut self, after: Option<ChunkId>) -> Result<PageComparison, IndexError> {
         let (mut comparison, listed_count) = self.compare(after).await?;
-        comparison.to_free.extend(self.redundant_copies(&comparison.misplaced).await);
+        comparison.to_free.extend(self.surplus_copies(&comparison.misplaced).await);
         self.cx.stats.record_freed(self.cx.chunks.local_store().free_chunks(&comparison.to_free));
 
         let mean_bytes = comparison.missing_bytes / comparison.missing.len().max(1) as u64;
@@ -236,19 +241,19 @@ impl Census {
     }
 
     /// Returns those `misplaced` chunks that are already stored on all the nodes on which they are placed.
-    async fn redundant_copies(&self, misplaced: &[ChunkId]) -> Vec<ChunkId> {
-        let is_topology_stable = || self.cx.stats.has_census_for(self.cx.chunks.topology().as_ref());
+    async fn surplus_copies(&self, misplaced: &[ChunkId]) -> Vec<ChunkId> {
+        let is_topology_stable = || self.cx.stats.has_census_for_topology(self.cx.chunks.topology().as_ref());
         if misplaced.is_empty() || !is_topology_stable() {
             return Vec::new();
         }
 
         let survey = ChunkSurvey::query(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
-        let is_redundant = |chunk: &ChunkId| {
+        let is_surplus = |chunk: &ChunkId| {
             survey.copy_status(*chunk, &self.cx.chunks.replica_nodes(*chunk)) == CopyStatus::AllPresent
         };
-        let redundant_copies = misplaced.iter().copied().filter(is_redundant).collect();
+        let surplus_copies = misplaced.iter().copied().filter(is_surplus).collect();
 
         // Check the topology again. If it changed during the query, the chunks may belong on this node again.
-        if is_topology_stable() { redundant_copies } else { Vec::new() }
+        if is_topology_stable() { surplus_copies } else { Vec::new() }
     }
 }

@@ -41,9 +41,9 @@ fn liveness_with_phases(
     referenced_blobs: impl IntoIterator<Item = (u64, (u32, Option<CodingPhase>))>,
 ) -> BlobLiveness<MemoryStore> {
     let mut store = MemoryStore::default();
-    let cell = keys::meta::cell_state();
+    let cell_state_row = keys::meta::cell_state();
     let state = CellState { last_upload_epoch: EPOCH, ..CellState::default() };
-    let mut rows = vec![put(cell.family, cell.key, format::encode(&state))];
+    let mut rows = vec![put(cell_state_row.family, cell_state_row.key, format::encode(&state))];
     for (number, (chunk_count, phase)) in referenced_blobs {
         let row = keys::blobs::row(blob_id(number));
         let bucket = BucketId(1);
@@ -117,8 +117,8 @@ proptest! {
             }
             local_chunks.extend(is_stored_locally.then_some(id));
         }
-        let index = liveness_with_phases(referenced_blobs.iter().map(|(number, position)| (*number, (3, phases[*position]))));
-        let result = run_census(&index, &local_chunks, page_size);
+        let blob_liveness = liveness_with_phases(referenced_blobs.iter().map(|(number, position)| (*number, (3, phases[*position]))));
+        let result = run_census(&blob_liveness, &local_chunks, page_size);
         prop_assert_eq!((result.to_free, result.missing), (free, missing));
     }
 
@@ -129,14 +129,14 @@ proptest! {
         page_size in 1..9usize,
     ) {
         let local_chunks: BTreeSet<_> = local_chunks.into_iter().map(|(number, index)| chunk_id(number, index)).collect();
-        let PageComparison { to_free: free, missing, misplaced, .. } = run_census(&liveness_of_blobs(referenced_blobs.clone()), &local_chunks, page_size);
+        let PageComparison { to_free , missing, misplaced, .. } = run_census(&liveness_of_blobs(referenced_blobs.clone()), &local_chunks, page_size);
         let referenced_chunks: BTreeSet<_> =
             referenced_blobs.iter().flat_map(|(number, chunks)| (0..*chunks).map(|index| chunk_id(*number, index))).collect();
         let is_referenced = |id: &&ChunkId| referenced_blobs.keys().any(|number| u128::from(blob_id(*number)) == id.blob);
         let expected_free: Vec<_> = local_chunks.iter().filter(|id| !is_referenced(id)).copied().collect();
         let expected_missing: Vec<_> =
             referenced_chunks.difference(&local_chunks).filter(|id| id.index != 1).copied().collect();
-        prop_assert_eq!(free, expected_free);
+        prop_assert_eq!(to_free, expected_free);
         prop_assert_eq!(missing, expected_missing);
         let expected_misplaced: Vec<_> =
             local_chunks.iter().filter(|id| is_referenced(id) && id.index == 1).copied().collect();

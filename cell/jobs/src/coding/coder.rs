@@ -10,16 +10,16 @@ use super::{
 use crate::{
     IndexError, Job, JobContext, JobProgress,
     garbage::chunks_of,
-    pace::{Throttle, duration_at_rate},
     repair::{RepairNeed, repair_need, writable_disk_count},
+    throttling::{Throttle, duration_at_rate},
 };
-use bulkhead_cell_chunks::{ChunkId, Topology, erasure::ErasureCodeError, pace::IoClass};
+use bulkhead_cell_chunks::{ChunkId, Topology, erasure::ErasureCodeError, io_pacer::IoClass};
 use bulkhead_cell_index::{
+    blob_liveness::BlobLiveness,
     coding::{CodingCommand, CodingQueue},
-    liveness::BlobLiveness,
     record::{BlobId, Segment},
 };
-use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, CODING_MEMORY_BYTES_MAX, RETRY_PAUSE, SCAN_INTERVAL};
+use bulkhead_cell_limits::coding::{CHUNK_CODING_TIMEOUT, CODING_MEMORY_BYTES_MAX, CODING_SCAN_INTERVAL, RETRY_PAUSE};
 use bulkhead_model::{
     NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::ERASURE_CODING_PACE,
 };
@@ -47,7 +47,7 @@ pub struct ErasureCodingJob {
     cx: JobContext,
     node: NodeId,
     scheme: ErasureScheme,
-    budget: RawSpaceBudget,
+    space_budget: RawSpaceBudget,
     /// The throughput that the cell's blueprint declares, in bytes per second.
     cell_bytes_per_second: u64,
     waiting_queue_scan: QueueScan,
@@ -69,7 +69,7 @@ impl Job for ErasureCodingJob {
             Ok(topology) => topology,
             Err(reason) => {
                 self.activity = reason;
-                return Ok(SCAN_INTERVAL);
+                return Ok(CODING_SCAN_INTERVAL);
             }
         };
 
@@ -88,7 +88,9 @@ impl Job for ErasureCodingJob {
             return Ok(Duration::ZERO);
         }
 
-        outcome.map(|()| if self.waiting_queue_scan.next_position.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
+        outcome.map(
+            |()| if self.waiting_queue_scan.next_position.is_some() { Duration::ZERO } else { CODING_SCAN_INTERVAL },
+        )
     }
 
     fn progress(&self) -> JobProgress {
@@ -98,14 +100,14 @@ impl Job for ErasureCodingJob {
 }
 
 impl ErasureCodingJob {
-    pub fn new(cx: JobContext, node: NodeId, budget: RawSpaceBudget, cell_bytes_per_second: u64) -> Self {
+    pub fn new(cx: JobContext, node: NodeId, space_budget: RawSpaceBudget, cell_bytes_per_second: u64) -> Self {
         let throttle = Mutex::new(Throttle::new(cx.env.clock.now()));
         let failures = CodingFailures::default();
         Self {
             cx,
             node,
-            scheme: budget.scheme(),
-            budget,
+            scheme: space_budget.scheme(),
+            space_budget,
             cell_bytes_per_second,
             waiting_queue_scan: QueueScan::new(CodingQueue::Waiting),
             failures,
@@ -119,10 +121,11 @@ impl ErasureCodingJob {
         let due = self.failures.due_for_retry(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
         let mut usage = self.cx.index.local_view().raw_usage()?;
-        // The space budget admits a blob of any length while `usage.copies_and_shards` is 0. Only one node may safely
-        // rely on that, so all nodes except the leader assume at least one byte.
+        // The space budget always admits one blob, of any length, while no blob has both copies and shards. If several
+        // nodes relied on that at once, they could exceed the budget, so all nodes except the leader assume that at
+        // least one byte is in that phase.
         usage.copies_and_shards += u64::from(!self.cx.index.replica().is_leader());
-        Ok(plan::select_batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
+        Ok(plan::select_batch(&entries, Timestamp(0), &self.space_budget, usage, |_| true).blobs)
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
@@ -130,7 +133,7 @@ impl ErasureCodingJob {
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
 
-        let can_all_nodes_code = plan::has_space_for_all_nodes_to_code(&self.budget, usage, nodes.len());
+        let can_all_nodes_code = plan::has_space_for_all_nodes_to_code(&self.space_budget, usage, nodes.len());
         let reasons_to_wait = [
             (usage.awaiting_coding == 0, "no blobs are waiting"),
             (self.failures.should_pause_new_blobs(), "waiting for a node or disk that cannot store shards"),
@@ -149,7 +152,7 @@ impl ErasureCodingJob {
         let entries = self.waiting_queue_scan.read_next_page(&self.cx).await?;
         // The time of an idle index advances only with the periodic tick command, so use the wall clock if it is later.
         let now = self.cx.index.local_view().last_command_time()?.max(self.cx.env.clock.wall_time());
-        let batch = plan::select_batch(&entries, now, &self.budget, usage, |blob| {
+        let batch = plan::select_batch(&entries, now, &self.space_budget, usage, |blob| {
             self.failures.get(blob).is_none()
                 && (!can_all_nodes_code || plan::assignee(blob, &nodes) == Some(self.node))
         });
@@ -184,7 +187,7 @@ impl ErasureCodingJob {
 
         if !coded_blobs.is_empty() {
             // Clear the scan position during the commit, so that a failed commit makes the scan restart with these
-            // blobs. Otherwise shards that the index does not count would accumulate.
+            // blobs. Otherwise their shards would stay on the disks without being counted in the index.
             let next = self.waiting_queue_scan.next_position.take();
             commit(&self.cx, CodingCommand::MarkCoded(coded_blobs)).await?;
             self.waiting_queue_scan.next_position = next;
@@ -193,7 +196,11 @@ impl ErasureCodingJob {
 
             // Wait until this node's copy of the index includes the commit, because the next batch is planned from that
             // copy.
-            self.cx.index.linearizable_view(self.cx.env.clock.now() + CHUNK_TIMEOUT).await.map_err(IndexError::from)?;
+            self.cx
+                .index
+                .linearizable_view(self.cx.env.clock.now() + CHUNK_CODING_TIMEOUT)
+                .await
+                .map_err(IndexError::from)?;
         }
 
         outcome
@@ -209,7 +216,8 @@ impl ErasureCodingJob {
         }
     }
 
-    /// Codes every chunk of the blobs. Returns the blobs for which that did not succeed.
+    /// Stores the shards of every chunk of the blobs. Returns the blobs for which that did not succeed, each with the
+    /// reason.
     async fn store_shards(&self, blobs: &[Segment]) -> BTreeMap<BlobId, StopReason> {
         let mut chunks = Vec::new();
         for segment in blobs {
@@ -239,12 +247,13 @@ impl ErasureCodingJob {
         stop_reasons.into_inner()
     }
 
-    /// The highest rate of this node in bytes per second, or `None` if only the disks limit it.
+    /// Returns this node's maximum coding rate in bytes per second, or `None` if only the disks limit it. `pace` is the
+    /// value of the setting `cell.coding`.
     fn rate_limit(&self, pace: &str) -> Result<Option<u64>, IndexError> {
         let JobContext { index, chunks, tenant_load, .. } = &self.cx;
         let node_count = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
         let can_all_nodes_code =
-            plan::has_space_for_all_nodes_to_code(&self.budget, index.local_view().raw_usage()?, node_count);
+            plan::has_space_for_all_nodes_to_code(&self.space_budget, index.local_view().raw_usage()?, node_count);
         let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
         let is_at_min_rate = pace == "gentle" || tenant_load.is_node_saturated();
         Ok(plan::rate_limit(is_at_min_rate, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
@@ -269,8 +278,9 @@ impl ErasureCodingJob {
             sleep_until(start_at).await;
         }
 
-        let result =
-            chunks.erasure_code(chunk_spec, self.scheme, IoClass::Background, env.clock.now() + CHUNK_TIMEOUT).await;
+        let result = chunks
+            .erasure_code(chunk_spec, self.scheme, IoClass::Background, env.clock.now() + CHUNK_CODING_TIMEOUT)
+            .await;
         result.map_err(|error| StopReason::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
         Ok(())
     }

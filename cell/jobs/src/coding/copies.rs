@@ -5,21 +5,21 @@
 //! [census](crate::census), which compares the node's chunks with the index.
 
 use super::{QueueScan, commit, next_page_start, read_page, topology_if_ready};
-use crate::{IndexError, Job, JobContext, JobProgress, garbage::chunks_of, survey::ChunkSurvey};
+use crate::{IndexError, Job, JobContext, JobProgress, chunk_survey::ChunkSurvey, garbage::chunks_of};
 use bulkhead_cell_chunks::{ChunkId, Topology, repair_queue::MissingCopy};
 use bulkhead_cell_index::{
+    blob_liveness::{BlobLiveness, GcVerdict, chunk_count},
     coding::{CodingCommand, CodingQueue, CodingQueuePosition},
-    liveness::{BlobLiveness, GcVerdict, chunk_count},
     record::Segment,
 };
 use bulkhead_cell_limits::{
     GARBAGE_ROW_RETENTION,
-    coding::{PAGE_ENTRIES, SCAN_INTERVAL, SURVEY_CHUNKS_MAX},
+    coding::{CODING_QUEUE_PAGE_ENTRIES, CODING_SCAN_INTERVAL, SURVEY_CHUNKS_MAX},
 };
 use bulkhead_model::erasure::ErasureScheme;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-pub struct CopyReclaimer {
+pub struct FullCopyReclaimer {
     cx: JobContext,
     scheme: ErasureScheme,
     coded_queue_scan: QueueScan,
@@ -27,11 +27,12 @@ pub struct CopyReclaimer {
     /// The position in the `CopiesToFree` queue up to which this node has freed its copies.
     freed_up_to: CodingQueuePosition,
     freed_chunks: u64,
-    /// The number of blobs in the latest pass that keep their copies because a shard was not found.
+    /// The number of blobs that keep their copies because a shard was not found, in the latest pass over the
+    /// `CopiesAndShards` queue.
     blobs_missing_shards: u64,
 }
 
-impl Job for CopyReclaimer {
+impl Job for FullCopyReclaimer {
     const NAME: &'static str = "coded copies";
     type Error = IndexError;
 
@@ -47,7 +48,7 @@ impl Job for CopyReclaimer {
             self.blobs_missing_shards = 0;
         }
 
-        Ok(if has_more { Duration::ZERO } else { SCAN_INTERVAL })
+        Ok(if has_more { Duration::ZERO } else { CODING_SCAN_INTERVAL })
     }
 
     fn progress(&self) -> JobProgress {
@@ -55,7 +56,7 @@ impl Job for CopyReclaimer {
     }
 }
 
-impl CopyReclaimer {
+impl FullCopyReclaimer {
     pub fn new(cx: JobContext, scheme: ErasureScheme) -> Self {
         let [coded_queue_scan, copies_to_free_scan] =
             [CodingQueue::CopiesAndShards, CodingQueue::CopiesToFree].map(QueueScan::new);
@@ -72,7 +73,8 @@ impl CopyReclaimer {
 
     /// Frees this node's copies of one page of blobs. Returns whether more follow.
     async fn free_local_copies(&mut self) -> Result<bool, IndexError> {
-        // Read the time before the page. Later commands can add entries at this time, but not before it.
+        // Read the index's time before the page. Later commands can add queue entries with this time, but not with an
+        // earlier one.
         let now = self.cx.index.local_view().last_command_time()?;
         let entries = read_page(&self.cx, CodingQueue::CopiesToFree, self.freed_up_to).await?;
         let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
@@ -169,7 +171,7 @@ impl CopyReclaimer {
             entries.into_iter().map(|(marked_at, segment)| (marked_at, segment.blob)).collect();
         expired_entries.retain(|(marked_at, _)| marked_at.plus(GARBAGE_ROW_RETENTION) <= now);
 
-        let has_more = expired_entries.len() == PAGE_ENTRIES;
+        let has_more = expired_entries.len() == CODING_QUEUE_PAGE_ENTRIES;
         if !expired_entries.is_empty() {
             commit(&self.cx, CodingCommand::Dequeue(expired_entries)).await?;
         }

@@ -1,5 +1,5 @@
-//! The blobs that this node has failed to erasure-code. They are retried separately from the queue, so that they do not
-//! delay other blobs.
+//! The blobs that this node has failed to erasure-code. They are retried separately from the index's queue of blobs
+//! that wait for coding, so that they do not delay other blobs.
 
 use bulkhead_cell_index::record::{BlobId, Segment};
 use bulkhead_cell_limits::coding::{REMEMBERED_FAILURES_MAX, SHARD_WRITE_FAILED_BLOBS_MAX};
@@ -45,7 +45,8 @@ impl CodingFailures {
         self.0.values().filter(|failure| failure.is_shard_write_failure).count() >= SHARD_WRITE_FAILED_BLOBS_MAX
     }
 
-    /// Adds an estimate of the shards that the failed blobs have left behind, which the index does not count.
+    /// Returns `usage` plus an estimate of the shards that the failed blobs have left behind, which the index does not
+    /// count.
     pub fn with_leftover_shards(&self, mut usage: RawSpaceUsage, scheme: ErasureScheme) -> RawSpaceUsage {
         for CodingFailure { segment, chunk_index, is_shard_write_failure, .. } in self.0.values() {
             let len = segment.len.min(u64::from(chunk_index + 1) * u64::from(segment.chunk_bytes));

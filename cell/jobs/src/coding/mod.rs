@@ -1,5 +1,5 @@
-//! Erasure coding in the background: [`ErasureCodingJob`] stores the shards of blobs, and [`CopyReclaimer`] later frees
-//! their copies.
+//! Erasure coding in the background: [`ErasureCodingJob`] stores the shards of blobs, and [`FullCopyReclaimer`] later
+//! frees their full copies.
 //!
 //! Both work from the [queues of the index](bulkhead_cell_index::coding) and keep nothing on disk. After a crash they
 //! repeat the step that the index has not recorded.
@@ -11,7 +11,7 @@ mod layouts;
 mod plan;
 
 pub use coder::{CodingError, ErasureCodingJob};
-pub use copies::CopyReclaimer;
+pub use copies::FullCopyReclaimer;
 pub use layouts::IndexLayoutLookup;
 
 use super::{IndexError, JobContext, JobRunner, execute, read_blocking};
@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
     format::V14,
     record::Segment,
 };
-use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::PAGE_ENTRIES};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::CODING_QUEUE_PAGE_ENTRIES};
 use bulkhead_model::{
     NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::ERASURE_CODING_PACE,
 };
@@ -45,10 +45,11 @@ pub fn start(
     cx.stats.coding_scheme.get_or_init(|| scheme);
     cx.chunks.set_layout_source(Arc::new(IndexLayoutLookup(cx.index.clone())));
     runner.start(ErasureCodingJob::new(cx.clone(), node, budget, cell_bytes_per_second));
-    runner.start(CopyReclaimer::new(cx.clone(), scheme));
+    runner.start(FullCopyReclaimer::new(cx.clone(), scheme));
 }
 
-/// Returns the cell's topology if blobs may advance to their next phase, or else the reason why they may not.
+/// Returns the cell's topology if blobs may now be erasure-coded or have their full copies freed, or else the reason
+/// why they may not.
 fn topology_if_ready(cx: &JobContext, scheme: ErasureScheme) -> Result<Arc<Topology>, &'static str> {
     if cx.settings.selected_option(&ERASURE_CODING_PACE, None, None) == "paused" {
         return Err("paused by the setting cell.coding");
@@ -73,7 +74,7 @@ async fn read_page(
     from: CodingQueuePosition,
 ) -> Result<Vec<QueueEntry>, IndexError> {
     let view = cx.index.local_view();
-    Ok(read_blocking(&cx.env.tasks, move || queue.list_page(view.reader(), from, PAGE_ENTRIES)).await?)
+    Ok(read_blocking(&cx.env.tasks, move || queue.list_page(view.reader(), from, CODING_QUEUE_PAGE_ENTRIES)).await?)
 }
 
 /// Reads a queue in repeated passes.
@@ -104,7 +105,7 @@ impl QueueScan {
 
 /// Where the next page begins, or `None` if this one is the last.
 fn next_page_start(entries: &[QueueEntry]) -> Option<CodingQueuePosition> {
-    let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
+    let (time, last) = entries.get(CODING_QUEUE_PAGE_ENTRIES - 1)?;
     Some((*time, u128::from(last.blob).saturating_add(1).into()))
 }
 

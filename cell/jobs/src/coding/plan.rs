@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     PART_BYTES_MAX,
-    coding::{BATCH_BLOBS, BATCH_BYTES, THROTTLED_BYTES_PER_SECOND},
+    coding::{CODING_BATCH_BLOBS_MAX, CODING_BATCH_BYTES_MAX, THROTTLED_BYTES_PER_SECOND},
 };
 use bulkhead_model::{
     NodeId, Timestamp,
@@ -15,7 +15,7 @@ use bulkhead_model::{
 };
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct CodingBatch {
     pub blobs: Vec<Segment>,
     /// Where the scan of the queue continues, or `None` if the scan is complete.
     pub next: Option<CodingQueuePosition>,
@@ -23,15 +23,16 @@ pub struct Batch {
     pub is_out_of_space: bool,
 }
 
-/// Selects the blobs that are due from a page of the queue. All blobs are due while raw space is short.
+/// Selects the blobs that are due from a page of the queue of blobs that wait for coding. All blobs are due while raw
+/// disk space is short.
 pub fn select_batch(
     entries: &[QueueEntry],
     now: Timestamp,
     budget: &RawSpaceBudget,
     mut usage: RawSpaceUsage,
     is_eligible: impl Fn(BlobId) -> bool,
-) -> Batch {
-    let mut batch = Batch::default();
+) -> CodingBatch {
+    let mut batch = CodingBatch::default();
     let mut bytes = 0;
     let is_space_short = budget.is_low_on_space(usage);
     for &(due_at, segment) in entries {
@@ -41,8 +42,8 @@ pub fn select_batch(
         if !is_eligible(segment.blob) {
             continue;
         }
-        if batch.blobs.len() == BATCH_BLOBS || (bytes > 0 && bytes + segment.len > BATCH_BYTES) {
-            return Batch { next: Some((due_at, segment.blob)), ..batch };
+        if batch.blobs.len() == CODING_BATCH_BLOBS_MAX || (bytes > 0 && bytes + segment.len > CODING_BATCH_BYTES_MAX) {
+            return CodingBatch { next: Some((due_at, segment.blob)), ..batch };
         }
 
         if budget.has_room_to_erasure_code(usage, segment.len) {
@@ -55,14 +56,14 @@ pub fn select_batch(
         }
     }
 
-    Batch { next: next_page_start(entries).filter(|_| !batch.is_out_of_space), ..batch }
+    CodingBatch { next: next_page_start(entries).filter(|_| !batch.is_out_of_space), ..batch }
 }
 
 /// Returns whether there is enough space for all nodes to code blobs concurrently. This needs a margin, because the
-/// index does not count a batch until it is complete.
+/// index does not count the shards of a batch until the batch is complete.
 pub fn has_space_for_all_nodes_to_code(budget: &RawSpaceBudget, usage: RawSpaceUsage, node_count: usize) -> bool {
-    // The space budget admits a blob of any length while `copies_and_shards` is 0. Only one node may safely rely on
-    // that, so assume at least one byte.
+    // The space budget always admits one blob, of any length, while no blob has both copies and shards. If several
+    // nodes relied on that at once, they could exceed the budget, so assume that at least one byte is in that phase.
     let usage = RawSpaceUsage { copies_and_shards: usage.copies_and_shards.max(1), ..usage };
     budget.has_room_to_erasure_code(usage, usage.awaiting_coding.min(node_count as u64 * PART_BYTES_MAX))
 }
@@ -76,8 +77,8 @@ pub fn assignee(blob: BlobId, nodes: &[NodeId]) -> Option<NodeId> {
 /// Returns a node's maximum coding rate in bytes per second. `throughput_share` is the node's share of the cell's
 /// declared throughput, in the same unit.
 ///
-/// Coding needs CPU time and network bandwidth, which disk pacing does not account for. While tenants use the node,
-/// coding therefore runs only fast enough to keep up with their writes.
+/// Coding needs CPU time and network bandwidth, which the disks' own rate limits do not account for. While tenants use
+/// the node, coding therefore runs only fast enough to keep up with their writes.
 pub fn rate_limit(
     is_at_min_rate: bool,
     has_tenant_traffic: bool,
@@ -91,7 +92,7 @@ pub fn rate_limit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_limits::coding::PAGE_ENTRIES;
+    use bulkhead_cell_limits::coding::CODING_QUEUE_PAGE_ENTRIES;
     use bulkhead_model::erasure::ErasureScheme;
 
     /// Blobs of 100 bytes that are due one millisecond apart.
@@ -113,7 +114,8 @@ mod tests {
         let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 10_000).with_blob_bytes_max(100);
         for (shards_only, expected) in [(0, (2, false, true)), (8_900, (5, false, true)), (9_500, (1, true, false))] {
             let usage = RawSpaceUsage { awaiting_coding: 500, shards_only, ..RawSpaceUsage::default() };
-            let Batch { blobs, is_out_of_space, .. } = select_batch(&queue(5), Timestamp(2), &budget, usage, |_| true);
+            let CodingBatch { blobs, is_out_of_space, .. } =
+                select_batch(&queue(5), Timestamp(2), &budget, usage, |_| true);
             assert_eq!(
                 (blobs.len(), is_out_of_space, has_space_for_all_nodes_to_code(&budget, usage, 3)),
                 expected,
@@ -124,7 +126,7 @@ mod tests {
 
     #[test]
     fn one_pass_of_each_node_covers_a_long_queue_exactly_once() {
-        let entries = queue(PAGE_ENTRIES * 3);
+        let entries = queue(CODING_QUEUE_PAGE_ENTRIES * 3);
         let nodes = Vec::from_iter((1..=18).map(NodeId));
         let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 1 << 40);
         let mut coded_blobs = Vec::new();
@@ -133,7 +135,7 @@ mod tests {
                 let mut next = Some((Timestamp(0), BlobId::from(0)));
                 while let Some(from) = next {
                     let rest = entries.iter().copied().filter(|(due_at, segment)| (*due_at, segment.blob) >= from);
-                    let page: Vec<_> = rest.take(PAGE_ENTRIES).collect();
+                    let page: Vec<_> = rest.take(CODING_QUEUE_PAGE_ENTRIES).collect();
                     let is_assigned = |blob| assignee(blob, nodes) == Some(node);
                     let selected_batch =
                         select_batch(&page, Timestamp(u64::MAX), &budget, RawSpaceUsage::default(), is_assigned);

@@ -12,8 +12,8 @@ mod tests;
 use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
+    blob_liveness::{BlobLiveness, GarbagePosition, chunk_count},
     command::Command,
-    liveness::{BlobLiveness, GarbagePosition, chunk_count},
     record::{BlobId, OpenUploadEpoch, Segment, UploadEpoch},
 };
 use bulkhead_cell_limits::{
@@ -28,9 +28,9 @@ use std::{collections::BTreeSet, time::Duration};
 /// A page of garbage rows that are past their grace period.
 #[derive(Debug, PartialEq, Eq)]
 pub struct GarbagePage {
-    /// Rows whose epoch is closed, in the order of their release.
+    /// Rows whose blob's upload epoch is closed, in the order in which the blobs were released.
     pub freeable_rows: Vec<(Timestamp, Segment)>,
-    /// The first row whose epoch is still open, so that it cannot be freed yet.
+    /// The first row whose blob's upload epoch is still open, so that the blob cannot be freed yet.
     pub first_in_open_epoch: Option<GarbagePosition>,
     /// Where the next page starts; `None` if there are no more rows, or the remaining rows are within their grace
     /// period.
@@ -79,8 +79,8 @@ pub fn chunks_of(segment: &Segment) -> impl Iterator<Item = ChunkId> {
     (0..count).map(move |index| ChunkId { blob, index })
 }
 
-/// Returns the epochs that only the leader can close: those of nodes that have left the cell, have been down for a long
-/// time, or do not rotate their epochs.
+/// Returns the upload epochs that only the leader can close: those of nodes that have left the cell, have been down for
+/// a long time, or do not rotate their epochs.
 pub fn abandoned_epochs(
     open_epochs: &[(UploadEpoch, OpenUploadEpoch)],
     members: &BTreeSet<NodeId>,
@@ -100,8 +100,8 @@ pub fn abandoned_epochs(
 /// Frees chunks and deletes garbage rows.
 pub struct GarbageCollector {
     cx: JobContext,
-    /// Where this node's next pass of freeing chunks starts, and where the leader's next pass of deleting rows starts.
-    /// Earlier rows have been processed.
+    /// `free_cursor` is where this node's next pass of freeing chunks starts, and `delete_cursor` is where the leader's
+    /// next pass of deleting rows starts. Earlier rows have been processed.
     free_cursor: GarbagePosition,
     delete_cursor: GarbagePosition,
     freed_chunks: u64,

@@ -35,7 +35,7 @@ struct TestCell {
     store: MemoryStore,
     time_ms: u64,
     bucket: BucketId,
-    /// All epochs that each of two nodes has opened, the newest last.
+    /// All upload epochs that each of two simulated writer nodes has opened, the newest last.
     epochs: [Vec<UploadEpoch>; 2],
     stored_chunks: BTreeSet<ChunkId>,
     uploads: Vec<UploadInProgress>,
@@ -107,11 +107,11 @@ impl TestCell {
         );
     }
 
-    fn start_upload(&mut self, node: usize, chunk_total: u64) {
+    fn start_upload(&mut self, node: usize, total_chunks: u64) {
         let epoch = *self.epochs[node].last().expect("the node has opened an epoch");
         self.last_blob_number += 1;
         let blob = BlobId { epoch, number: self.last_blob_number };
-        self.uploads.push(UploadInProgress { blob, len: chunk_total * u64::from(CHUNK_BYTES), written_chunks: 0 });
+        self.uploads.push(UploadInProgress { blob, len: total_chunks * u64::from(CHUNK_BYTES), written_chunks: 0 });
     }
 
     fn write_chunk(&mut self, upload_index: usize) {
@@ -127,19 +127,20 @@ impl TestCell {
 
     /// Puts an object with an upload's blob, if the blob is completely written. The upload keeps its blob, and may
     /// retry later.
-    fn commit_object(&mut self, upload_index: usize, key: usize) {
+    fn commit_object(&mut self, upload_index: usize, key_index: usize) {
         let Some(upload) = self.uploads.get(upload_index % self.uploads.len().max(1)).copied() else { return };
         if upload.written_chunks < chunk_count(upload.len, CHUNK_BYTES) {
             return;
         }
         let segment = Segment { blob: upload.blob, len: upload.len, chunk_bytes: CHUNK_BYTES };
-        let put = build_put(self.bucket, KEYS[key], 0, upload.len, Layout::Segments(vec![segment]), None);
-        // The command may be rejected.
+        let put = build_put(self.bucket, KEYS[key_index], 0, upload.len, Layout::Segments(vec![segment]), None);
+        // Ignore the outcome, because the command may legitimately be rejected, for example if the blob's upload epoch
+        // has been closed.
         let _ = self.run(Command::PutObject(put));
     }
 
-    fn delete(&mut self, key: usize) {
-        self.run_ok(delete_objects(self.bucket, &[KEYS[key]]));
+    fn delete(&mut self, key_index: usize) {
+        self.run_ok(delete_objects(self.bucket, &[KEYS[key_index]]));
     }
 
     fn view(&self) -> MemoryStore {

@@ -1,8 +1,9 @@
 //! Applies the lifecycle rules of all buckets in one pass a day through the index, in the order of buckets and keys.
 //!
 //! One node runs the pass, preferably a Raft follower. It reads its local copy of the index, which may lag behind, and
-//! proposes deletions. The state machine checks each deletion against the bucket's current rules and versions when it
-//! applies [`Command::ExpireByLifecycle`]. The progress is stored in the index, so that another node can take over.
+//! proposes deletions and storage class transitions. The state machine checks each deletion against the bucket's
+//! current rules and versions when it applies [`Command::ExpireByLifecycle`]. The progress is stored in the index, so
+//! that another node can take over.
 
 mod plan;
 
@@ -12,8 +13,8 @@ mod tests;
 use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     bookkeeping::{LifecyclePass, LifecycleReport, LifecycleRuleReport},
-    command::{Command, CommandResponse, ExpirationOutcome, ExpirationTarget},
-    day::DayLengthSource,
+    command::{Command, CommandResponse, ExpirationTarget, LifecycleActionOutcome},
+    day_length::DayLengthSource,
     lifecycle::{DayLength, Lifecycle},
     record::{BucketId, UploadId},
     view::IndexView,
@@ -54,7 +55,7 @@ struct BucketProgress {
     next: PagePosition,
 }
 
-/// Where the next page of a bucket starts. All versions are processed first, then all uploads.
+/// Where the next page of a bucket starts. All versions are processed first, then all incomplete multipart uploads.
 #[derive(Clone)]
 enum PagePosition {
     Versions(Option<VersionPosition>),
@@ -196,8 +197,8 @@ impl LifecycleJob {
         Ok(Some(LifecycleReport { revision: lifecycle.revision, started_at, finished_at, rules }))
     }
 
-    /// Deletes an internal bucket of unsent writes, which is hidden from the tenant, once its last version has expired.
-    /// Otherwise it would keep counting towards the account's number of buckets.
+    /// If this is the hidden bucket that holds an account's unsent writes after a failover, deletes it once its last
+    /// version has expired. Otherwise it would keep counting towards the account's number of buckets.
     async fn remove_if_empty_hidden_bucket(&self, bucket: BucketId) -> Result<(), IndexError> {
         let state = self.cx.index.local_view().bucket_state(bucket)?;
         let empty_hidden_bucket = state
@@ -235,7 +236,7 @@ impl LifecycleJob {
             let command = Command::ExpireByLifecycle { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
             let outcomes = self.submit(command, &rule_indexes, rule_reports).await?;
             for (outcome, rule_index) in outcomes.into_iter().zip(rule_indexes) {
-                record_outcome(&mut rule_reports[rule_index], outcome);
+                record_expiration_outcome(&mut rule_reports[rule_index], outcome);
             }
         }
 
@@ -250,7 +251,7 @@ impl LifecycleJob {
             };
             let outcomes = self.submit(command, &rule_indexes, rule_reports).await?;
             let transitioned_count =
-                outcomes.iter().filter(|outcome| matches!(outcome, ExpirationOutcome::Applied { .. })).count();
+                outcomes.iter().filter(|outcome| matches!(outcome, LifecycleActionOutcome::Applied { .. })).count();
             metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(transitioned_count as u64);
         }
 
@@ -264,9 +265,9 @@ impl LifecycleJob {
         command: Command,
         rule_indexes: &[usize],
         rule_reports: &mut [LifecycleRuleReport],
-    ) -> Result<Vec<ExpirationOutcome>, IndexError> {
+    ) -> Result<Vec<LifecycleActionOutcome>, IndexError> {
         match self.execute(command).await {
-            Ok(CommandResponse::Expired(outcomes)) => Ok(outcomes),
+            Ok(CommandResponse::LifecycleActionsApplied(outcomes)) => Ok(outcomes),
             // The bucket was deleted.
             Ok(_) | Err(IndexError::Rejected(_)) => Ok(Vec::new()),
             Err(IndexError::Submit(error)) => {
@@ -287,7 +288,8 @@ impl LifecycleJob {
         let remaining_count: u64 =
             finished_bucket.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.remaining_count).sum();
         metrics::counter!("bulkhead_lifecycle_left_total").increment(remaining_count);
-        self.execute(Command::ReportLifecycle { pass: pass.progress.clone(), bucket_report: finished_bucket }).await?;
+        self.execute(Command::RecordLifecycleProgress { pass: pass.progress.clone(), bucket_report: finished_bucket })
+            .await?;
         pass.progress_saved_at = self.cx.env.clock.now();
 
         let view = self.cx.index.linearizable_view(pass.progress_saved_at + LIFECYCLE_TIMEOUT).await?;
@@ -340,7 +342,8 @@ fn is_due(
         && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day_length.duration() / 2))
 }
 
-/// Splits a page into commands. Each upload gets its own command, since it may have ten thousand parts.
+/// Splits the due items of a page into batches, one for each command. Each multipart upload gets its own batch, since
+/// it may have ten thousand parts.
 fn split_into_batches(due_items: Vec<(ExpirationTarget, usize)>) -> Vec<Vec<(ExpirationTarget, usize)>> {
     let (uploads, objects): (Vec<_>, Vec<_>) =
         due_items.into_iter().partition(|(item, _)| matches!(item, ExpirationTarget::Upload { .. }));
@@ -348,18 +351,18 @@ fn split_into_batches(due_items: Vec<(ExpirationTarget, usize)>) -> Vec<Vec<(Exp
     Some(objects).filter(|objects| !objects.is_empty()).into_iter().chain(uploads).collect()
 }
 
-fn record_outcome(rule_report: &mut LifecycleRuleReport, outcome: ExpirationOutcome) {
+fn record_expiration_outcome(rule_report: &mut LifecycleRuleReport, outcome: LifecycleActionOutcome) {
     match outcome {
-        ExpirationOutcome::Applied { freed_bytes } => {
+        LifecycleActionOutcome::Applied { freed_bytes } => {
             rule_report.expired_count += 1;
             rule_report.freed_bytes += freed_bytes;
             metrics::counter!("bulkhead_lifecycle_expired_total").increment(1);
             metrics::counter!("bulkhead_lifecycle_freed_bytes_total").increment(freed_bytes);
         }
-        ExpirationOutcome::Locked => {
+        LifecycleActionOutcome::Locked => {
             rule_report.locked_count += 1;
             metrics::counter!("bulkhead_lifecycle_locked_total").increment(1);
         }
-        ExpirationOutcome::ChangedConcurrently => {}
+        LifecycleActionOutcome::ChangedConcurrently => {}
     }
 }

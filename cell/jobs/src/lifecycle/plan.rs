@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     transition::{AgeBasis, DueTransition},
     version::VersionId,
 };
-use bulkhead_cell_limits::{EXPIRATIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
+use bulkhead_cell_limits::{LIFECYCLE_ACTIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateReader, StoreError};
 
@@ -23,14 +23,15 @@ pub struct VersionPosition {
     noncurrent_count: u32,
 }
 
-/// A page of versions or uploads.
+/// The items that are due in one page of a bucket's versions or multipart uploads. `P` is the type of a position in
+/// that listing.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LifecyclePage<P> {
     /// Versions, markers and uploads to delete, each with the index of its rule in the configuration.
     pub expirations: Vec<(ExpirationTarget, usize)>,
     pub transitions: Vec<DueTransition>,
-    /// The size of the records that the transitions rewrite.
-    record_bytes: usize,
+    /// The total size of the object records in the index that the transitions rewrite.
+    transition_record_bytes: usize,
     /// For each rule, the number of versions, delete markers or uploads that it selects, whether or not they are due.
     pub examined_per_rule: Vec<u64>,
     /// Where the next page starts. `None` at the end of the bucket.
@@ -59,18 +60,19 @@ impl<P> LifecyclePage<P> {
         Self {
             expirations: Vec::new(),
             transitions: Vec::new(),
-            record_bytes: 0,
+            transition_record_bytes: 0,
             examined_per_rule: vec![0; rule_context.lifecycle.rules.len()],
             next_position: None,
         }
     }
 
     fn is_full(&self) -> bool {
-        self.expirations.len().max(self.transitions.len()) >= EXPIRATIONS_PER_PAGE
-            || self.record_bytes >= TRANSITIONED_BYTES_PER_PAGE
+        self.expirations.len().max(self.transitions.len()) >= LIFECYCLE_ACTIONS_PER_PAGE
+            || self.transition_record_bytes >= TRANSITIONED_BYTES_PER_PAGE
     }
 
-    /// Counts an item whose earliest expiry is `expiry`, and adds it to the page if that time has passed.
+    /// Counts an item as examined, and adds it to the page if it has expired. `expiry` is the item's earliest expiry
+    /// time with the rule that sets it, or `None` if no rule selects the item.
     fn add_expiration(
         &mut self,
         rule_context: &RuleContext<'_>,
@@ -115,7 +117,7 @@ impl<P> LifecyclePage<P> {
         }
 
         if is_due {
-            self.record_bytes += record_bytes;
+            self.transition_record_bytes += record_bytes;
             let is_current = matches!(age, AgeBasis::Current { .. });
             self.transitions.push(DueTransition {
                 key: filter_input.key.to_owned(),
@@ -128,7 +130,7 @@ impl<P> LifecyclePage<P> {
     }
 }
 
-/// Applies the rules to the versions that follow `after`.
+/// Finds the expirations and transitions that are due in the page of versions that follows `after`.
 pub fn plan_versions<R: StateReader>(
     reader: &R,
     bucket: BucketId,
@@ -186,7 +188,7 @@ pub fn plan_versions<R: StateReader>(
     Ok(page)
 }
 
-/// Applies the rules to a current object. Returns its version id.
+/// Adds a current object to the page if it is due to expire or transition. Returns its version id.
 fn evaluate_current(
     page: &mut LifecyclePage<VersionPosition>,
     rule_context: &RuleContext<'_>,
@@ -198,7 +200,8 @@ fn evaluate_current(
     let object: Option<Object> = if rule_context.lifecycle.needs_tags() { Some(format::decode(value)?) } else { None };
     let tags = object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
     let filter_input = FilterInput { key, len: head.len, tags };
-    let expiry = rule_context.lifecycle.expiry(&filter_input, head.modified_at, rule_context.day_length);
+    let expiry =
+        rule_context.lifecycle.current_version_expiry(&filter_input, head.modified_at, rule_context.day_length);
     let version = format::decode_object_version(value, &head)?.id;
     page.add_expiration(rule_context, expiry, || ExpirationTarget::Current { key: key.to_owned(), version });
 
@@ -213,7 +216,7 @@ fn evaluate_current(
     Ok(version)
 }
 
-/// Applies the rules to a version that is not the newest of its key.
+/// Adds a version that is not the newest of its key to the page, if it is due to expire or transition.
 fn evaluate_noncurrent(
     page: &mut LifecyclePage<VersionPosition>,
     rule_context: &RuleContext<'_>,
@@ -257,7 +260,7 @@ fn evaluate_noncurrent(
     Ok(())
 }
 
-/// Applies the rules to the uploads that follow `after`.
+/// Finds the multipart uploads that are due to be aborted in the page that follows `after`.
 pub fn plan_uploads<R: StateReader>(
     reader: &R,
     bucket: BucketId,
@@ -272,7 +275,7 @@ pub fn plan_uploads<R: StateReader>(
     let query = UploadsQuery {
         key_marker: after.map(|(key, _)| key.as_str()),
         upload_id_marker: after.map(|(_, upload)| *upload),
-        max_uploads: EXPIRATIONS_PER_PAGE,
+        max_uploads: LIFECYCLE_ACTIONS_PER_PAGE,
         ..UploadsQuery::default()
     };
 

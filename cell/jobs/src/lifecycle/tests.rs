@@ -190,7 +190,7 @@ fn key_with_many_versions_continues_on_the_next_page() {
     let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
 
-    let version_count = 2 * bulkhead_cell_limits::EXPIRATIONS_PER_PAGE + 10;
+    let version_count = 2 * bulkhead_cell_limits::LIFECYCLE_ACTIONS_PER_PAGE + 10;
     for _ in 0..version_count {
         put(&mut test_index, bucket, "k", "x");
     }
@@ -207,7 +207,8 @@ fn key_with_many_versions_continues_on_the_next_page() {
     );
 }
 
-/// Applies the stored rules `day` days after the next midnight. Returns each changed key with its class.
+/// Applies the bucket's transition rules as they would apply `day` days after the next midnight. Returns each
+/// transitioned key with its new storage class.
 fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> Vec<String> {
     let lifecycle = test_index.view().lifecycle(bucket).expect("in-memory read").expect("it has rules");
     let now = Timestamp(DayLength::default().end_after_days(test_index.time, 0).0 + day * DAY_MS);
@@ -221,7 +222,10 @@ fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> 
         transitioned_keys
             .extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.storage_class.name())));
         let all_applied =
-            CommandResponse::Expired(vec![ExpirationOutcome::Applied { freed_bytes: 0 }; page.transitions.len()]);
+            CommandResponse::LifecycleActionsApplied(vec![
+                LifecycleActionOutcome::Applied { freed_bytes: 0 };
+                page.transitions.len()
+            ]);
         let command = Command::TransitionStorageClass { bucket, revision: lifecycle.revision, items: page.transitions };
         assert_eq!(test_index.run_ok(command), all_applied);
         after = page.next_position;
@@ -261,12 +265,12 @@ fn coldest_due_transition_wins_and_small_objects_are_skipped() {
 }
 
 #[test]
-fn noncurrent_transitions_span_pages_and_spare_the_newest_versions() {
+fn noncurrent_transitions_span_pages_and_skip_the_newest_versions() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
 
-    let version_count = bulkhead_cell_limits::EXPIRATIONS_PER_PAGE + 10;
+    let version_count = bulkhead_cell_limits::LIFECYCLE_ACTIONS_PER_PAGE + 10;
     (0..version_count).for_each(|_| put(&mut test_index, bucket, "k", "x"));
     let transitions = vec![Transition {
         schedule: TransitionSchedule::Noncurrent { days: 1, versions_to_keep: Some(3) },

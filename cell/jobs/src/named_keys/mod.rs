@@ -1,8 +1,8 @@
 //! Rotates named keys (the KMS keys that tenants manage) when their rotation period has passed, and destroys those
 //! whose waiting period for deletion has ended. Runs only on the leader.
 //!
-//! A key is not destroyed while a version under `COMPLIANCE` retention is encrypted with it, because that would
-//! effectively delete the version.
+//! A key is not destroyed while an object version under `COMPLIANCE` retention is encrypted with it, because that would
+//! effectively delete the object version.
 
 mod plan;
 #[cfg(test)]
@@ -12,7 +12,7 @@ use super::{IndexError, Job, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     date::xml_date,
-    day::DayLengthSource,
+    day_length::DayLengthSource,
     encryption::NamedKeyId,
     index::IndexHandle,
     keys::named_keys,
@@ -21,8 +21,8 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::{
-    COMMIT_TIMEOUT, IDENTITY_CHANGE_ATTEMPTS,
-    named_keys::{KEYS_PER_STEP, PASS_PAUSE, PASS_POLL_INTERVAL, STEP_PAUSE, VERSIONS_PER_STEP},
+    ACCOUNT_CONFIG_CHANGE_ATTEMPTS, COMMIT_TIMEOUT,
+    named_keys::{KEYS_PER_STEP, OBJECT_VERSIONS_PER_STEP, PASS_PAUSE, PASS_POLL_INTERVAL, STEP_PAUSE},
 };
 use bulkhead_cell_ops::encryption::{Keyring, RootKeyError};
 use bulkhead_model::{AccountId, Timestamp};
@@ -68,7 +68,7 @@ struct UnfinishedWork {
     /// `example_kept_key` is one of them, with the time until which it is needed.
     keys_kept_for_locks: u64,
     example_kept_key: Option<(AccountId, NamedKeyId, Timestamp)>,
-    /// The number of keys that have reached the maximum number of versions.
+    /// The number of keys that cannot be rotated because they have the maximum number of key versions.
     keys_at_version_limit: u64,
 }
 
@@ -149,7 +149,8 @@ impl NamedKeyMaintenance {
         while !is_complete {
             sleep(STEP_PAUSE).await;
             let view = self.view().await?;
-            let advance = move || search.advance(&view, VERSIONS_PER_STEP).map(|is_complete| (search, is_complete));
+            let advance =
+                move || search.advance(&view, OBJECT_VERSIONS_PER_STEP).map(|is_complete| (search, is_complete));
             (search, is_complete) = read_blocking(&self.env.tasks, advance).await?;
         }
 
@@ -181,12 +182,12 @@ impl NamedKeyMaintenance {
         &self,
         build_command: impl Fn(&IndexView) -> Result<Option<Command>, StoreError>,
     ) -> Result<bool, Error> {
-        for _ in 0..IDENTITY_CHANGE_ATTEMPTS {
+        for _ in 0..ACCOUNT_CONFIG_CHANGE_ATTEMPTS {
             let Some(command) = build_command(&self.view().await?)? else { break };
             match execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT).await {
                 Ok(_) => return Ok(true),
                 Err(IndexError::Rejected(
-                    Rejection::IdentitiesChanged | Rejection::NoSuchAccount | Rejection::AccountMoved { .. },
+                    Rejection::AccountConfigChanged | Rejection::NoSuchAccount | Rejection::AccountMoved { .. },
                 )) => {}
                 Err(error) => return Err(error.into()),
             }

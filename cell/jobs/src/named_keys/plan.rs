@@ -7,9 +7,9 @@
 use bulkhead_cell_index::{
     command::Command,
     encryption::NamedKeyId,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     lifecycle::DayLength,
-    list::version_scan::{self, ScanPosition},
+    list::version_scan::{self, VersionScanPosition},
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     view::IndexView,
 };
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 pub enum DueAction {
     Nothing,
     Rotation,
-    /// The key should be rotated, but already has the maximum number of versions.
+    /// The key should be rotated, but already has the maximum number of key versions.
     VersionLimitReached,
     /// The waiting period for the key's deletion has ended. The key is destroyed unless an object version under
     /// retention needs it.
@@ -68,17 +68,18 @@ pub fn rotation_command<R: StateReader>(
     let Some(mut key) = key else { return Ok(None) };
     account_key.add_named_key_version(rng, &mut key);
     key.rotation = key.rotation.map(|rotation| KeyRotation { period_started_at: now, ..rotation });
-    change_identities_command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
+    change_identities_command(view, account, vec![AccountConfigChange::NamedKey { id, key: Some(key) }])
 }
 
-/// Searches an account for versions under `COMPLIANCE` retention that still need a key whose waiting period has ended.
+/// Searches an account for object versions under `COMPLIANCE` retention that still need a KMS key whose waiting period
+/// for deletion has ended.
 #[derive(Debug, Clone)]
 pub struct RetentionSearch {
     account: AccountId,
     /// Each key's deletion schedule as it was before the search started, and the end of the latest retention that was
     /// found for the key.
     keys: BTreeMap<NamedKeyId, (KeyDeletionSchedule, Option<Timestamp>)>,
-    position: Option<ScanPosition>,
+    position: Option<VersionScanPosition>,
 }
 
 impl RetentionSearch {
@@ -88,7 +89,7 @@ impl RetentionSearch {
         Self { account, keys: keys.into_iter().map(|(id, deletion)| (id, (deletion, None))).collect(), position: None }
     }
 
-    /// Reads up to `max_versions` further versions. Returns whether the search is complete.
+    /// Reads up to `max_versions` further object versions. Returns whether the search is complete.
     pub fn advance<R: StateReader>(&mut self, view: &IndexView<R>, max_versions: usize) -> Result<bool, StoreError> {
         self.position = version_scan::scan_object_lock_buckets(
             view,
@@ -96,7 +97,7 @@ impl RetentionSearch {
             self.position.as_ref(),
             max_versions,
             |object| {
-                if let Some((id, until)) = object.compliance_locked_key()
+                if let Some((id, until)) = object.kms_key_and_compliance_retention_end()
                     && let Some((_, latest_retention)) = self.keys.get_mut(&id)
                 {
                     *latest_retention = (*latest_retention).max(Some(until));
@@ -108,7 +109,7 @@ impl RetentionSearch {
 
     /// Returns the command for a key once the search is complete. The command destroys the key with its aliases, or
     /// records the time until which the key is needed. Returns `None` if the key's deletion schedule has changed since
-    /// the search started, because the deletion was cancelled or a version was locked meanwhile.
+    /// the search started, because the deletion was cancelled or an object version was locked meanwhile.
     pub fn destroy_or_postpone_command<R: StateReader>(
         &self,
         view: &IndexView<R>,
@@ -124,16 +125,16 @@ impl RetentionSearch {
             return change_identities_command(
                 view,
                 self.account,
-                vec![IdentityChange::NamedKey { id, key: Some(NamedKey { state, ..key }) }],
+                vec![AccountConfigChange::NamedKey { id, key: Some(NamedKey { state, ..key }) }],
             );
         }
 
         let aliases = view.key_aliases(self.account)?.into_iter().filter(|alias| alias.key_id == id);
-        let aliases = aliases.map(|alias| IdentityChange::Alias { name: alias.name, alias: None });
+        let aliases = aliases.map(|alias| AccountConfigChange::Alias { name: alias.name, alias: None });
         change_identities_command(
             view,
             self.account,
-            aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect(),
+            aliases.chain([AccountConfigChange::NamedKey { id, key: None }]).collect(),
         )
     }
 }
@@ -142,7 +143,7 @@ impl RetentionSearch {
 fn change_identities_command<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    changes: Vec<IdentityChange>,
+    changes: Vec<AccountConfigChange>,
 ) -> Result<Option<Command>, StoreError> {
-    Ok(Some(Command::ChangeIdentities { account, revision: view.identities_revision(account)?, changes }))
+    Ok(Some(Command::ChangeAccountConfig { account, revision: view.account_config_revision(account)?, changes }))
 }

@@ -4,7 +4,8 @@ use super::plan::{DueAction, RetentionSearch, due_action, rotation_command};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
     encryption::{
-        AccountKey, AccountKeyCommand, AccountKeyId, Encryption, KeyKind, NamedKeyRef, RootKeyName, encrypted_size,
+        AccountKey, AccountKeyCommand, AccountKeyId, Encryption, EncryptionKeyKind, NamedKeyRef, RootKeyName,
+        encrypted_size,
     },
     lifecycle::DayLength,
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
@@ -71,20 +72,20 @@ impl Fixture {
         }));
     }
 
-    fn key(&self) -> Option<NamedKey> {
+    fn stored_named_key(&self) -> Option<NamedKey> {
         self.test_index.view().named_key(account(1), test_named_key(1).id).expect("in-memory read")
     }
 
     fn due_action(&self) -> DueAction {
         due_action(
-            &self.key().expect("the key is there"),
+            &self.stored_named_key().expect("the key is there"),
             self.test_index.view().last_command_time().expect("in-memory read"),
             DayLength::default(),
         )
     }
 
-    /// Runs a complete search, one version at a time.
-    fn search(&self) -> RetentionSearch {
+    /// Runs a complete search for retained object versions that need key 1, reading one version at a time.
+    fn run_retention_search(&self) -> RetentionSearch {
         let DueAction::Destruction(deletion) = self.due_action() else {
             panic!("the key is not due: {:?}", self.due_action())
         };
@@ -97,9 +98,10 @@ impl Fixture {
         search.destroy_or_postpone_command(&self.test_index.view(), test_named_key(1).id).expect("in-memory read")
     }
 
-    fn run_pass(&mut self) {
-        let command =
-            self.destroy_or_postpone_command(&self.search()).expect("the deletion is unchanged since the search");
+    fn destroy_or_postpone_key(&mut self) {
+        let command = self
+            .destroy_or_postpone_command(&self.run_retention_search())
+            .expect("the deletion is unchanged since the search");
         self.test_index.run_ok(command);
     }
 }
@@ -111,7 +113,7 @@ fn encryption(key_number: u8) -> Option<Encryption> {
         context: Default::default(),
         uses_bucket_key: false,
     };
-    Some(Encryption::new(ACCOUNT_KEY_ID, KeyKind::Named(Box::new(key_ref))))
+    Some(Encryption::new(ACCOUNT_KEY_ID, EncryptionKeyKind::Named(Box::new(key_ref))))
 }
 
 #[test]
@@ -164,17 +166,17 @@ fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
         rotation_command(&fixture.test_index.view(), &account_key, test_named_key(1).id, DayLength::default(), &rng)
             .expect("in-memory read")
     };
-    let first = next_rotation(&fixture).expect("due");
-    let second = next_rotation(&fixture).expect("due");
-    fixture.test_index.run_ok(first);
+    let first_rotation = next_rotation(&fixture).expect("the rotation is due");
+    let stale_rotation = next_rotation(&fixture).expect("the rotation is due");
+    fixture.test_index.run_ok(first_rotation);
 
     assert_eq!(
-        fixture.test_index.run_rejected(second),
-        Rejection::IdentitiesChanged,
+        fixture.test_index.run_rejected(stale_rotation),
+        Rejection::AccountConfigChanged,
         "a stale rotation must not overwrite the new version"
     );
 
-    let rotated_key = fixture.key().expect("the key exists");
+    let rotated_key = fixture.stored_named_key().expect("the key exists");
     assert_eq!(
         (rotated_key.wrapped_versions.len(), &rotated_key.wrapped_versions[0]),
         (2, &test_named_key(1).wrapped_versions[0])
@@ -192,16 +194,19 @@ fn key_and_aliases_are_destroyed_unless_compliance_retention_needs_key() {
     fixture.put("b", 1, fixture.retention(RetentionMode::Compliance, 5));
     fixture.put("c", 2, fixture.retention(RetentionMode::Compliance, 30));
     fixture.end_waiting_period();
-    fixture.run_pass();
+    fixture.destroy_or_postpone_key();
 
     let until = long_retention.expect("the retention is set").until;
     assert_eq!(fixture.due_action(), DueAction::KeptUntil(until));
 
     fixture.test_index.time = until;
     fixture.test_index.open_new_upload_epoch();
-    fixture.run_pass();
+    fixture.destroy_or_postpone_key();
     let aliases = fixture.test_index.view().key_aliases(account(1)).expect("in-memory read");
-    assert_eq!((fixture.key(), aliases.iter().map(|alias| alias.key_id).collect()), (None, vec![test_named_key(2).id]));
+    assert_eq!(
+        (fixture.stored_named_key(), aliases.iter().map(|alias| alias.key_id).collect()),
+        (None, vec![test_named_key(2).id])
+    );
 }
 
 #[test]
@@ -237,11 +242,11 @@ fn version_locked_after_the_search_keeps_its_key() {
         fixture.put("a", 1, None);
         fixture.end_waiting_period();
 
-        let search = fixture.search();
+        let search = fixture.run_retention_search();
         let destroy_command = fixture.destroy_or_postpone_command(&search).expect("nothing is locked");
         let retention = fixture.retention(RetentionMode::Compliance, 9);
         lock(&mut fixture, retention);
-        assert_eq!(fixture.test_index.run_rejected(destroy_command), Rejection::IdentitiesChanged);
+        assert_eq!(fixture.test_index.run_rejected(destroy_command), Rejection::AccountConfigChanged);
         assert_eq!(
             (fixture.destroy_or_postpone_command(&search), fixture.due_action()),
             (None, DueAction::KeptUntil(retention.expect("the retention is set").until))
@@ -253,7 +258,7 @@ fn version_locked_after_the_search_keeps_its_key() {
 fn deletion_cancelled_during_the_search_destroys_nothing() {
     let mut fixture = Fixture::new();
     fixture.end_waiting_period();
-    let search = fixture.search();
+    let search = fixture.run_retention_search();
     fixture.test_index.put_named_key(1, NamedKey { state: KeyState::Disabled, ..test_named_key(1) });
     assert_eq!(fixture.destroy_or_postpone_command(&search), None);
 }

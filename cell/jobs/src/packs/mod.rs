@@ -1,5 +1,5 @@
 //! Reclaims space from mostly unused blobs by copying their used ranges into new blobs. Also adds packs that came from
-//! another cell or a backup to the deduplication index. Runs only on the leader.
+//! another cell or a backup to the fingerprint index, in which deduplication looks up pieces. Runs only on the leader.
 //!
 //! A pack is a blob that holds deduplicated pieces of uploads. A pack, or the source of a ranged copy, becomes mostly
 //! unused when the remaining objects refer to only small parts of it.
@@ -27,8 +27,8 @@ pub struct PackRewriteJob {
     node: NodeContext,
     /// Pause between two passes.
     interval: Duration,
-    /// The last account that this pass has reached.
-    account: Option<AccountId>,
+    /// The account that this pass is scanning or has scanned last.
+    current_account: Option<AccountId>,
     scan: Option<PackScan>,
     passes: u64,
     indexed_packs: u64,
@@ -37,31 +37,31 @@ pub struct PackRewriteJob {
 
 impl PackRewriteJob {
     pub fn new(node: NodeContext, interval: Duration) -> Self {
-        Self { node, interval, account: None, scan: None, passes: 0, indexed_packs: 0, rewritten_blobs: 0 }
+        Self { node, interval, current_account: None, scan: None, passes: 0, indexed_packs: 0, rewritten_blobs: 0 }
     }
 
     async fn start_next_account(&mut self) -> Result<Duration, OpError> {
         let view = self.node.index.local_view();
-        let after = self.account;
+        let after = self.current_account;
         let new_scan = read_blocking(&self.node.env.tasks, move || {
             let account = plan::next_account_with_manifests(view.reader(), after)?;
             account.map(|account| PackScan::new(view.reader(), account, SCAN_MEMORY_BYTES_MAX)).transpose()
         });
 
         self.scan = new_scan.await?;
-        self.account = self.scan.as_ref().map(|scan| scan.account);
-        self.passes += u64::from(self.account.is_none());
-        Ok(if self.account.is_some() { STEP_PAUSE } else { self.interval })
+        self.current_account = self.scan.as_ref().map(|scan| scan.account);
+        self.passes += u64::from(self.current_account.is_none());
+        Ok(if self.current_account.is_some() { STEP_PAUSE } else { self.interval })
     }
 
-    /// Adds the packs to the deduplication index. An unreadable pack does not block the others, and its error is
-    /// returned at the end. [`Self::rewrite_blobs`] handles errors in the same way.
+    /// Adds the packs to the fingerprint index. An unreadable pack does not block the others, and its error is returned
+    /// at the end. [`Self::rewrite_blobs`] handles errors in the same way.
     async fn index_packs(&mut self, account: AccountId, packs: Vec<(BlobId, SourceBlob)>) -> Result<(), OpError> {
         let rewriter = PackRewriter::new(&self.node, account).await?;
         let mut fingerprints_by_pack = BTreeMap::new();
         let mut outcome = Ok(());
         for (blob, source) in packs {
-            match rewriter.read_table(source).await {
+            match rewriter.read_piece_table(source).await {
                 Ok(piece_table) => {
                     fingerprints_by_pack.extend([(blob, pack::indexed_fingerprint_prefixes(&piece_table))])
                 }
@@ -83,7 +83,7 @@ impl PackRewriteJob {
         let rewriter = PackRewriter::new(&self.node, account).await?;
         let mut replacements = BTreeMap::new();
         let mut versions = BTreeMap::new();
-        let mut leases = Vec::new();
+        let mut new_blob_leases = Vec::new();
         let mut reclaimed_bytes = 0;
         let mut outcome = Ok(());
 
@@ -96,7 +96,7 @@ impl PackRewriteJob {
                     reclaimed_bytes += source.segment.len - copied_bytes;
                     replacements.insert(source.segment.blob, replacement);
                     versions.extend(candidate_versions);
-                    leases.push(lease);
+                    new_blob_leases.push(lease);
                 }
                 Ok(None) => {}
                 Err(error) => outcome = Err(error),
@@ -111,7 +111,7 @@ impl PackRewriteJob {
         }
 
         metrics::counter!("bulkhead_pack_rewrite_bytes_total", "outcome" => "dropped").increment(reclaimed_bytes);
-        self.rewritten_blobs += leases.len() as u64;
+        self.rewritten_blobs += new_blob_leases.len() as u64;
         outcome
     }
 }
@@ -123,7 +123,7 @@ impl Job for PackRewriteJob {
 
     async fn step(&mut self) -> Result<Duration, OpError> {
         if !self.node.index.replica().is_leader() {
-            self.account = None;
+            self.current_account = None;
             self.scan = None;
             return Ok(self.interval);
         }
@@ -160,7 +160,7 @@ impl Job for PackRewriteJob {
 
     fn progress(&self) -> JobProgress {
         JobProgress {
-            activity: self.account.map(|account| format!("account {account}")).unwrap_or_default(),
+            activity: self.current_account.map(|account| format!("account {account}")).unwrap_or_default(),
             counts: vec![("passes", self.passes), ("indexed", self.indexed_packs), ("rewritten", self.rewritten_blobs)],
         }
     }

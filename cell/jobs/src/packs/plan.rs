@@ -2,11 +2,11 @@
 //!
 //! The account's versions are scanned in pages. Each page reads a newer view, so the result may be outdated. That can
 //! cause a needless copy but no data loss, because the state machine checks the byte ranges of every version again when
-//! it applies the relocation.
+//! it switches the version to the replacement blob.
 
 use bulkhead_cell_index::{
+    account_scan,
     bookkeeping::BlobState,
-    copy,
     format::{self, V14},
     keys::{self, entry_with_prefix, objects, sharing::ACCOUNT_SAVINGS_PREFIX, versions},
     manifest::{Run, SourceBlob},
@@ -29,7 +29,7 @@ pub fn next_account_with_manifests(
     view: &dyn StateReader,
     after: Option<AccountId>,
 ) -> Result<Option<AccountId>, StoreError> {
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor
         .seek(&after.map_or(ACCOUNT_SAVINGS_PREFIX.to_vec(), |account| keys::sharing::account_savings(account).key))?;
     while let Some((_, value)) = entry_with_prefix(&*cursor, &ACCOUNT_SAVINGS_PREFIX) {
@@ -47,7 +47,7 @@ pub fn next_account_with_manifests(
 pub struct RewriteCandidate {
     pub source: SourceBlob,
     pub used_ranges: ByteRanges,
-    /// The versions that reference the blob, each with the size of its record.
+    /// The versions that reference the blob, each with the size of its object record in the index.
     pub referencing_versions: BTreeMap<ReferencingVersion, usize>,
     used_bytes: u64,
     versions_memory_bytes: usize,
@@ -63,16 +63,16 @@ impl RewriteCandidate {
 /// scan is repeated in further rounds for the remaining blob ids.
 pub struct PackScan {
     pub account: AccountId,
-    /// The packs that the last page referenced and that have no entries in the deduplication index.
+    /// The packs that the last page referenced and that have no entries in the fingerprint index.
     pub unindexed_packs: BTreeMap<BlobId, SourceBlob>,
-    /// The round covers the blob ids from `first_blob` on. If it reaches its memory limit, it covers only those before
+    /// This round covers the blob ids from `first_blob` on. If it reaches its memory limit, it covers only those before
     /// `end_blob`.
     first_blob: BlobId,
     end_blob: Option<BlobId>,
     /// The ranges of rows that remain to be read, each given by its first key.
     unread_row_ranges: Vec<(StateColumnFamily, BucketId, Vec<u8>)>,
-    /// `None` for a blob that is no longer a candidate.
-    blobs: BTreeMap<BlobId, Option<Box<RewriteCandidate>>>,
+    /// The blobs that the round has considered. The value is `None` for a blob that is no longer a candidate.
+    candidates_by_blob: BTreeMap<BlobId, Option<Box<RewriteCandidate>>>,
     memory_bytes: usize,
     memory_bytes_max: usize,
 }
@@ -80,7 +80,7 @@ pub struct PackScan {
 impl PackScan {
     pub fn new(view: &dyn StateReader, account: AccountId, memory_bytes_max: usize) -> Result<Self, StoreError> {
         let mut unread_row_ranges = Vec::new();
-        for (_, bucket) in copy::buckets(view, account)? {
+        for (_, bucket) in account_scan::buckets(view, account)? {
             if keys::sharing::bucket_savings(bucket.id).get(view)?.is_some_and(|savings| savings.manifest_count > 0) {
                 let first_key = objects::key_prefix(bucket.id, &[]);
                 unread_row_ranges
@@ -95,24 +95,25 @@ impl PackScan {
             first_blob: 0.into(),
             end_blob: None,
             unread_row_ranges,
-            blobs,
+            candidates_by_blob: blobs,
             memory_bytes: 0,
             memory_bytes_max,
         })
     }
 
-    /// Returns the round for the blobs that did not fit into this one.
+    /// Returns the next round of the scan, which covers the blobs that did not fit into memory in this one, or `None`
+    /// if all did.
     pub fn next_round(&self, view: &dyn StateReader) -> Result<Option<Self>, StoreError> {
         self.end_blob
             .map(|from| Ok(Self { first_blob: from, ..Self::new(view, self.account, self.memory_bytes_max)? }))
             .transpose()
     }
 
-    /// Reads a page of versions, or, after the last page, returns some blobs to rewrite. Returns `None` when the round
-    /// is over.
+    /// Reads a page of versions and returns an empty list or, after the last page, returns a batch of blobs to rewrite.
+    /// Returns `None` when the round is over.
     pub fn advance(&mut self, view: &dyn StateReader) -> Result<Option<Vec<RewriteCandidate>>, StoreError> {
         let Some((family, bucket, from)) = self.unread_row_ranges.pop() else {
-            return if self.blobs.is_empty() { Ok(None) } else { self.take_batch(view).map(Some) };
+            return if self.candidates_by_blob.is_empty() { Ok(None) } else { self.take_batch(view).map(Some) };
         };
         let mut cursor = view.cursor(family);
         let mut bytes = 0;
@@ -126,7 +127,7 @@ impl PackScan {
             }
 
             bytes += row.len() + value.len();
-            if value.first() >= Some(&V14) && copy::is_object_row(family, row)? {
+            if value.first() >= Some(&V14) && account_scan::is_object_row(family, row)? {
                 let object: Object = format::decode(value)?;
                 let version = (bucket, keys::parse_version_row(family, row)?.1, object.version().id);
                 for Run { source, offset, len } in object.runs(0..object.len) {
@@ -162,12 +163,12 @@ impl PackScan {
         // missing from its `referencing_versions`.
         if blob < self.first_blob
             || self.end_blob.is_some_and(|end_blob| blob >= end_blob)
-            || (!is_mostly_unused(len, range.end - range.start) && !self.blobs.contains_key(&blob))
+            || (!is_mostly_unused(len, range.end - range.start) && !self.candidates_by_blob.contains_key(&blob))
         {
             return;
         }
 
-        let entry = self.blobs.entry(blob).or_insert_with(|| {
+        let entry = self.candidates_by_blob.entry(blob).or_insert_with(|| {
             self.memory_bytes += SCAN_ENTRY_BYTES;
             let (used_ranges, referencing_versions) = Default::default();
             Some(Box::new(RewriteCandidate {
@@ -201,7 +202,7 @@ impl PackScan {
         }
 
         while self.memory_bytes > self.memory_bytes_max
-            && let Some((last_blob, candidate)) = self.blobs.pop_last()
+            && let Some((last_blob, candidate)) = self.candidates_by_blob.pop_last()
         {
             self.memory_bytes -= SCAN_ENTRY_BYTES + candidate.map_or(0, |candidate| candidate.memory_bytes());
             self.end_blob = Some(last_blob);
@@ -217,7 +218,7 @@ impl PackScan {
         while batch.len() < BATCH_BLOBS_MAX
             && bytes < BATCH_USED_BYTES_MAX
             && range_count < BATCH_RANGES_MAX
-            && let Some((blob, candidate)) = self.blobs.pop_first()
+            && let Some((blob, candidate)) = self.candidates_by_blob.pop_first()
         {
             let Some(candidate) = candidate else { continue };
             let ref_count = keys::undo::ref_counts(blob).get(view)?.map_or(1, |ref_counts| ref_counts.live_refs);

@@ -3,7 +3,7 @@
 use super::plan::{self, PackScan, RewriteCandidate};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject, Rejection},
-    encryption::{AccountKey, AccountKeyCommand, AccountKeyId, Encryption, KeyKind, RootKeyName},
+    encryption::{AccountKey, AccountKeyCommand, AccountKeyId, Encryption, EncryptionKeyKind, RootKeyName},
     feed::{self, FeedCommand, FeedPage},
     keys,
     manifest::{AssembledLayout, Run, SourceBlob},
@@ -17,8 +17,8 @@ use std::{collections::BTreeSet, ops::Range};
 
 const ACCOUNT_KEY_ID: AccountKeyId = AccountKeyId([1; 8]);
 
-/// An index with one bucket, which belongs to account 1. Sizes and offsets are in MiB. The deduplication index lists
-/// each pack under its blob number, which stands in for a fingerprint.
+/// An index with one bucket, which belongs to account 1. Sizes and offsets are in MiB. The fingerprint index lists each
+/// pack under its blob number, which stands in for a fingerprint.
 struct Fixture {
     test_index: TestIndex,
     bucket: BucketId,
@@ -43,8 +43,10 @@ impl Fixture {
         let AssembledLayout { segments, manifest, .. } =
             [Run { source: Some(pack), offset: range.start * MIB, len }].into_iter().collect();
         let base_put = build_put(self.bucket, key, 1, len, Layout::Segments(segments), None);
-        let put =
-            Box::new(PutObject { encryption: Some(Encryption::new(ACCOUNT_KEY_ID, KeyKind::Account)), ..base_put });
+        let put = Box::new(PutObject {
+            encryption: Some(Encryption::new(ACCOUNT_KEY_ID, EncryptionKeyKind::Account)),
+            ..base_put
+        });
         let new_blobs = (!self.is_live(pack)).then(|| (blob, vec![blob.number])).into_iter().collect();
         let references = BlobReferences { new_blobs, source_bucket: None };
         self.test_index.run_ok(Command::WriteWithSharedBlobs(SharedWriteCommand::PutObject {
@@ -66,14 +68,14 @@ impl Fixture {
             == Some(pack)
     }
 
-    fn location(&self, key: &str) -> (SourceBlob, u64) {
+    fn first_blob_and_offset(&self, key: &str) -> (SourceBlob, u64) {
         let object =
             keys::objects::row(self.bucket, key).get(&self.test_index.store).expect("in-memory read").expect("exists");
         let run = object.runs(0..1)[0];
         (run.source.expect("the run has a source blob"), run.offset / MIB)
     }
 
-    /// Returns the candidates and the number of rounds.
+    /// Runs a complete [`PackScan`]. Returns the blobs to rewrite and the number of rounds that it needed.
     fn scan(&self, memory_bytes_max: usize) -> (Vec<RewriteCandidate>, usize) {
         let store = &self.test_index.store;
         let mut candidates = Vec::new();
@@ -90,7 +92,8 @@ impl Fixture {
         (candidates, rounds)
     }
 
-    /// The replacement of the first candidate, and the commands that relocate its versions.
+    /// Returns a replacement for the first mostly unused blob, and the commands that make its versions reference the
+    /// replacement.
     fn plan_relocation(&mut self) -> (SourceBlob, Vec<Command>) {
         let RewriteCandidate { source, used_ranges, referencing_versions: mut versions, .. } =
             self.scan(SCAN_MEMORY_BYTES_MAX).0.remove(0);
@@ -176,7 +179,10 @@ fn all_versions_share_the_replacement() {
     let (new_pack, commands) = fixture.plan_relocation();
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["b"]));
     fixture.run_twice(&commands);
-    assert_eq!([fixture.location("a"), fixture.location("c")], [(new_pack, 0), (new_pack, 3)]);
+    assert_eq!(
+        [fixture.first_blob_and_offset("a"), fixture.first_blob_and_offset("c")],
+        [(new_pack, 0), (new_pack, 3)]
+    );
     assert!(!fixture.is_live(old_pack) && fixture.is_indexed(new_pack));
     assert!(fixture.scan(SCAN_MEMORY_BYTES_MAX).0.is_empty());
 }
@@ -196,7 +202,7 @@ fn outdated_plan_loses_no_bytes_and_cannot_reuse_a_released_blob() {
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
     fixture.run_twice(&commands);
     assert_eq!(
-        ["before", "behind", "same"].map(|key| fixture.location(key)),
+        ["before", "behind", "same"].map(|key| fixture.first_blob_and_offset(key)),
         [(old_pack, 2), (old_pack, 4), (new_pack, 0)]
     );
     fixture.put("same", old_pack, 3..5);
@@ -217,10 +223,10 @@ fn relocation_adds_no_undo_record_and_is_marked_in_the_change_feed() {
         .expect("the account has a change feed");
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
 
-    let records = undo::undo_log_size(&fixture.test_index, 1).records;
+    let undo_record_count = undo::undo_log_size(&fixture.test_index, 1).records;
     let (new_pack, commands) = fixture.plan_relocation();
     fixture.run_twice(&commands);
-    assert_eq!(undo::undo_log_size(&fixture.test_index, 1).records, records);
+    assert_eq!(undo::undo_log_size(&fixture.test_index, 1).records, undo_record_count);
     assert!(fixture.is_live(old_pack) && !fixture.is_indexed(old_pack));
 
     let Ok(FeedPage::Entries(entries)) =
@@ -229,9 +235,12 @@ fn relocation_adds_no_undo_record_and_is_marked_in_the_change_feed() {
         panic!("the account has a feed consumer")
     };
 
-    assert_eq!(entries.iter().map(|(_, entry)| entry.is_relocation).collect::<Vec<_>>(), [false, true]);
+    assert_eq!(entries.iter().map(|(_, entry)| entry.is_storage_maintenance).collect::<Vec<_>>(), [false, true]);
     assert_eq!(undo::run_rewind(&mut fixture.test_index, undo::whole_account_scope(rewind_time)).counts.restored, 1);
-    assert_eq!([fixture.location("deleted"), fixture.location("kept")], [(old_pack, 0), (new_pack, 0)]);
+    assert_eq!(
+        [fixture.first_blob_and_offset("deleted"), fixture.first_blob_and_offset("kept")],
+        [(old_pack, 0), (new_pack, 0)]
+    );
 }
 
 proptest::proptest! {

@@ -1,5 +1,5 @@
-//! Maintains tenants' message queues: deletes expired and purged messages, continues redrives (moves of messages out of
-//! a dead-letter queue), and detects problems.
+//! Maintains tenants' message queues: deletes expired messages and those discarded by `PurgeQueue`, continues redrives
+//! (moves of messages out of a dead-letter queue), and detects problems.
 //!
 //! Every node scans the queues, so that `bulkhead health` can query any node. Only the leader proposes commands.
 //! Accounts are served round-robin, one command each, and so are the queues of an account.
@@ -30,7 +30,7 @@ pub struct QueueMaintenance {
     capacity: Capacity,
     pass: QueueScanPass,
     next_page_at: Instant,
-    round_robin: RoundRobin,
+    round_robin: RoundRobinSchedule,
 }
 
 impl QueueMaintenance {
@@ -40,7 +40,7 @@ impl QueueMaintenance {
             cx,
             capacity,
             pass: QueueScanPass::default(),
-            round_robin: RoundRobin::default(),
+            round_robin: RoundRobinSchedule::default(),
         }
     }
 
@@ -78,8 +78,8 @@ impl Job for QueueMaintenance {
             return Ok(QUEUE_SCAN_INTERVAL);
         }
 
-        // Use the time that a command would get. With a later time, the job would keep proposing commands that do
-        // nothing.
+        // Use the timestamp that the state machine would give a command now. With a later time, the job would keep
+        // proposing commands that do nothing.
         let now = if clock.may_be_wrong() {
             cell_state.last_applied_at
         } else {
@@ -90,9 +90,10 @@ impl Job for QueueMaintenance {
         }
 
         // Propose nothing unless this node is the leader and its clock is known to be correct. Without a trusted time,
-        // a `Sweep` command cannot resume message expiry that was suspended, so it would be proposed again and again.
+        // a `CleanUpMessages` command cannot resume message expiry that was suspended, so it would be proposed again
+        // and again.
         if !index.replica().is_leader() || clock.may_be_wrong() {
-            self.round_robin = RoundRobin::default();
+            self.round_robin = RoundRobinSchedule::default();
         }
 
         let Some(queue) = self.round_robin.pop() else {
@@ -122,14 +123,14 @@ impl Job for QueueMaintenance {
     }
 }
 
-/// The queues that need a command.
+/// The message queues that need a maintenance command, served round-robin by account.
 #[derive(Default)]
-struct RoundRobin {
+struct RoundRobinSchedule {
     due_queues: BTreeMap<AccountId, VecDeque<QueueId>>,
     last_account: Option<AccountId>,
 }
 
-impl RoundRobin {
+impl RoundRobinSchedule {
     /// Adds a queue. If the account's list is full, the queue is skipped, and the next pass finds it again.
     fn push(&mut self, (account, id): (AccountId, QueueId)) {
         let ids = self.due_queues.entry(account).or_default();
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn accounts_alternate_regardless_of_their_number_of_queues() {
-        let mut round_robin = RoundRobin::default();
+        let mut round_robin = RoundRobinSchedule::default();
         for (owner, id) in [(1, 1), (1, 1), (1, 2), (1, 3), (2, 9)] {
             round_robin.push((account(owner), QueueId(id)));
         }

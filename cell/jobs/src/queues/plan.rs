@@ -6,7 +6,7 @@ use bulkhead_cell_index::{
     queue::{QueueActivity, QueueBacklog, QueueId, Redrive, RedriveState, command::QueueCommand, read, usage},
 };
 use bulkhead_cell_limits::queue_maintenance::{
-    LOSS_REPORT_DURATION, PROBLEMS_MAX, PROBLEMS_PER_ACCOUNT_MAX, QUEUE_SCAN_ROWS_PER_PAGE, SWEEP_DELAY,
+    LOSS_REPORT_DURATION, MESSAGE_CLEANUP_DELAY, PROBLEMS_MAX, PROBLEMS_PER_ACCOUNT_MAX, QUEUE_SCAN_ROWS_PER_PAGE,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -33,9 +33,9 @@ impl QueueScanPass {
     ) -> Result<Vec<(AccountId, QueueId)>, StoreError> {
         let mut due_queues = Vec::new();
         let mut rows = 0;
-        self.scan_result.usage.quota_bytes = read::cell_quota(capacity);
+        self.scan_result.usage.quota_bytes = read::cell_message_quota(capacity);
         while rows < QUEUE_SCAN_ROWS_PER_PAGE {
-            self.last_account = usage::next_account(view, self.last_account)?;
+            self.last_account = usage::next_account_with_queues(view, self.last_account)?;
             let Some(account) = self.last_account else { break };
             let account_usage = usage::for_account(view, capacity, account)?.unwrap_or_default();
             self.scan_result.usage.messages += account_usage.messages;
@@ -45,9 +45,9 @@ impl QueueScanPass {
                 continue;
             }
 
-            let backlogs = read::rows::<QueueBacklog>(
+            let backlogs = read::account_family_rows::<QueueBacklog>(
                 view,
-                &accounts::kind_prefix(AccountTag::Backlog, account),
+                &accounts::row_type_prefix(AccountTag::Backlog, account),
                 &[],
                 QUEUE_SCAN_ROWS_PER_PAGE,
             )?;
@@ -58,10 +58,10 @@ impl QueueScanPass {
 
             rows += backlogs.len();
             if account_usage.is_full() {
-                let largest = backlogs.into_iter().map(|(_, backlog)| (backlog.bytes, backlog.queue_name)).max();
-                self.report(
+                let largest_queue = backlogs.into_iter().map(|(_, backlog)| (backlog.bytes, backlog.queue_name)).max();
+                self.report_problem(
                     account,
-                    &largest.and_then(|(_, name)| name).unwrap_or_default(),
+                    &largest_queue.and_then(|(_, name)| name).unwrap_or_default(),
                     QueueProblemKind::Full(account_usage),
                 );
             }
@@ -77,15 +77,16 @@ impl QueueScanPass {
         self.last_account.is_none().then(|| std::mem::take(&mut self.scan_result))
     }
 
-    /// Reports dropped and expired messages. The expiry of a message in an ordinary queue is not a loss, because the
-    /// tenant has chosen its retention.
+    /// Reports recently dropped messages, and recently expired messages in webhook queues. The expiry of a message in
+    /// an ordinary queue is not a loss, because the tenant has chosen its retention.
     fn report_losses(&mut self, view: &dyn StateReader, account: AccountId, now: Timestamp) -> Result<(), StoreError> {
         let is_recent = |timestamp: &Timestamp| now < timestamp.plus(LOSS_REPORT_DURATION);
-        let prefix = accounts::kind_prefix(AccountTag::QueueActivity, account);
-        for (key, activity) in read::rows::<QueueActivity>(view, &prefix, &[], QUEUE_SCAN_ROWS_PER_PAGE)? {
+        let prefix = accounts::row_type_prefix(AccountTag::QueueActivity, account);
+        for (key, activity) in read::account_family_rows::<QueueActivity>(view, &prefix, &[], QUEUE_SCAN_ROWS_PER_PAGE)?
+        {
             let (_, queue) = accounts::parse_key_with_name(&key)?;
             if let Some(last) = activity.last_dropped_at.filter(is_recent) {
-                self.report(
+                self.report_problem(
                     account,
                     &queue,
                     QueueProblemKind::Dropped { total: activity.dropped_count, last_at: last },
@@ -95,7 +96,7 @@ impl QueueScanPass {
             if let Some(last) = activity.last_expired_at.filter(is_recent)
                 && queue.starts_with("webhook/")
             {
-                self.report(
+                self.report_problem(
                     account,
                     &queue,
                     QueueProblemKind::Expired { total: activity.expired_count, last_at: last },
@@ -106,7 +107,7 @@ impl QueueScanPass {
         Ok(())
     }
 
-    fn report(&mut self, account: AccountId, queue: &str, kind: QueueProblemKind) {
+    fn report_problem(&mut self, account: AccountId, queue: &str, kind: QueueProblemKind) {
         let QueueScanResult { problems, omitted_full_accounts, omitted_loss_reports: omitted_losses, .. } =
             &mut self.scan_result;
         let reported_count = problems.iter().filter(|problem| problem.account == account).count();
@@ -121,7 +122,7 @@ impl QueueScanPass {
 }
 
 /// Returns the command that a queue needs now, if any. A redrive (a move of messages out of a dead-letter queue) takes
-/// priority, because it can save messages that a sweep of expired messages would delete.
+/// priority, because it can save messages that the cleanup of expired messages would delete.
 pub fn due_command(
     view: &dyn StateReader,
     (account, id): (AccountId, QueueId),
@@ -139,6 +140,6 @@ pub fn due_command(
         return Ok(Some(QueueCommand::ContinueRedrive { queue: (&queue).into() }));
     }
 
-    Ok(read::needs_message_cleanup(view, account, &backlog, now.minus(SWEEP_DELAY))?
+    Ok(read::needs_message_cleanup(view, account, &backlog, now.minus(MESSAGE_CLEANUP_DELAY))?
         .then_some(QueueCommand::CleanUpMessages { queue_id: id }))
 }

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::{
-    pace::duration_at_rate,
     redundancy::CensusTriggerCounters,
     slow_disk_cell::{CHUNK_LEN, DISK_SPEED, DISKS_PER_NODE, SlowDiskCell, account, chunk_id},
     stats::JobStats,
+    throttling::duration_at_rate,
 };
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_limits::{CENSUS_QUEUED_REPAIRS_MAX, DEFAULT_LATENCY_OBJECTIVE as LATENCY_OBJECTIVE};
@@ -26,7 +26,8 @@ async fn latencies_under_load(
 ) -> Vec<Duration> {
     let clock = &cell.env.clock;
     let rng = &cell.env.rng;
-    // A request makes 1.5 accesses on average, on the disks of three nodes.
+    // On average a request makes 1.5 disk accesses, because a read makes one and a write makes three. They are spread
+    // over the disks of three nodes.
     let mean_arrival_interval = access_time() / u32::try_from(DISKS_PER_NODE).expect("the disk count fits in u32");
     let arrivals = stream::unfold(clock.now(), async |arrives_at| {
         sleep_until(arrives_at).await;
@@ -68,7 +69,7 @@ async fn fail_last_disk(cell: &SlowDiskCell) -> Vec<ChunkId> {
 }
 
 /// Repairs chunks of the first node in one round. Returns the time that this took.
-async fn repair(
+async fn run_repair_round(
     cell: &SlowDiskCell,
     stats: &JobStats,
     lost_chunks: &[ChunkId],
@@ -104,7 +105,8 @@ async fn repair_uses_spare_disk_time_and_tenants_keep_their_latency_objective() 
 
     let rate_limit = bulkhead_service::settings::LiveSettings::default().number(&REPAIR_BYTES_PER_SECOND_MAX, None);
     let mut elapsed = Duration::ZERO;
-    let work = async { elapsed = repair(&cell, &JobStats::default(), &lost_chunks, |_| rate_limit / 256).await };
+    let work =
+        async { elapsed = run_repair_round(&cell, &JobStats::default(), &lost_chunks, |_| rate_limit / 256).await };
     let repair_p99 = p99(&latencies_under_load(&cell, &all_chunks, work).await);
     let rate =
         f64::from(u32::try_from(lost_chunks.len()).expect("the chunk count fits in u32")) / elapsed.as_secs_f64();
@@ -149,9 +151,9 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
     };
 
     finish_census();
-    assert_eq!((stats.missing_copies(store), estimate().seconds_left), (Some(0), Some(0)));
+    assert_eq!((stats.total_missing_count(store), estimate().seconds_left), (Some(0), Some(0)));
     let lost_chunks = fail_last_disk(&cell).await;
-    assert_eq!((stats.missing_copies(store), estimate().bytes_left), (None, None));
+    assert_eq!((stats.total_missing_count(store), estimate().bytes_left), (None, None));
     lost_chunks.iter().for_each(|chunk| store.report_missing_locally(*chunk));
     finish_census();
     assert_eq!(
@@ -162,14 +164,14 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
     let bytes_read =
         |node: usize| cell.io_simulators[node].iter().map(|simulator| simulator.usage().read_bytes).sum::<u64>();
     let (first, rest) = lost_chunks.split_at(100);
-    assert_eq!(repair(&cell, &stats, first, |_| 10 * u64::from(CHUNK_LEN)).await.as_secs(), 9);
+    assert_eq!(run_repair_round(&cell, &stats, first, |_| 10 * u64::from(CHUNK_LEN)).await.as_secs(), 9);
     assert!(
         estimate().seconds_left.is_some_and(|seconds| seconds.abs_diff(rest.len() as u64 / 10) <= 1),
         "{:?}",
         estimate()
     );
 
-    repair(&cell, &stats, rest, |_| u64::MAX).await;
+    run_repair_round(&cell, &stats, rest, |_| u64::MAX).await;
     assert!(
         bytes_read(1) < 2 * bytes_read(2) && bytes_read(2) < 2 * bytes_read(1),
         "{} and {}",
@@ -181,7 +183,7 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn excess_chunks_without_a_source_are_dequeued_for_another_census() {
+async fn excess_chunks_without_an_intact_copy_are_left_to_the_next_census() {
     let cell = SlowDiskCell::start(0).await;
     let store = &cell.stores[0];
     (0..CENSUS_QUEUED_REPAIRS_MAX as u64).for_each(|number| store.report_missing_locally(chunk_id(number)));
@@ -214,7 +216,7 @@ async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunk_with_one_copy_left_is_repaired_without_waiting_for_the_pacer() {
+async fn chunk_with_one_copy_left_bypasses_the_background_io_limit() {
     let cell = SlowDiskCell::start(1).await;
     for store in &cell.stores[..2] {
         store.local_store().free_chunks(&[chunk_id(0)]);
@@ -222,5 +224,5 @@ async fn chunk_with_one_copy_left_is_repaired_without_waiting_for_the_pacer() {
     let disks: Vec<_> = cell.stores.iter().flat_map(|store| store.local_store().disks()).collect();
     let _all_permits =
         futures::future::join_all(disks.iter().map(|disk| disk.pacer().acquire(IoClass::Background, 0))).await;
-    assert!(repair(&cell, &JobStats::default(), &[chunk_id(0)], |_| u64::MAX).await < LATENCY_OBJECTIVE);
+    assert!(run_repair_round(&cell, &JobStats::default(), &[chunk_id(0)], |_| u64::MAX).await < LATENCY_OBJECTIVE);
 }

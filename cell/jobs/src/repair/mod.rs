@@ -1,9 +1,9 @@
-//! Repair: recreates missing copies and rebuilds missing shards, starting with the chunks that have the least
+//! Repair: recreates missing copies of chunks and rebuilds missing shards, starting with the chunks that have the least
 //! redundancy.
 //!
 //! Readers, writers, scrub and the census report missing copies ([`bulkhead_cell_chunks::repair_queue`]). The index
-//! determines whether they are needed, and the nodes report which copies exist. The source and target disks set the
-//! pace, up to a configured rate limit.
+//! determines whether they are needed, and the nodes report which copies exist. Repair runs as fast as the source and
+//! target disks allow, up to a configured rate limit.
 
 mod plan;
 mod round;
@@ -17,8 +17,8 @@ mod shard_tests;
 mod tests;
 
 use super::{IndexError, Job, JobContext, JobProgress, read_blocking};
-use bulkhead_cell_chunks::{RepairRequest, pace::IoClass, repair_queue::MissingCopy};
-use bulkhead_cell_index::liveness::BlobLiveness;
+use bulkhead_cell_chunks::{RepairRequest, io_pacer::IoClass, repair_queue::MissingCopy};
+use bulkhead_cell_index::blob_liveness::BlobLiveness;
 use bulkhead_cell_limits::{
     CHUNK_QUERY_TIMEOUT, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_COPIES_TO_SKIP_PAUSE, REPAIR_INTERVAL,
 };
@@ -27,11 +27,11 @@ use bulkhead_service::limits::JOB_RETRY_DELAY_MAX;
 pub(crate) use plan::{RepairNeed, repair_need};
 pub(crate) use round::writable_disk_count;
 use round::{RepairRound, RoundSummary};
-use saved_damage::SavedDamage;
+use saved_damage::DamagedChunksFile;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
-/// Why a round of repair made no copy.
+/// Why a round of repair failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     #[error(transparent)]
@@ -42,7 +42,7 @@ pub enum RepairError {
 
 pub struct Repair {
     cx: JobContext,
-    saved_damage: Option<SavedDamage>,
+    saved_damage: Option<DamagedChunksFile>,
 }
 
 impl Job for Repair {
@@ -57,12 +57,12 @@ impl Job for Repair {
             tracing::error!(%error, "cannot update the saved list of damaged chunks");
         }
 
-        let has_all_copies = self.cx.stats.missing_copies(&self.cx.chunks) == Some(0);
+        let has_all_copies = self.cx.stats.total_missing_count(&self.cx.chunks) == Some(0);
         self.cx.chunks.local_store().close_removed_disks(|_| has_all_copies).await;
 
         let queued_copies = self.cx.chunks.repair_queue().list();
         if queued_copies.is_empty() || self.cx.chunks.topology().is_none() {
-            self.cx.stats.set_chunks_without_source(0);
+            self.cx.stats.set_chunks_without_intact_copy(0);
             self.cx.chunks.repair_queue().set_unavailable([]);
             return Ok(REPAIR_INTERVAL);
         }
@@ -72,7 +72,7 @@ impl Job for Repair {
         let rate_limit = |class| self.rate_limit(class);
         let RoundSummary { repaired, failed, lost, unavailable, waiting } =
             RepairRound::new(chunks, stats, &env.clock, &rate_limit).run(&missing).await;
-        stats.set_chunks_without_source((chunks.repair_queue().lost_chunks().len() + unavailable.len()) as u64);
+        stats.set_chunks_without_intact_copy((chunks.repair_queue().lost_chunks().len() + unavailable.len()) as u64);
         if repaired >= REPAIR_COPIES_TO_SKIP_PAUSE {
             return Ok(Duration::ZERO);
         }
@@ -90,12 +90,12 @@ impl Job for Repair {
     }
 
     fn progress(&self) -> JobProgress {
-        let repair = self.cx.stats.snapshot().repair;
+        let repair_stats = self.cx.stats.snapshot().repair;
         let queued_copies = self.cx.chunks.repair_queue().len() as u64;
         [
             ("backlog", queued_copies),
-            ("copies", repair.copies_repaired),
-            ("without source", repair.chunks_without_source),
+            ("copies", repair_stats.copies_repaired),
+            ("without source", repair_stats.chunks_without_intact_copy),
         ]
         .into()
     }
@@ -104,7 +104,7 @@ impl Job for Repair {
 impl Repair {
     /// Damaged copies are remembered across restarts in `damage_file`.
     pub fn new(cx: JobContext, damage_file: Option<PathBuf>) -> Self {
-        Self { saved_damage: damage_file.map(|path| SavedDamage::load(path, &cx.chunks)), cx }
+        Self { saved_damage: damage_file.map(|path| DamagedChunksFile::load(path, &cx.chunks)), cx }
     }
 
     /// Returns the missing copies whose chunks are referenced. Removes unneeded copies from the queue.
@@ -137,7 +137,7 @@ impl Repair {
         Ok(missing)
     }
 
-    /// The highest rate for the whole node, in bytes per second.
+    /// Returns the maximum rate of repair for the whole node, in bytes per second.
     fn rate_limit(&self, class: IoClass) -> u64 {
         let JobContext { chunks, tenant_load, settings, .. } = &self.cx;
         let configured_rate = settings.number(&REPAIR_BYTES_PER_SECOND_MAX, None);

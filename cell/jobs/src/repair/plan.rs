@@ -1,11 +1,11 @@
 //! Decides which missing copies and shards are repaired, and in which order. Has no side effects.
 
-use crate::survey::{ChunkSurvey, first_shard_or_chunk};
+use crate::chunk_survey::{ChunkSurvey, first_shard_or_chunk};
 use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repair_queue::MissingCopy};
 use bulkhead_cell_index::{
+    blob_liveness::{BlobLiveness, GcVerdict, chunk_count},
     bookkeeping::BlobState,
     keys,
-    liveness::{BlobLiveness, GcVerdict, chunk_count},
 };
 use bulkhead_model::api::cell::Member;
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -59,7 +59,7 @@ pub fn repair_need<R: StateReader>(blob_liveness: &BlobLiveness<R>, chunk: Chunk
     Ok(RepairNeed::Needed(RepairRequest { chunk_id: chunk, account, chunk_len: len }))
 }
 
-/// A copy to be made, or the shards of one chunk that are to be rebuilt for one node.
+/// A chunk copy to be made, or the shards of one chunk that are to be rebuilt for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairTask {
     /// For shards, this has the id of the chunk's first shard.
@@ -68,12 +68,12 @@ pub struct RepairTask {
     pub missing_ids: Vec<ChunkId>,
     pub target: Member,
     /// The number of further copies or shards that the chunk can lose; `None` if too few were found to read it. See
-    /// [`crate::survey::RedundancyMargin::tolerable_losses`].
+    /// [`crate::survey_with_chunks::RedundancyMargin::tolerable_losses`].
     pub tolerable_losses: Option<usize>,
 }
 
 impl RepairTask {
-    pub fn is_coded(&self) -> bool {
+    pub fn rebuilds_shards(&self) -> bool {
         self.request.chunk_id.as_shard().is_some()
     }
 
@@ -145,7 +145,7 @@ mod tests {
     fn members() -> Vec<Member> {
         let member = |(node, az): (u64, &str)| Member {
             node: NodeId(node),
-            az: az.parse().expect("a label"),
+            az: az.parse().expect("a valid name"),
             peer_address: ([127, 0, 0, 1], 1).into(),
         };
         [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
@@ -161,14 +161,14 @@ mod tests {
         (copy, RepairRequest { chunk_id: chunk(number), account, chunk_len: 1 })
     }
 
-    fn survey(stored: &[(u64, &[u128])]) -> ChunkSurvey {
+    fn survey_with_chunks(stored: &[(u64, &[u128])]) -> ChunkSurvey {
         let stored = stored.iter().map(|(node, chunks)| (NodeId(*node), chunks.iter().copied().map(chunk).collect()));
-        ChunkSurvey { stored: stored.collect() }
+        ChunkSurvey { chunks_by_node: stored.collect() }
     }
 
     #[test]
     fn chunk_with_the_fewest_copies_comes_first() {
-        let survey = survey(&[(1, &[]), (2, &[1, 3]), (3, &[1, 2])]);
+        let survey = survey_with_chunks(&[(1, &[]), (2, &[1, 3]), (3, &[1, 2])]);
         let plan = plan_repairs(
             &[missing(1, 1), missing(2, 1), missing(2, 2), missing(3, 1)],
             &survey,
@@ -185,20 +185,24 @@ mod tests {
 
     #[test]
     fn unresponsive_node_counts_as_no_copy() {
-        let repair_plan = plan_repairs(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), &Topology::new(members()));
+        let repair_plan =
+            plan_repairs(&[missing(1, 1)], &survey_with_chunks(&[(1, &[]), (2, &[])]), &Topology::new(members()));
         assert_eq!(repair_plan.tasks[0].tolerable_losses, None);
     }
 
     #[test]
     fn copies_for_an_unresponsive_node_wait() {
-        let plan =
-            plan_repairs(&[missing(1, 1), missing(1, 2)], &survey(&[(2, &[]), (3, &[1])]), &Topology::new(members()));
+        let plan = plan_repairs(
+            &[missing(1, 1), missing(1, 2)],
+            &survey_with_chunks(&[(2, &[]), (3, &[1])]),
+            &Topology::new(members()),
+        );
         assert_eq!((plan.tasks.len(), plan.tasks[0].target.node, plan.waiting_count), (1, NodeId(2), 1));
     }
 
     #[test]
-    fn existing_or_relocated_copies_are_resolved() {
-        let survey = survey(&[(1, &[1]), (2, &[]), (3, &[])]);
+    fn copies_that_exist_or_belong_on_another_node_are_resolved() {
+        let survey = survey_with_chunks(&[(1, &[1]), (2, &[]), (3, &[])]);
         let plan = plan_repairs(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(members()));
         assert_eq!((plan.tasks, plan.resolved), (vec![], vec![missing(1, 1).0, missing(2, 9).0]));
     }

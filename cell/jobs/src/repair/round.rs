@@ -3,12 +3,13 @@
 
 use super::plan::{RepairPlan, RepairTask, plan_repairs};
 use crate::{
-    pace::{Throttle, duration_at_rate},
+    chunk_survey::{ChunkSurvey, RedundancyMargin},
     stats::JobStats,
-    survey::{ChunkSurvey, RedundancyMargin},
+    throttling::{Throttle, duration_at_rate},
 };
 use bulkhead_cell_chunks::{
-    ChunkId, ChunkRepairError, ChunkStore, RepairRequest, ReplicaWriteError, pace::IoClass, repair_queue::MissingCopy,
+    ChunkId, ChunkRepairError, ChunkStore, RepairRequest, ReplicaWriteError, io_pacer::IoClass,
+    repair_queue::MissingCopy,
 };
 use bulkhead_cell_limits::{
     REPAIR_MEMORY_BYTES_MAX, REPAIR_ROUND_DURATION, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
@@ -36,7 +37,7 @@ pub struct RoundSummary {
     pub waiting: usize,
 }
 
-/// Returns the highest rate for a class of copies, in bytes per second.
+/// Returns the maximum rate of repairs with the given I/O class, in bytes per second.
 type RateLimit<'a> = &'a (dyn Fn(IoClass) -> u64 + Sync);
 
 pub struct RepairRound<'a> {
@@ -45,11 +46,12 @@ pub struct RepairRound<'a> {
     clock: &'a Clock,
     rate_limit: RateLimit<'a>,
     throttle: Mutex<Throttle>,
-    /// Targets that are skipped for the rest of the round.
-    unreachable_nodes: Mutex<BTreeSet<NodeId>>,
+    /// Target nodes that are skipped for the rest of the round, because they were unreachable, timed out or had a full
+    /// disk.
+    skipped_target_nodes: Mutex<BTreeSet<NodeId>>,
     /// Other nodes that had no disk for a shard. They are offered no more shards in this round.
     nodes_without_disk: Mutex<BTreeSet<NodeId>>,
-    /// Lost coded chunks that were retried in this round.
+    /// Lost erasure-coded chunks that were retried in this round.
     retried_chunks: Mutex<BTreeSet<ChunkId>>,
     summary: Mutex<RoundSummary>,
 }
@@ -62,14 +64,14 @@ pub fn writable_disk_count(chunks: &ChunkStore) -> usize {
 impl<'a> RepairRound<'a> {
     pub fn new(chunks: &'a ChunkStore, stats: &'a JobStats, clock: &'a Clock, rate_limit: RateLimit<'a>) -> Self {
         let throttle = Mutex::new(Throttle::new(clock.now()));
-        let (unreachable_nodes, nodes_without_disk, retried_chunks, summary) = Default::default();
+        let (skipped_target_nodes, nodes_without_disk, retried_chunks, summary) = Default::default();
         Self {
             chunks,
             stats,
             clock,
             rate_limit,
             throttle,
-            unreachable_nodes,
+            skipped_target_nodes,
             nodes_without_disk,
             retried_chunks,
             summary,
@@ -102,7 +104,7 @@ impl<'a> RepairRound<'a> {
         // others to the next census after this round. Choose the others from the front of the task list, so that this
         // round attempts them before they are removed: a failed disk may still be readable.
         let chunks_to_postpone: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
-        let memory_factor = if tasks.iter().any(RepairTask::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
+        let memory_factor = if tasks.iter().any(RepairTask::rebuilds_shards) { REBUILD_MEMORY_FACTOR } else { 1 };
         let largest_chunk_bytes =
             tasks.iter().map(|task| task.request.chunk_len).fold(self.chunks.local_store().chunk_bytes(), u32::max);
         let concurrency_by_memory = REPAIR_MEMORY_BYTES_MAX / memory_factor / largest_chunk_bytes as usize;
@@ -137,7 +139,7 @@ impl<'a> RepairRound<'a> {
     /// The coded chunks that an earlier round could not read, and that still have too few shards.
     fn still_unavailable(&self, tasks: &[RepairTask]) -> BTreeSet<ChunkId> {
         let previously_unavailable = self.chunks.repair_queue().unavailable_chunks();
-        let unreadable = tasks.iter().filter(|task| task.is_coded() && task.tolerable_losses.is_none());
+        let unreadable = tasks.iter().filter(|task| task.rebuilds_shards() && task.tolerable_losses.is_none());
         unreadable
             .map(|task| task.request.chunk_id)
             .filter(|chunk| previously_unavailable.contains(&chunk.whole_chunk_id()))
@@ -158,7 +160,7 @@ impl<'a> RepairRound<'a> {
     /// That node's census (its comparison of local chunks with the index) finds them again later.
     fn skip_if_no_disk(&self, task: &RepairTask) -> bool {
         // Never skip a chunk that may be unreadable, because only an attempt to rebuild it shows whether it is lost.
-        if !task.is_coded()
+        if !task.rebuilds_shards()
             || task.tolerable_losses.is_none()
             || self.chunks.repair_queue().is_lost(task.request.chunk_id)
         {
@@ -186,7 +188,7 @@ impl<'a> RepairRound<'a> {
             return;
         }
 
-        if self.unreachable_nodes.lock().contains(&task.target.node) {
+        if self.skipped_target_nodes.lock().contains(&task.target.node) {
             self.summary.lock().failed += task.missing_ids.len();
             return;
         }
@@ -195,7 +197,7 @@ impl<'a> RepairRound<'a> {
         let is_lost = self.chunks.repair_queue().is_lost(request.chunk_id);
         // Retrying a lost replicated chunk reads no data, but retrying a lost coded chunk reads its remaining shards.
         // The latter is therefore done only once per round, in the background and at a limited rate.
-        let is_lost_coded_chunk = is_lost && task.is_coded();
+        let is_lost_coded_chunk = is_lost && task.rebuilds_shards();
         if is_lost_coded_chunk && !self.retried_chunks.lock().insert(request.chunk_id) {
             self.summary.lock().lost += task.missing_ids.len();
             return;
@@ -243,8 +245,8 @@ impl<'a> RepairRound<'a> {
                 self.nodes_without_disk.lock().insert(node);
                 self.chunks.dequeue_repair(&MissingCopy { chunk_id: id, node });
             }
-            // Count a failure, but do not mark the node as unreachable, because its other disks can still accept shards
-            // and copies.
+            // Count a failure, but do not skip the node for the rest of the round, because its other disks can still
+            // accept shards and copies.
             Err(ReplicaWriteError::DiskFull) => self.summary.lock().failed += 1,
             result => self.record_outcome(task, id, result.map_err(ChunkRepairError::TargetWriteFailed)),
         }
@@ -280,7 +282,7 @@ impl<'a> RepairRound<'a> {
                     | ReplicaWriteError::DiskFull,
                 ) = error
                 {
-                    self.unreachable_nodes.lock().insert(target.node);
+                    self.skipped_target_nodes.lock().insert(target.node);
                 }
 
                 self.summary.lock().failed += 1;

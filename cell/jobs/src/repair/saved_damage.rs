@@ -1,8 +1,8 @@
-//! Remembers damaged copies and shards across restarts.
+//! Remembers damaged chunk copies and shards across restarts.
 //!
-//! Opening a disk lists its records without reading them, so damaged ones would count as intact until the next scrub.
-//! The saved ids are only a list of records to verify again; a record is never discarded merely because it is on the
-//! list.
+//! Opening a disk lists its records (the stored copies and shards) without reading them, so damaged ones would count as
+//! intact until the next scrub. The saved ids are only a list of records to verify again; a record is never discarded
+//! merely because it is on the list.
 
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth};
 use bulkhead_cell_limits::{DAMAGE_RECHECKS_PER_ROUND, REPAIR_TIMEOUT, SAVED_DAMAGED_CHUNKS_MAX};
@@ -13,13 +13,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(super) struct SavedDamage {
+pub(super) struct DamagedChunksFile {
     path: PathBuf,
     /// The contents of the file.
     saved_ids: BTreeSet<ChunkId>,
 }
 
-fn read(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
+fn read_saved_ids(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
     let ids: Vec<(u128, u32)> = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         bytes => serde_json::from_slice(&bytes?)?,
@@ -27,19 +27,20 @@ fn read(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
     Ok(ids.into_iter().map(|(blob, index)| ChunkId { blob, index }).collect())
 }
 
-impl SavedDamage {
-    /// Loads the list and makes the store treat its chunks as damaged until they are verified. Must be called before
-    /// the node serves requests, so that no new object is made to share a damaged chunk.
+impl DamagedChunksFile {
+    /// Loads the list and makes the chunk store treat the listed chunks as damaged until they are verified. Must be
+    /// called before the node serves requests, so that deduplication does not make a new object reference a damaged
+    /// chunk.
     pub fn load(path: PathBuf, chunks: &ChunkStore) -> Self {
-        let saved_ids = read(&path).unwrap_or_else(|error| {
+        let saved_ids = read_saved_ids(&path).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the saved list of damaged chunks; the next scrub will find them");
             BTreeSet::new()
         });
-        chunks.local_store().set_suspect_chunks(&saved_ids);
+        chunks.local_store().set_previously_damaged_chunks(&saved_ids);
         Self { path, saved_ids }
     }
 
-    /// Saves new damage, and verifies some of the saved records that the disks list as intact.
+    /// Adds newly damaged chunks to the file, and verifies some of the saved ones that the disks list as intact.
     pub async fn update(&mut self, chunks: &ChunkStore, env: &Env) -> io::Result<()> {
         let mut ids = self.saved_ids.clone();
         let local_store = chunks.local_store();
@@ -67,7 +68,7 @@ impl SavedDamage {
             }
         }
 
-        local_store.set_suspect_chunks(&ids);
+        local_store.set_previously_damaged_chunks(&ids);
         if self.saved_ids == ids { Ok(()) } else { self.save(ids, env).await }
     }
 
@@ -92,9 +93,9 @@ mod tests {
         let chunks = &cell.stores[0];
         let dir = tempfile::TempDir::new().expect("a temporary directory");
         let path = dir.path().join("damage.json");
-        SavedDamage::load(path.clone(), chunks).save([chunk_id(0)].into(), &cell.env).await.expect("saved");
+        DamagedChunksFile::load(path.clone(), chunks).save([chunk_id(0)].into(), &cell.env).await.expect("saved");
 
-        let mut damage = SavedDamage::load(path, chunks);
+        let mut damage = DamagedChunksFile::load(path, chunks);
         assert_eq!([0, 1].map(|number| chunks.local_store().is_damaged(chunk_id(number))), [true, false]);
 
         damage.update(chunks, &cell.env).await.expect("saved");

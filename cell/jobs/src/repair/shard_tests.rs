@@ -6,16 +6,16 @@ use super::{
 };
 use crate::{
     census::enqueue::RepairEnqueuer,
+    chunk_survey::{ChunkSurvey, CopyStatus},
     redundancy::CensusTriggerCounters,
     slow_disk_cell::{CHUNK_LEN, SlowDiskCell, account, chunk_id},
     stats::JobStats,
-    survey::{ChunkSurvey, CopyStatus},
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
     ChunkId, RepairRequest,
     erasure::{ErasureLayout, ErasureLayoutSource, shard_len},
-    pace::IoClass,
+    io_pacer::IoClass,
     repair_queue::MissingCopy,
 };
 use bulkhead_model::erasure::ErasureScheme;
@@ -47,7 +47,7 @@ fn request(chunk: ChunkId) -> RepairRequest {
     RepairRequest { chunk_id: chunk, account: account(), chunk_len: CHUNK_LEN }
 }
 
-/// Starts a cell, and returns it with the stats and the enqueuer of its first node.
+/// Starts a cell, and returns it with the job statistics and the [`RepairEnqueuer`] of its first node.
 async fn start() -> (SlowDiskCell, Arc<JobStats>, RepairEnqueuer) {
     let cell = SlowDiskCell::start(REPLICATED_CHUNK + 1).await;
     let stats = Arc::<JobStats>::default();
@@ -66,10 +66,10 @@ async fn start() -> (SlowDiskCell, Arc<JobStats>, RepairEnqueuer) {
 }
 
 /// Removes `count` shards of a chunk from a node, and returns them.
-fn lose_shards(cell: &SlowDiskCell, node: usize, chunk: u64, count: usize) -> Vec<ChunkId> {
+fn lose_shards(cell: &SlowDiskCell, node: usize, chunk_number: u64, count: usize) -> Vec<ChunkId> {
     let local_store = cell.stores[node].local_store();
     let shards: Vec<_> =
-        chunk_id(chunk).shard_ids(SCHEME).filter(|shard| local_store.has_chunk(*shard)).take(count).collect();
+        chunk_id(chunk_number).shard_ids(SCHEME).filter(|shard| local_store.has_chunk(*shard)).take(count).collect();
     assert_eq!(local_store.free_chunks(&shards).chunk_count, count as u64);
     shards
 }
@@ -182,7 +182,7 @@ async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
         assert_eq!((repaired, failed, cell.stores[node].repair_queue().len()), (0, 0, 0));
     }
 
-    assert_eq!(later_stats.missing_copies(store), Some(1));
+    assert_eq!(later_stats.total_missing_count(store), Some(1));
     assert_eq!(later_stats.repair_estimate(store, cell.env.clock.now()).seconds_left, None);
 
     lose_shards(&cell, 1, 0, 3);

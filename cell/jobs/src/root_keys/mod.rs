@@ -4,13 +4,14 @@
 //! 2. When all nodes prefer the same key, the leader makes it the current key, rewraps each account's key with it, and
 //!    retires the earlier root keys.
 //!
-//! No object is modified. The progress is not stored: a new leader examines all keys again, and skips those that are
-//! already rewrapped.
+//! No object is modified. The progress is not stored: a new leader examines all account keys again, and skips those
+//! that are already rewrapped.
 //!
-//! For a root key in Vault, the job also renews the [tokens], and tracks the key's [versions].
+//! For a root key in Vault, the job also renews the Vault token ([`vault_tokens`]), and tracks the key's versions
+//! ([`vault_key_versions`]).
 
-mod tokens;
-mod versions;
+mod vault_key_versions;
+mod vault_tokens;
 
 use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
@@ -26,14 +27,14 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_cell_ops::encryption::{
     Keyring, RootKeyError,
-    roots::{RootKey, RootKeyList},
+    root_keys::{RootKey, RootKeyList},
 };
 use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE_COUNTER};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, config::ConfigError};
 use std::{path::PathBuf, time::Duration};
-use tokens::TokenRenewals;
-use versions::VersionTracker;
+use vault_key_versions::VaultKeyVersionTracker;
+use vault_tokens::TokenRenewals;
 
 pub struct RootKeyMaintenance {
     keyring: Keyring,
@@ -41,15 +42,15 @@ pub struct RootKeyMaintenance {
     key_file_and_cell_key: (PathBuf, [u8; 32]),
     index: IndexHandle,
     env: Env,
-    /// The list of keys that the keyring was last given.
+    /// The list of root keys that was last read from the file and given to the keyring.
     key_list: Option<RootKeyList>,
-    /// The progress of a rotation: the revision of the root keys that it applies to, and the id of the next account to
-    /// rewrap.
+    /// The progress of a rotation: the revision of the cell's `RootKeys` record that it applies to, and the id of the
+    /// next account whose key is to be rewrapped.
     rotation_position: Option<(u64, u64)>,
-    /// The last account that was checked for deletion.
+    /// The last account that `evict_deleted_accounts` has checked.
     last_checked_account: Option<AccountId>,
     token_renewals: TokenRenewals,
-    version_tracker: VersionTracker,
+    version_tracker: VaultKeyVersionTracker,
     /// Whether the last step found that the root keys cannot unwrap all account keys, so that a restarted node could
     /// not serve all accounts.
     is_root_key_unusable: bool,
@@ -66,7 +67,8 @@ pub enum RootKeysError {
     KeyMissingFromFile { file: PathBuf, reason: RootKeyError },
     #[error(transparent)]
     Key(#[from] RootKeyError),
-    /// The current root key has failed its probe, or an earlier one cannot unwrap a key that still depends on it.
+    /// The current root key has failed its periodic test, or an earlier one cannot unwrap an account key that still
+    /// depends on it.
     #[error(transparent)]
     Unusable(RootKeyError),
     #[error(
@@ -85,7 +87,7 @@ pub enum RootKeysError {
 
 impl RootKeyMaintenance {
     pub fn new(keyring: Keyring, key_file_and_cell_key: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
-        let version_tracker = VersionTracker::new(keyring.clone(), index.clone(), env.clone());
+        let version_tracker = VaultKeyVersionTracker::new(keyring.clone(), index.clone(), env.clone());
         Self {
             keyring,
             key_file_and_cell_key,
@@ -102,7 +104,7 @@ impl RootKeyMaintenance {
         }
     }
 
-    async fn read_file(&mut self) -> Result<(), RootKeysError> {
+    async fn reload_root_key_file(&mut self) -> Result<(), RootKeysError> {
         let (file, cell_key) = self.key_file_and_cell_key.clone();
         let previous_list = self.key_list.clone();
         let tasks = self.env.tasks.clone();
@@ -129,14 +131,14 @@ impl RootKeyMaintenance {
         Ok(())
     }
 
-    /// Drops the keys of deleted accounts from memory, some at each step.
+    /// Drops the unwrapped keys of deleted accounts from memory. Checks a limited number of accounts per call.
     fn evict_deleted_accounts(&mut self) -> Result<(), StoreError> {
         let accounts = self.keyring.cached_accounts_after(self.last_checked_account, ACCOUNT_KEYS_PER_STEP_MAX);
         let view = self.index.local_view();
         self.last_checked_account = accounts.last().copied().filter(|_| accounts.len() == ACCOUNT_KEYS_PER_STEP_MAX);
         for account in accounts {
             if view.account_key(account)?.is_none() {
-                self.keyring.evict(account);
+                self.keyring.evict_account_key(account);
             }
         }
 
@@ -238,23 +240,23 @@ impl Job for RootKeyMaintenance {
 
     async fn step(&mut self) -> Result<Duration, RootKeysError> {
         self.evict_deleted_accounts()?;
-        let read_result = self.read_file().await;
+        let read_result = self.reload_root_key_file().await;
         let root_keys = self.index.local_view().root_keys()?;
         self.token_renewals.renew(&self.keyring, &self.env.clock).await;
 
-        let probe_result = self.version_tracker.step(root_keys.as_ref().map(|root_keys| &root_keys.current)).await;
+        let tracker_result = self.version_tracker.step(root_keys.as_ref().map(|root_keys| &root_keys.current)).await;
         self.is_root_key_unusable =
-            matches!(probe_result, Err(RootKeysError::Unusable(_) | RootKeysError::RewrapFailed { .. }));
+            matches!(tracker_result, Err(RootKeysError::Unusable(_) | RootKeysError::RewrapFailed { .. }));
         self.activity = self.describe(root_keys.as_ref());
 
-        // Try to change the root key even if the probe failed, so that an unusable key can be replaced.
+        // Try to change the root key even if the current one failed its test, so that an unusable key can be replaced.
         let change_result = match read_result {
             Ok(()) => self.switch_to_preferred_key(root_keys).await,
             Err(error) => Err(error),
         };
 
         self.is_root_key_unusable |= matches!(change_result, Err(RootKeysError::Unusable(_)));
-        probe_result?;
+        tracker_result?;
         let has_more = change_result?;
         if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
             return Err(failure.into());

@@ -5,11 +5,11 @@
 
 use super::saved_progress::SavedProgress;
 use crate::{
-    pace::{Throttle, duration_at_rate},
     per_disk::DiskJob,
     stats::{JobStats, ScrubStats as DiskScrubStats},
+    throttling::{Throttle, duration_at_rate},
 };
-use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::ExtentId, pace::IoClass};
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::ExtentId, io_pacer::IoClass};
 use bulkhead_cell_limits::{
     SCRUB_BYTES_PER_SECOND_MAX, SCRUB_IDLE_BYTES_PER_SECOND, SCRUB_SAVE_INTERVAL, SCRUB_TIMEOUT,
 };
@@ -55,7 +55,7 @@ impl SharedScrubState {
 }
 
 /// A running pass over all chunks of a disk.
-struct Pass {
+struct ScrubPass {
     started_at: Timestamp,
     /// The time by which the pass should finish.
     deadline: Instant,
@@ -76,9 +76,9 @@ pub struct DiskScrub {
     disk: Arc<DiskStore>,
     /// The saved progress, or `None` until its file has been read.
     saved_progress: Option<SavedProgress>,
-    pass: Option<Pass>,
-    /// The last [scrub request](JobStats::request_scrub) for which a pass has started. A request is identified by the
-    /// id of the replacement node for which it was made.
+    pass: Option<ScrubPass>,
+    /// The last [scrub request](JobStats::request_scrub) for which a pass has started. A full scrub is requested before
+    /// a node is replaced, and the request is identified by the id of the new node.
     scrub_started_for_node: Option<NodeId>,
 }
 
@@ -147,7 +147,7 @@ impl DiskScrub {
         let stats = self.disk.stats();
         let extents = stats.extents.iter().map(|extent| extent.id);
 
-        self.pass = Some(Pass {
+        self.pass = Some(ScrubPass {
             started_at,
             deadline: now + (period / 2).saturating_sub(elapsed),
             extents: extents.filter(|id| resume_after.is_none_or(|(first, _)| *id >= first)).collect(),
@@ -162,8 +162,8 @@ impl DiskScrub {
         Duration::ZERO
     }
 
-    async fn list_extent(&self, pass: &mut Pass, extent: ExtentId) -> Result<Duration, String> {
-        pass.chunks = self.disk.chunks_in(extent).await?.into_iter().map(|chunk| (extent, chunk)).collect();
+    async fn list_extent(&self, pass: &mut ScrubPass, extent: ExtentId) -> Result<Duration, String> {
+        pass.chunks = self.disk.chunks_in_extent(extent).await?.into_iter().map(|chunk| (extent, chunk)).collect();
         pass.extents.pop_front();
         if let Some(last_index) = pass.chunks.iter().position(|entry| Some(*entry) == pass.resume_after) {
             pass.chunks.drain(..=last_index);
@@ -172,7 +172,11 @@ impl DiskScrub {
     }
 
     /// Verifies the next chunk. Returns the pause that is needed to stay within the rate limit.
-    async fn read_chunk(&mut self, pass: &mut Pass, (extent, chunk): (ExtentId, ChunkId)) -> Result<Duration, String> {
+    async fn read_chunk(
+        &mut self,
+        pass: &mut ScrubPass,
+        (extent, chunk): (ExtentId, ChunkId),
+    ) -> Result<Duration, String> {
         let bytes = self.verify(chunk).await?;
         pass.chunks.pop_front();
         pass.chunks_read += 1;

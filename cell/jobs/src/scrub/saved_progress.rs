@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
 
 /// Version of the file format.
-const VERSION: u32 = 1;
+const FILE_FORMAT_VERSION: u32 = 1;
 
-/// The saved progress.
+/// The progress of scrub on one disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedProgress {
     /// When the last complete pass started.
@@ -40,13 +40,14 @@ impl SavedProgress {
             .in_progress
             .map(|(started_at, _, last_chunk)| (started_at, format!("{:032x}", last_chunk.blob), last_chunk.index));
         let extent = self.in_progress.map(|(_, extent, _)| extent.0);
-        let file = ProgressFile { version: VERSION, verified_since: self.verified_since, in_progress, extent };
+        let file =
+            ProgressFile { version: FILE_FORMAT_VERSION, verified_since: self.verified_since, in_progress, extent };
         serde_json::to_string(&file).expect("the file contains only numbers and strings")
     }
 
     fn decode(text: &str) -> Option<Self> {
         let file: ProgressFile =
-            serde_json::from_str(text).ok().filter(|file: &ProgressFile| file.version == VERSION)?;
+            serde_json::from_str(text).ok().filter(|file: &ProgressFile| file.version == FILE_FORMAT_VERSION)?;
         let in_progress = match file.in_progress.zip(file.extent) {
             Some(((started_at, blob, index), extent)) => {
                 Some((started_at, ExtentId(extent), ChunkId { blob: u128::from_str_radix(&blob, 16).ok()?, index }))

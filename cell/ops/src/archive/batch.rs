@@ -3,13 +3,14 @@
 use super::{ArchiveError, BatchResults, CallerBucket, admit_stage, require_distinct_keys, with_unlimited_budgets};
 use crate::{
     Caller, NodeContext, OpError,
+    blob_io::{self, ObjectData},
     body::{Body, DeclaredChecksum},
-    budget::MemoryReservation,
     data_keys::RequestedEncryption,
-    etag, put_object,
-    store::{self, ObjectData},
+    etag,
+    memory_budget::MemoryReservation,
+    put_object,
 };
-use bulkhead_cell_admission::cost::{Cost, DeclaredSize};
+use bulkhead_cell_admission::cost::{Cost, DeclaredRequestSize};
 use bulkhead_cell_index::{
     command::{Rejection, WriteCondition},
     record::{ChecksumAlgorithm, Object},
@@ -29,7 +30,8 @@ pub struct WriteOptions {
     pub encryption: RequestedEncryption,
 }
 
-/// Writes the objects and returns their ETags. The caller holds the memory for the objects and their encrypted copies.
+/// Writes the objects and returns their ETags. Memory must already be reserved for the objects and their encrypted
+/// copies.
 ///
 /// # Errors
 /// Fails if the whole batch is rejected.
@@ -56,7 +58,7 @@ pub async fn put(
         body.declared_digests.checksum = Some(DeclaredChecksum::without_expected_value(ChecksumAlgorithm::Crc64Nvme));
         let _permit = admit_stage(
             caller,
-            Cost::for_request(WorkKind::StoreBody, &DeclaredSize { body_bytes: body.len, max_keys: None }),
+            Cost::for_request(WorkKind::StoreBody, &DeclaredRequestSize { body_bytes: body.len, max_keys: None }),
         )
         .await?;
         let request_id = caller.nth_request_id(n);
@@ -76,7 +78,7 @@ pub async fn put(
     };
 
     let puts = objects.into_iter().enumerate().map(|(n, (key, bytes))| put_one(n, key, bytes).boxed()).collect();
-    Ok(run_all(puts).await)
+    Ok(run_concurrently(puts).await)
 }
 
 /// Returns the objects, and the share of the memory budget that is reserved for them and for the response.
@@ -103,13 +105,14 @@ pub async fn get(
         let data_key = bucket.data_key(node, caller, &key, &object).boxed().await?;
         let etag = etag::format(&object.etag);
         let range = 0..object.len;
-        let slices = store::read(node, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
+        let slices =
+            blob_io::read(node, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
         let slices: Vec<Bytes> = slices.try_collect().await.map_err(|error| error.0)?;
         Ok::<_, ArchiveError>(FetchedObject { etag, bytes: slices.concat().into() })
     };
 
     let fetches = lookups.into_iter().map(|lookup| fetch(lookup).boxed()).collect();
-    Ok((run_all(fetches).await, memory_reservation))
+    Ok((run_concurrently(fetches).await, memory_reservation))
 }
 
 /// Looks up each key. Returns an error for an object that the caller may not read or that does not fit in the response.
@@ -124,7 +127,7 @@ fn look_up_objects(bucket: &CallerBucket, caller: &Caller, keys: Vec<String>) ->
     keys.into_iter().map(look_up_object).collect()
 }
 
-/// Runs a few items at a time, and returns their results in order.
-pub(super) fn run_all<'i, T: Send + 'i>(items: Vec<BoxFuture<'i, T>>) -> BoxFuture<'i, Vec<T>> {
+/// Runs the futures with limited concurrency, and returns their results in order.
+pub(super) fn run_concurrently<'i, T: Send + 'i>(items: Vec<BoxFuture<'i, T>>) -> BoxFuture<'i, Vec<T>> {
     stream::iter(items).buffered(ITEMS_IN_FLIGHT_MAX).collect().boxed()
 }

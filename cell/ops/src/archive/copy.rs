@@ -2,22 +2,22 @@
 
 use super::{
     ArchiveError, BatchResults, CallerBucket, admit_stage,
-    batch::{WriteOptions, run_all},
+    batch::{WriteOptions, run_concurrently},
     require_distinct_keys,
 };
 use crate::{
     Caller, NodeContext, OpError,
     authorise::authorise,
-    bucket,
+    blob_io, bucket,
     context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, EncryptionMethod},
-    etag, staged_data, store, upgrade, validate,
+    etag, staged_data, upgrade, validate,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     apply::condition,
     command::{Command, CommandResponse, WriteCondition},
-    encryption::{Encryption, KeyKind},
+    encryption::{Encryption, EncryptionKeyKind},
     format::V14,
     manifest,
     record::{Layout, Object},
@@ -62,7 +62,7 @@ pub async fn run(
     keys: Vec<[String; 2]>,
     expected_etags_digest: [u8; 32],
 ) -> Result<Response, OpError> {
-    upgrade::require_format(node, caller, V14, "CopyObjects").await?;
+    upgrade::require_data_format(node, caller, V14, "CopyObjects").await?;
     let to_response = |result| {
         if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_response_error(&result)) }
     };
@@ -77,9 +77,11 @@ pub async fn run(
         return Ok(Response::Copied);
     }
 
-    store::check_disk_space(node)?;
-    let sse_s3_encryption =
-        &Encryption::new(node.get_or_create_account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
+    blob_io::check_disk_space(node)?;
+    let sse_s3_encryption = &Encryption::new(
+        node.get_or_create_account_key(caller, bucket.record.owner).await?.id,
+        EncryptionKeyKind::Account,
+    );
     let _permit = admit_stage(caller, Cost::from_units(COST_COMMIT + keys.len() as u64)).await?;
     let caller = &Caller { call: Some(Call::CopyObject), admission: None, ..caller.clone() };
     let node_context = node.clone();
@@ -91,7 +93,7 @@ pub async fn run(
         lookup?.into_object_copy(node, bucket, options, sse_s3_encryption).await
     };
     let copy_futures = authorisation_task.await?.into_iter().map(|lookup| build_copy(lookup).boxed()).collect();
-    let copies: BatchResults<ObjectCopy> = run_all(copy_futures).await;
+    let copies: BatchResults<ObjectCopy> = run_concurrently(copy_futures).await;
     let etags = copies.iter().flatten().map(|copy| etag::format(&copy.etag)).collect::<Vec<_>>();
     if etags.len() < copies.len() || etags_digest(etags) != expected_etags_digest {
         return Ok(Response::Rejected(copies.into_iter().map(|copy| Ok(etag::format(&copy?.etag))).collect()));
@@ -104,7 +106,7 @@ pub async fn run(
     to_response(node.execute(caller, caller.request_id, command, node.commit_deadline()).await?)
 }
 
-/// An authorised copy.
+/// A copy that the caller is allowed to make. `keys` holds the source key and the destination key.
 struct AuthorisedCopy {
     caller: Caller,
     keys: [String; 2],
@@ -121,7 +123,8 @@ fn authorise_copies(
     let CallerBucket { view, name, record } = bucket;
     let mut manifest_bytes = 0u32;
     let authorise_copy = |[from, to]: [String; 2]| {
-        // Check the limit before adding this object, so that a single object of any size can be copied.
+        // Check the limit on the total size of the manifests before adding this object, so that a single object of any
+        // size can be copied.
         if manifest_bytes >= WRITE_MANIFEST_BYTES_MAX {
             return Err(ArchiveError::BatchTooLarge);
         }
@@ -141,7 +144,7 @@ fn authorise_copies(
                 .saturating_add(manifest::estimated_metadata_size(segments.len(), runs.len() + source.parts.len()));
         }
 
-        if runs.iter().any(|run| staged_data::may_be_lost(node, run)) {
+        if runs.iter().any(|run| staged_data::has_lost_or_damaged_chunk(node, run)) {
             return Err(ArchiveError::NotShareable("its data is damaged"));
         }
         Ok(AuthorisedCopy { caller, keys: [from, to], source })

@@ -1,14 +1,15 @@
-//! Expands the steps of a delta upload into bytes. A step is a literal, a run of zeros, or a reference to pieces (byte
-//! ranges identified by fingerprints) of a stored object. Like a copy, a reference reads a few slices ahead without
-//! charging them to the memory budgets.
+//! Expands a delta upload, in which the client describes an object as a list of steps instead of sending all its bytes.
+//! A step is a literal, a run of zeros, or a reference to pieces (byte ranges identified by fingerprints) of a stored
+//! object. As in CopyObject, the source of a reference is read a few slices ahead, and those slices are not charged to
+//! the node's memory budgets.
 
 use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error, with_unlimited_budgets};
 use crate::{
     Caller, NodeContext, OpError,
+    blob_io::{self, ObjectData},
     context::run_blocking,
     dedup::fingerprint_key,
     download_body::ReadStream,
-    store::{self, ObjectData},
     validate,
 };
 use bulkhead_cell_admission::cost::Cost;
@@ -90,14 +91,15 @@ impl PieceReader {
 
         drop(permit);
         let data_key = bucket.data_key(node, caller, &key, &source).await?;
-        let key = fingerprint_key(&node.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
+        let account_fingerprint_key =
+            fingerprint_key(&node.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
         let node = with_unlimited_budgets(node);
         let slices =
-            store::read(&node, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
+            blob_io::read(&node, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
         let slices = slices.map_err(|error| read_error(&object_name, offset, error))?;
         Ok(Self {
             node,
-            fingerprint_key: key,
+            fingerprint_key: account_fingerprint_key,
             object_name,
             offset,
             pieces: pieces.into(),
@@ -159,8 +161,9 @@ impl PieceReader {
     }
 }
 
-/// Converts a read error. An internal error means that no copy is intact, so the client is told to send the bytes
-/// instead. Other errors, such as busy or unreachable nodes, are passed on so that the client retries.
+/// Converts an error from reading the source object. An internal error means that no stored copy of the data is intact,
+/// so the client is told to send the bytes instead. Other errors, such as busy or unreachable nodes, are passed on so
+/// that the client retries.
 fn read_error(object_name: &str, offset: u64, error: OpError) -> ArchiveError {
     let OpError::Internal(reason) = error else { return error.into() };
     tracing::warn!(why = %reason, "cannot read a piece that a delta references");

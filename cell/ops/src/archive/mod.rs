@@ -12,9 +12,9 @@ pub mod pieces;
 use crate::{
     Caller, NodeContext, OpError,
     authorise::{authorise, mask_not_found},
-    budget::MemoryBudgets,
     context::run_blocking,
     data_keys::{self, DataKey, ObjectLocation},
+    memory_budget::MemoryBudgets,
     read,
 };
 use bulkhead_cell_admission::{AdmissionPermit, cost::Cost};
@@ -65,7 +65,7 @@ impl CallerBucket {
         }
     }
 
-    /// The current object, if GetObject would find it.
+    /// Returns the current object at `key`, if the caller may read it with GetObject.
     fn readable_object(&self, caller: &Caller, key: &String) -> Result<Object, OpError> {
         let Self { view, name, record } = self;
         authorise(view, caller, Call::GetObject, record, (name, key).into())?;
@@ -82,10 +82,10 @@ impl CallerBucket {
         object: &Object,
     ) -> Result<Option<DataKey>, OpError> {
         let location = ObjectLocation { owner: self.record.owner, bucket: &self.name, key };
-        data_keys::load_object_key(node, caller, &self.view, (location, object.encryption.as_ref()), None).await
+        data_keys::load_object_data_key(node, caller, &self.view, (location, object.encryption.as_ref()), None).await
     }
 
-    /// Runs many lookups on the blocking pool.
+    /// Runs `work`, which makes many index lookups, on the thread pool for blocking work.
     async fn run_blocking_lookups<T: Send + 'static>(
         &self,
         node: &NodeContext,

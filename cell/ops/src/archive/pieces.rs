@@ -8,14 +8,13 @@ use super::{CallerBucket, admit_stage};
 use crate::{
     Caller, NodeContext, OpError,
     authorise::{authorise, authorise_in_account},
+    blob_io::AccountBlobStore,
     context::run_blocking,
     dedup::{
         fingerprint_key,
         pack::{self, TableEntry},
     },
-    etag,
-    store::AccountBlobStore,
-    upgrade,
+    etag, upgrade,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
@@ -197,8 +196,8 @@ fn find_packs_by_fingerprints(bucket: &CallerBucket, fingerprints: &[Fingerprint
     Ok(packs)
 }
 
-/// Returns the current object at the key whose upload first stored a pack. The response reveals that key, so the caller
-/// must also be allowed to list it.
+/// Returns the current object at the key whose upload first stored the pack. The response reveals that key, so the
+/// caller must also be allowed to list it.
 fn find_referencing_object(
     caller_bucket: &CallerBucket,
     caller: &Caller,
@@ -224,7 +223,7 @@ async fn open_bucket_and_blob_store(
     caller: &Caller,
     name: &str,
 ) -> Result<(CallerBucket, AccountBlobStore), OpError> {
-    upgrade::require_format(node, caller, V14, "Deduplication").await?;
+    upgrade::require_data_format(node, caller, V14, "Deduplication").await?;
     let bucket = CallerBucket::open(node, caller, name).await?;
     let key = node.get_or_create_account_key(caller, bucket.record.owner).await?;
     Ok((bucket, AccountBlobStore::new(node, caller, key.account, &key.secret)))

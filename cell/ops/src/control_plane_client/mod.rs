@@ -5,7 +5,7 @@
 
 use bulkhead_model::{
     AccountId, ClaimId,
-    api::control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
+    api::control_plane::{CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
 };
 use bulkhead_service::{
     client::{ClientError, FailoverClient},
@@ -36,14 +36,14 @@ pub struct ReleaseError(pub String);
 /// A client for the control plane's bucket name and lookup API. Cheap to clone.
 #[derive(Clone)]
 pub struct ControlPlaneClient {
-    failover_client: FailoverClient,
+    http_client: FailoverClient,
     clock: Clock,
 }
 
 impl ControlPlaneClient {
-    /// Creates a client that sends its requests through `failover_client`.
-    pub fn new(failover_client: FailoverClient, clock: Clock) -> Self {
-        Self { failover_client, clock }
+    /// Creates a client that sends its requests through `http_client`, which tries the control plane's nodes in turn.
+    pub fn new(http_client: FailoverClient, clock: Clock) -> Self {
+        Self { http_client, clock }
     }
 
     /// Claims `bucket` for `account`. A retry returns the same claim until the name is released.
@@ -63,7 +63,7 @@ impl ControlPlaneClient {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let request = ClaimBucket { bucket: bucket.to_owned(), account };
         let response =
-            self.failover_client.call_json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
+            self.http_client.call_json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
         response.map(|ClaimResponse { claim }| claim).map_err(|error| match error.status() {
             Some(StatusCode::CONFLICT) => ClaimError::NameTaken,
             Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) => {
@@ -78,14 +78,20 @@ impl ControlPlaneClient {
     ///
     /// # Errors
     /// Fails if the request to the control plane fails.
-    pub async fn lacks_object_lock(&self, request: &CheckDestination, deadline: Instant) -> Result<bool, String> {
+    pub async fn destination_lacks_object_lock(
+        &self,
+        request: &CheckReplicationDestination,
+        deadline: Instant,
+    ) -> Result<bool, String> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         match self
-            .failover_client
+            .http_client
             .call_json_idempotent(Method::POST, "/v1/destinations/check", Some(request), timeout)
             .await
         {
-            Ok(DestinationCheckResult { lacks_object_lock }) => Ok(lacks_object_lock),
+            Ok(DestinationCheckResult { lacks_object_lock: destination_lacks_object_lock }) => {
+                Ok(destination_lacks_object_lock)
+            }
             // A 404 means that the bucket does not exist yet, or that the control plane runs an older build without
             // this call. Accepting the destination is safe, because each object version is checked again when it is
             // replicated.
@@ -107,7 +113,7 @@ impl ControlPlaneClient {
     ) -> Result<Option<BTreeMap<String, String>>, String> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/accounts/{account}/principals");
-        match self.failover_client.call_json_idempotent(Method::POST, &path, Some(&arns), timeout).await {
+        match self.http_client.call_json_idempotent(Method::POST, &path, Some(&arns), timeout).await {
             Ok(ids) => Ok(Some(ids)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             Err(error) => Err(error_message(error)),
@@ -126,7 +132,7 @@ impl ControlPlaneClient {
     ) -> Result<(), ReleaseError> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/buckets/{bucket}?claim={claim}");
-        match self.failover_client.call_json_idempotent::<(), ()>(Method::DELETE, &path, None, timeout).await {
+        match self.http_client.call_json_idempotent::<(), ()>(Method::DELETE, &path, None, timeout).await {
             Ok(()) => Ok(()),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
             Err(error) => Err(ReleaseError(error_message(error))),

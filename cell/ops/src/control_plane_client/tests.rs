@@ -1,6 +1,6 @@
 //! Tests of claiming and releasing bucket names, against a mock control plane.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use axum::{Json, Router, routing::post};

@@ -6,7 +6,7 @@
 //! pack cannot affect the new object.
 
 use super::{Piece, pack};
-use crate::{OpError, store::AccountBlobStore};
+use crate::{OpError, blob_io::AccountBlobStore};
 use bulkhead_cell_index::{
     manifest::{Run, SourceBlob},
     sharing,
@@ -31,8 +31,8 @@ pub(super) struct PieceMatcher<'b> {
     /// The runs (byte ranges of blobs) that form the object's previous version, starting at the current position in the
     /// body.
     previous_runs: VecDeque<Run>,
-    /// The cached piece tables of recently used packs, oldest first.
-    tables: VecDeque<PackTable>,
+    /// The cached piece tables of recently used packs, oldest first. A pack's table lists the pieces in that pack.
+    cached_tables: VecDeque<PackTable>,
 }
 
 struct PackTable {
@@ -43,18 +43,19 @@ struct PackTable {
 
 impl<'b> PieceMatcher<'b> {
     pub fn new(blob_store: &'b AccountBlobStore, previous_runs: Vec<Run>) -> Self {
-        Self { blob_store, previous_runs: previous_runs.into(), tables: VecDeque::new() }
+        Self { blob_store, previous_runs: previous_runs.into(), cached_tables: VecDeque::new() }
     }
 
-    /// Returns a verified location for each piece that does not need to be stored.
-    pub async fn find(&mut self, pieces: &[Piece]) -> Result<Vec<PieceMatch>, OpError> {
+    /// Returns, for each piece, the verified location of an identical stored piece, or `None` if the piece must be
+    /// stored.
+    pub async fn find_matches(&mut self, pieces: &[Piece]) -> Result<Vec<PieceMatch>, OpError> {
         for pack in self.candidate_packs(pieces)? {
-            let entries = skip_if_unreadable(pack, pack::read_table(self.blob_store, pack).await)?;
+            let entries = skip_unusable_pack(pack, pack::read_table(self.blob_store, pack).await)?;
             let offsets = entries.into_iter().flatten().map(|entry| (entry.fingerprint, entry.offset)).collect();
-            self.tables.push_back(PackTable { pack, offsets });
+            self.cached_tables.push_back(PackTable { pack, offsets });
         }
 
-        let mut matches = assign_to_packs(&self.tables, pieces);
+        let mut matches = assign_to_packs(&self.cached_tables, pieces);
         let comparisons: Vec<_> = contiguous_groups(pieces, &matches)
             .into_iter()
             .map(|(pack, byte_range, piece_indexes)| {
@@ -62,16 +63,16 @@ impl<'b> PieceMatcher<'b> {
             })
             .collect();
 
-        let failed_packs: Vec<Option<SourceBlob>> =
+        let unusable_packs: Vec<Option<SourceBlob>> =
             stream::iter(comparisons).buffered(SHORT_READS_IN_FLIGHT_MAX).try_collect().await?;
-        for pack in failed_packs.into_iter().flatten() {
-            self.tables.iter_mut().filter(|table| table.pack == pack).for_each(|table| table.offsets.clear());
+        for pack in unusable_packs.into_iter().flatten() {
+            self.cached_tables.iter_mut().filter(|table| table.pack == pack).for_each(|table| table.offsets.clear());
             matches
                 .iter_mut()
                 .for_each(|piece_match| *piece_match = piece_match.filter(|(matched_pack, _)| *matched_pack != pack));
         }
 
-        self.tables.drain(..self.tables.len().saturating_sub(TABLES_CACHED_MAX));
+        self.cached_tables.drain(..self.cached_tables.len().saturating_sub(TABLES_CACHED_MAX));
         Ok(matches)
     }
 
@@ -102,7 +103,7 @@ impl<'b> PieceMatcher<'b> {
         for pack in suggested_packs {
             if uncached_packs.len() < TABLE_READS_PER_BATCH_MAX
                 && !uncached_packs.contains(&pack)
-                && self.tables.iter().all(|table| table.pack != pack)
+                && self.cached_tables.iter().all(|table| table.pack != pack)
             {
                 uncached_packs.push(pack);
             }
@@ -115,7 +116,7 @@ impl<'b> PieceMatcher<'b> {
 /// Assigns pieces to as few packs as possible, by repeatedly choosing the pack that contains the most unmatched bytes.
 /// To limit fragmentation, if more than `PACKS_PER_BATCH_MAX` packs are needed, only the matches in the first
 /// `PACKS_KEPT_IF_FRAGMENTED` packs are kept.
-fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceMatch> {
+fn assign_to_packs(cached_tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceMatch> {
     let mut matches: Vec<PieceMatch> = vec![None; pieces.len()];
     let mut used_packs = Vec::new();
     let offset_in_pack = |table: &PackTable, piece: &Piece| table.offsets.get(&piece.fingerprint()).copied();
@@ -126,7 +127,7 @@ fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceM
         };
 
         let Some(best_table) =
-            tables.iter().max_by_key(|table| matchable_bytes(table)).filter(|table| matchable_bytes(table) > 0)
+            cached_tables.iter().max_by_key(|table| matchable_bytes(table)).filter(|table| matchable_bytes(table) > 0)
         else {
             return matches;
         };
@@ -177,7 +178,7 @@ async fn pack_if_mismatched(
             || OpError::Internal("a piece differs from the stored one with the same fingerprint".into());
         stored_bytes_match_pieces(&stored, pieces).then_some(()).ok_or_else(mismatch_error)
     });
-    Ok(skip_if_unreadable(pack, comparison)?.is_none().then_some(pack))
+    Ok(skip_unusable_pack(pack, comparison)?.is_none().then_some(pack))
 }
 
 fn stored_bytes_match_pieces(stored: &[Bytes], pieces: &[Piece]) -> bool {
@@ -203,8 +204,9 @@ fn stored_bytes_match_pieces(stored: &[Bytes], pieces: &[Piece]) -> bool {
     true
 }
 
-/// Returns `None` for an unreadable pack. The upload does not fail, because it has the bytes and can store them again.
-fn skip_if_unreadable<T>(pack: SourceBlob, result: Result<T, OpError>) -> Result<Option<T>, OpError> {
+/// Converts an error from reading or comparing a pack into `None`, unless the cause is overload. The upload does not
+/// fail, because it has the bytes and can store them again.
+fn skip_unusable_pack<T>(pack: SourceBlob, result: Result<T, OpError>) -> Result<Option<T>, OpError> {
     match result {
         Err(error @ (OpError::Overloaded(_) | OpError::SlowDown(_))) => Err(error),
         Err(error) => {

@@ -11,18 +11,18 @@ pub mod rewrite;
 
 use super::{
     NodeContext, OpError,
+    blob_io::AccountBlobStore,
     body::{Body, BodyError},
-    budget::MemoryBudget,
     data_keys::DataKey,
     digests::{self, BodyHasher},
     encryption::Secret,
+    memory_budget::MemoryBudget,
     staged_data::{SharedData, StagedData},
-    store::AccountBlobStore,
     upload_body::{ChunkReader, VerifiedBody, check_size_limit},
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     keys,
     manifest::{self, AssembledLayout, Run, SourceBlob},
     record::{BlobId, Bucket, Layout},
@@ -48,8 +48,8 @@ pub fn fingerprint_key(account_key: &Secret) -> FingerprintKey {
     FingerprintKey(account_key.derive_bytes("fingerprints", &[]))
 }
 
-/// Whether a body with this encryption key and length is deduplicated in the bucket. The node's view of the setting may
-/// be stale, which is harmless.
+/// Whether a body with this encryption key and length is deduplicated in the bucket. The bucket's deduplication setting
+/// is read from the node's local view and may be stale, which is harmless.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
@@ -60,7 +60,7 @@ pub fn should_deduplicate(
     len: Option<u64>,
 ) -> Result<bool, OpError> {
     Ok(len.is_none_or(|len| len > node.chunking.inline_bytes_max.unwrap_or(0).into())
-        && data_key.is_some_and(|data_key| data_key.encryption.key_kind == KeyKind::Account)
+        && data_key.is_some_and(|data_key| data_key.encryption.key_kind == EncryptionKeyKind::Account)
         && keys::buckets::deduplication(bucket.id).get(node.index.local_view().reader())?.is_some())
 }
 
@@ -72,8 +72,9 @@ pub(super) fn min_manifest_bytes(len: Option<u64>) -> u32 {
     manifest::estimated_metadata_size(pack_count, pack_count)
 }
 
-/// Stores the new pieces of `body`. `previous_runs` is the data that the body probably replaces. Once the estimated
-/// size of the manifest reaches `manifest_bytes_max`, the remaining pieces are stored without deduplication.
+/// Stores the pieces of `body` that the account does not have yet. `previous_runs` are the runs of the object or part
+/// that the body probably replaces. Once the estimated size of the manifest reaches `manifest_bytes_max`, the remaining
+/// pieces are stored without deduplication.
 pub(super) fn store(
     blob_store: &AccountBlobStore,
     body: Body,
@@ -85,8 +86,9 @@ pub(super) fn store(
         let Body { stream, len, declared_digests } = body;
         check_size_limit(len.unwrap_or(0))?;
 
-        // Allow about as many chunks in flight as an ordinary upload has. One flush writes either one large chunk or
-        // several small ones, so fewer flushes are allowed if chunks are small.
+        // Allow about as many chunks in flight as an ordinary upload has. A flush stores the chunks that the pack
+        // writer has filled. That is either one large chunk or several small ones, so fewer flushes are allowed if
+        // chunks are small.
         let flushes_max = if node.chunking.chunk_bytes < LOOKUP_BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
 
         // Reserve the memory for the whole request at once. Requests that held some memory while waiting for more could
@@ -95,11 +97,11 @@ pub(super) fn store(
         let needed_bytes = u64::from(LOOKUP_BATCH_BYTES)
             + flushes_max as u64 * u64::from(node.chunking.chunk_bytes.max(LOOKUP_BATCH_BYTES));
         let _memory_reservation = budget.acquire_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
-        let unlimited_budget = MemoryBudget::without_reserve(u64::MAX);
+        let unlimited_budget = MemoryBudget::without_small_body_reserve(u64::MAX);
         let mut chunk_reader = ChunkReader::new(stream, len, LOOKUP_BATCH_BYTES, None, &unlimited_budget);
         let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
         let mut body_hasher = BodyHasher::new(&node.md5_pool, algorithm, declared_digests.sha256.is_some());
-        let mut builder =
+        let mut run_builder =
             RunBuilder::new(blob_store, previous_runs, manifest_bytes_max.saturating_sub(min_manifest_bytes(len)));
         let mut batch = None;
         let mut flushes = FuturesUnordered::new();
@@ -122,28 +124,30 @@ pub(super) fn store(
                 ))
             };
 
-            flushes.push(builder.pack_writer.flush());
+            flushes.push(run_builder.pack_writer.flush());
             ((batch, body_hasher), ()) =
-                run_while_flushing(&mut flushes, flushes_max, try_join(receive, builder.add(batch))).await?;
+                run_while_flushing(&mut flushes, flushes_max, try_join(receive, run_builder.add_batch(batch))).await?;
             if batch.is_none() {
                 break;
             }
         }
 
-        let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.pack_writer.finish()).await?;
+        let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), run_builder.pack_writer.finish()).await?;
         let body_digests = body_hasher.finish().await?;
         digests::verify_declared(declared_digests, &body_digests)?;
-        builder.referenced_packs.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
+        run_builder.referenced_packs.extend(packs.iter().map(|pack| (pack.source_blob.segment.blob, pack.source_blob)));
 
         let resolve_source = |Run { source, offset, len }| Run {
-            source: source.map(|blob| builder.referenced_packs[&blob]),
+            source: source.map(|blob| run_builder.referenced_packs[&blob]),
             offset,
             len,
         };
         let AssembledLayout { segments, manifest, origin_blob_ids } =
-            builder.runs.into_iter().map(resolve_source).collect();
-        let (new_blobs, leases) =
-            packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.fingerprint_prefixes), pack.lease)).unzip();
+            run_builder.runs.into_iter().map(resolve_source).collect();
+        let (new_blobs, leases) = packs
+            .into_iter()
+            .map(|pack| ((pack.source_blob.segment.blob, pack.fingerprint_prefixes), pack.lease))
+            .unzip();
 
         Ok(StagedData {
             body: VerifiedBody {
@@ -163,20 +167,20 @@ pub(super) fn store(
     })
 }
 
-/// Runs `step` once fewer than `flushes_max` flushes are in progress, and keeps polling the flushes meanwhile. The
-/// caller must await any flushes that are still in progress afterwards.
+/// Runs `pipeline_step` once fewer than `flushes_max` flushes are in progress, and keeps polling the flushes meanwhile.
+/// The caller must await any flushes that are still in progress afterwards.
 async fn run_while_flushing<T>(
     flushes: &mut FuturesUnordered<BoxFuture<'_, Result<(), OpError>>>,
     flushes_max: usize,
-    step: impl Future<Output = Result<T, OpError>>,
+    pipeline_step: impl Future<Output = Result<T, OpError>>,
 ) -> Result<T, OpError> {
-    let mut step = pin!(step);
+    let mut pipeline_step = pin!(pipeline_step);
     loop {
         let is_below_max = flushes.len() < flushes_max;
         tokio::select! {
             biased;
             Some(flushed) = flushes.next() => flushed?,
-            result = &mut step, if is_below_max => return result,
+            result = &mut pipeline_step, if is_below_max => return result,
         }
     }
 }
@@ -200,11 +204,11 @@ struct RunBuilder<'b> {
     pack_writer: PackWriter<'b>,
     /// The start of a piece that continues in the next batch.
     partial_piece: Vec<u8>,
-    /// The pieces that this body has recently added to new packs. They cannot be read back for a comparison yet, so
-    /// repeats are identified by their full hash.
+    /// The pieces that this body has recently added to new packs. They cannot be read back for a comparison yet, so a
+    /// later duplicate of one is recognised by its full hash.
     recent_pieces: BTreeMap<[u8; 32], Run<BlobId>>,
     runs: Vec<Run<BlobId>>,
-    /// The existing packs that the runs reference.
+    /// The packs that the runs reference. New packs are added only after the whole body has been stored.
     referenced_packs: BTreeMap<BlobId, SourceBlob>,
     manifest_bytes_max: u32,
 }
@@ -227,12 +231,13 @@ impl<'b> RunBuilder<'b> {
     }
 
     /// Adds the next batch of bytes. The boolean in `batch` is true for the last batch.
-    async fn add(&mut self, batch: Option<(Bytes, bool)>) -> Result<(), OpError> {
+    async fn add_batch(&mut self, batch: Option<(Bytes, bool)>) -> Result<(), OpError> {
         let Some((bytes, is_last_batch)) = batch else { return Ok(()) };
         let pieces = self.split_into_pieces(bytes, is_last_batch).await?;
         let may_deduplicate =
             manifest::estimated_metadata_size(self.referenced_packs.len(), self.runs.len()) < self.manifest_bytes_max;
-        let matches = if may_deduplicate { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
+        let matches =
+            if may_deduplicate { self.matcher.find_matches(&pieces).await? } else { vec![None; pieces.len()] };
         for (piece, piece_match) in pieces.into_iter().zip(matches) {
             let len = piece.bytes.len() as u64;
             let run = match (piece_match, self.recent_pieces.get(&piece.hash)) {

@@ -11,15 +11,15 @@
 
 use crate::{
     OpError,
+    blob_io::{self, AccountBlobStore},
     encryption::blocks::{BlobCipher, ChunkPosition},
     range::chunk_id,
-    store::{self, AccountBlobStore},
 };
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
-    epochs::BlobLease,
     manifest::{Run, SourceBlob},
     record::{BlobId, Segment},
+    upload_epochs::BlobLease,
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX,
@@ -82,7 +82,7 @@ pub fn indexed_fingerprint_prefixes(table: &[TableEntry]) -> Vec<u64> {
 
 /// A newly written pack. It can be garbage-collected unless a committed command references it.
 pub struct NewPack {
-    pub source: SourceBlob,
+    pub source_blob: SourceBlob,
     pub fingerprint_prefixes: Vec<u64>,
     /// Protects the pack from garbage collection. Must be held until the outcome of the command is known.
     pub lease: BlobLease,
@@ -143,7 +143,7 @@ impl<'b> PackWriter<'b> {
     /// an error, the writer must be dropped.
     pub fn flush(&mut self) -> BoxFuture<'b, Result<(), OpError>> {
         let AccountBlobStore { node, caller, account, .. } = self.blob_store;
-        let put = move |(id, bytes)| store::put_chunk(node, caller, *account, id, bytes);
+        let put = move |(id, bytes)| blob_io::put_chunk(node, caller, *account, id, bytes);
         let chunks = stream::iter(std::mem::take(&mut self.full_chunks).into_iter().map(Ok));
         chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT_MAX, put).boxed()
     }
@@ -171,7 +171,11 @@ impl<'b> PackWriter<'b> {
         let blob = lease.blob();
         let piece_count = u32::try_from(table.len()).expect("a pack's piece count fits in a u32");
         let source = SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: blob, piece_count };
-        self.closed_packs.push(NewPack { source, fingerprint_prefixes: indexed_fingerprint_prefixes(&table), lease });
+        self.closed_packs.push(NewPack {
+            source_blob: source,
+            fingerprint_prefixes: indexed_fingerprint_prefixes(&table),
+            lease,
+        });
     }
 }
 

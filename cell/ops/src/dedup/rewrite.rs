@@ -1,28 +1,28 @@
-//! Reclaims space in a deduplicated blob (a pack) that is mostly unreferenced, by copying the bytes that are still used
-//! into a new blob. The copy is read back and verified before any object can reference it.
+//! Reclaims space in a blob that is mostly unreferenced, such as a pack of deduplicated pieces, by copying the bytes
+//! that are still used into a new blob. The copy is read back and verified before any object can reference it.
 
 use super::pack::{self, TABLE_ENTRY_BYTES, TableEntry};
 use crate::{
     Caller, NodeContext, OpError, Requester,
+    blob_io::{self, AccountBlobStore, ObjectData},
     body::{Body, BodyStream, DeclaredDigests},
     data_keys::DataKey,
     digests::BodyHasher,
-    store::{self, AccountBlobStore, ObjectData},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    epochs::BlobLease,
     manifest::{AssembledLayout, Run, SourceBlob},
     record::Layout,
     relocation::{BlobReplacement, ByteRanges, PackCommand},
+    upload_epochs::BlobLease,
 };
 use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS_MAX, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
 use bulkhead_model::{AccountId, RequestId};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
 
-/// Whether a blob of `len` bytes is worth rewriting. Requiring that a rewrite at least halves the blob ensures that all
+/// Whether a blob of `len` bytes is worth rewriting. A rewrite must at least halve the blob, which ensures that all
 /// rewrites together copy fewer bytes than tenants have written.
 pub fn is_mostly_unused(len: u64, used_bytes: u64) -> bool {
     let unused_bytes = len.saturating_sub(used_bytes);
@@ -46,9 +46,11 @@ impl<'c> PackRewriter<'c> {
         Ok(Self { node, account, key: DataKey::from_account_key(key) })
     }
 
+    /// Reads the table that lists the pieces of a pack.
+    ///
     /// # Errors
     /// Fails like [`pack::read_table`].
-    pub async fn read_table(&self, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
+    pub async fn read_piece_table(&self, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
         let blob_store = AccountBlobStore::new(
             self.node,
             &internal_caller(self.node, self.account),
@@ -69,8 +71,8 @@ impl<'c> PackRewriter<'c> {
         old_blob: SourceBlob,
         used_ranges: &ByteRanges,
     ) -> Result<Option<(BlobReplacement, BlobLease)>, OpError> {
-        let entries = if old_blob.piece_count > 0 { self.read_table(old_blob).await? } else { Vec::new() };
-        let (kept_ranges, table) = extend_to_whole_pieces(used_ranges, &entries);
+        let old_table = if old_blob.piece_count > 0 { self.read_piece_table(old_blob).await? } else { Vec::new() };
+        let (kept_ranges, new_table) = extend_to_whole_pieces(used_ranges, &old_table);
         let len = kept_ranges.total_bytes();
         if !is_mostly_unused(old_blob.segment.len, len) {
             return Ok(None);
@@ -97,7 +99,7 @@ impl<'c> PackRewriter<'c> {
         let body =
             Body { stream: throttled_stream.boxed(), len: Some(len), declared_digests: DeclaredDigests::default() };
         let chunking = ChunkingPolicy { inline_bytes_max: None, ..node.chunking };
-        let stored_body = store::store_body(
+        let stored_body = blob_io::store_body(
             node,
             &internal_caller(node, self.account),
             self.account,
@@ -118,10 +120,14 @@ impl<'c> PackRewriter<'c> {
             return Err(OpError::Internal("the rewritten pack does not match the original, which is kept".into()));
         }
 
-        let piece_count = u32::try_from(table.len()).expect("the new pack has no more pieces than the old one");
+        let piece_count = u32::try_from(new_table.len()).expect("the new pack has no more pieces than the old one");
         let new_blob = SourceBlob { segment, origin_blob_id: segment.blob, piece_count };
         Ok(Some((
-            BlobReplacement { kept_ranges, new_blob, fingerprint_prefixes: pack::indexed_fingerprint_prefixes(&table) },
+            BlobReplacement {
+                kept_ranges,
+                new_blob,
+                fingerprint_prefixes: pack::indexed_fingerprint_prefixes(&new_table),
+            },
             stored_body.lease,
         )))
     }
@@ -155,7 +161,7 @@ impl<'c> PackRewriter<'c> {
         let mut key = self.key.clone();
         key.encryption.origin_blob_ids = origin_blob_ids;
         let object_data = ObjectData { layout: Layout::Segments(segments), manifest, len, data_key: Some(key) };
-        store::read_for_copy(
+        blob_io::read_for_copy(
             self.node,
             &internal_caller(self.node, self.account),
             self.node.index.local_view(),
@@ -171,7 +177,7 @@ impl<'c> PackRewriter<'c> {
 /// pack.
 fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (ByteRanges, Vec<TableEntry>) {
     let mut kept_ranges = used_ranges.clone();
-    let mut entries = Vec::new();
+    let mut new_table = Vec::new();
     let mut offset = 0;
     let table_start = table.last().map_or(0, |last| last.offset + u64::from(last.len));
     for (entry, entry_offset) in table.iter().zip((table_start..).step_by(TABLE_ENTRY_BYTES)) {
@@ -179,12 +185,12 @@ fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (By
         if used_ranges.overlaps(&piece) {
             kept_ranges.add(piece);
             kept_ranges.add(entry_offset..entry_offset + TABLE_ENTRY_BYTES as u64);
-            entries.push(TableEntry { offset, ..*entry });
+            new_table.push(TableEntry { offset, ..*entry });
             offset += u64::from(entry.len);
         }
     }
 
-    (kept_ranges, entries)
+    (kept_ranges, new_table)
 }
 
 fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {

@@ -35,7 +35,7 @@ pub struct ChunkPosition {
 
 impl ChunkPosition {
     /// Describes the only chunk of a blob.
-    pub fn single(len: u32) -> Self {
+    pub fn only_chunk(len: u32) -> Self {
         Self { index: 0, len, is_last: true }
     }
 
@@ -93,13 +93,15 @@ impl BlobCipher {
 
         let blocks = chunk.block_aligned_range(range);
         let mut buffer = BytesMut::from(stored);
-        for (blocks_done, block_number) in (blocks.start / BLOCK_BYTES..blocks.end.div_ceil(BLOCK_BYTES)).enumerate() {
+        for (decrypted_block_count, block_number) in
+            (blocks.start / BLOCK_BYTES..blocks.end.div_ceil(BLOCK_BYTES)).enumerate()
+        {
             let (nonce, aad) = self.nonce_and_aad(chunk, block_number);
-            let end = ((blocks_done + 1) * (BLOCK_LEN + TAG_LEN)).min(buffer.len());
-            // The decrypted block is shifted towards the start of the buffer, to close the gap left by the earlier
-            // tags.
-            let window = &mut buffer[blocks_done * BLOCK_LEN..end];
-            self.key.open_within(nonce, aad, window, blocks_done * TAG_LEN..).map_err(|_| DecryptionError)?;
+            let end = ((decrypted_block_count + 1) * (BLOCK_LEN + TAG_LEN)).min(buffer.len());
+            // Shift the decrypted block towards the start of the buffer, to close the gap that the authentication tags
+            // of earlier blocks leave.
+            let window = &mut buffer[decrypted_block_count * BLOCK_LEN..end];
+            self.key.open_within(nonce, aad, window, decrypted_block_count * TAG_LEN..).map_err(|_| DecryptionError)?;
         }
 
         let start = (range.start - blocks.start) as usize;
@@ -222,27 +224,27 @@ mod tests {
 
     #[test]
     fn buffers_decrypt_in_place_for_any_split() {
-        let chunk = ChunkPosition::single(18 * BLOCK_BYTES + 9);
+        let chunk = ChunkPosition::only_chunk(18 * BLOCK_BYTES + 9);
         let plaintext = content(chunk.len);
         let range = BLOCK_BYTES + 3..chunk.len - 2;
         let stored = cipher(1).encrypt(chunk, &plaintext).split_off(STORED_BLOCK_LEN);
         let block_boundary = 2 * STORED_BLOCK_LEN;
         let len = stored.len();
 
-        for (first_cut, second_cut) in [
+        for (first_split, second_split) in [
             (block_boundary, 2 * block_boundary),
             (block_boundary - 1, block_boundary + 1),
             (block_boundary + 1, block_boundary + 2),
             (block_boundary + 5, len - 1),
         ] {
-            let buffers = [0..first_cut, first_cut..second_cut, second_cut..len]
+            let buffers = [0..first_split, first_split..second_split, second_split..len]
                 .map(|part| Bytes::copy_from_slice(&stored[part]));
             assert!(cipher(1).decrypt_buffers(chunk, &range, buffers[..2].to_vec()).is_err(), "a buffer is missing");
             let first_byte_address = buffers[0][3..].as_ptr();
             let decrypted = cipher(1).decrypt_buffers(chunk, &range, buffers.into()).expect("the ciphertext is intact");
             assert!(
                 decrypted.concat() == plaintext[BLOCK_LEN + 3..plaintext.len() - 2],
-                "cut at {first_cut} and {second_cut}"
+                "cut at {first_split} and {second_split}"
             );
             assert_eq!(decrypted[0].as_ptr(), first_byte_address);
         }
@@ -293,14 +295,14 @@ mod tests {
 
     #[test]
     fn truncated_blob_does_not_decrypt() {
-        let full_chunk = ChunkPosition::single(2 * BLOCK_BYTES);
+        let full_chunk = ChunkPosition::only_chunk(2 * BLOCK_BYTES);
         let stored = Bytes::from(cipher(1).encrypt(full_chunk, &content(full_chunk.len)));
         let first_block = stored.slice(..BLOCK_LEN + TAG_LEN);
         assert_eq!(cipher(1).decrypt(full_chunk, &(0..full_chunk.len), first_block.clone()), Err(DecryptionError));
 
-        // Decryption fails even if the index says that the blob ends there.
+        // Decryption fails even if the blob's length in the cell's index is also shortened to match.
         assert_eq!(
-            cipher(1).decrypt(ChunkPosition::single(BLOCK_BYTES), &(0..BLOCK_BYTES), first_block),
+            cipher(1).decrypt(ChunkPosition::only_chunk(BLOCK_BYTES), &(0..BLOCK_BYTES), first_block),
             Err(DecryptionError)
         );
 
@@ -314,7 +316,7 @@ mod tests {
     #[test]
     fn ciphertext_matches_released_format() {
         assert_eq!(
-            hex::encode(cipher(300).encrypt(ChunkPosition::single(8), b"Bulkhead")),
+            hex::encode(cipher(300).encrypt(ChunkPosition::only_chunk(8), b"Bulkhead")),
             "1942f26af86155959c4a1dd4517abdf475f84be600b549f6"
         );
 

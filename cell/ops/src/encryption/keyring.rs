@@ -5,7 +5,7 @@
 //! has not served yet. Each node reports its preferred root key to the others. The cell switches to a root key only
 //! when all nodes prefer it.
 
-use super::{RootKeyError, Secret, roots::RootKey};
+use super::{RootKeyError, Secret, root_keys::RootKey};
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::encryption::{AccountKey, AccountKeyId, RootKeyName, RootKeys};
 use bulkhead_cell_limits::encryption::UNWRAPPED_KEYS_MAX;
@@ -59,16 +59,16 @@ impl Keyring {
         }))
     }
 
-    /// Replaces the root keys, unless a key that the cell needs is missing from the new ones.
+    /// Replaces this node's root keys, unless the new ones lack a key that the cell's account keys need.
     ///
     /// # Errors
     /// Fails with the name of the missing key.
     pub fn set_root_keys(
         &self,
         root_keys: Vec<RootKey>,
-        cell_root_keys: Option<&RootKeys>,
+        required_root_keys: Option<&RootKeys>,
     ) -> Result<(), RootKeyError> {
-        check_contains_required_keys(&root_keys, cell_root_keys)?;
+        check_contains_required_keys(&root_keys, required_root_keys)?;
         let mut preferences = self.0.preferences.lock();
         self.0.root_keys.store(Arc::new(root_keys));
         preferences.local = None;
@@ -77,8 +77,8 @@ impl Keyring {
 
     /// # Errors
     /// Fails if this node lacks a root key that the cell needs.
-    pub fn check_required_root_keys(&self, cell_root_keys: Option<&RootKeys>) -> Result<(), RootKeyError> {
-        check_contains_required_keys(&self.0.root_keys.load(), cell_root_keys)
+    pub fn check_required_root_keys(&self, required_root_keys: Option<&RootKeys>) -> Result<(), RootKeyError> {
+        check_contains_required_keys(&self.0.root_keys.load(), required_root_keys)
     }
 
     /// The names of this node's root keys, the preferred one first.
@@ -135,9 +135,9 @@ impl Keyring {
 
     /// Returns the root key that should wrap a new account's key. If the cell has no current root key yet, this is a
     /// key that all nodes have.
-    pub fn root_key_for_new_account_key(&self, cell_root_keys: Option<RootKeys>) -> RootKeyName {
+    pub fn root_key_for_new_account_key(&self, required_root_keys: Option<RootKeys>) -> RootKeyName {
         let cell_key_name = || self.root_key_names().pop().expect("the root keys always include the cell key");
-        cell_root_keys
+        required_root_keys
             .map(|root_keys| root_keys.current)
             .or_else(|| self.agreed_root_key().ok())
             .unwrap_or_else(cell_key_name)
@@ -177,7 +177,7 @@ impl Keyring {
         Ok(key)
     }
 
-    /// Wraps the key of an account with this root key.
+    /// Wraps the key of an account with the root key called `root_key_name`.
     ///
     /// # Errors
     /// Fails if the root key is missing or unusable.
@@ -199,7 +199,7 @@ impl Keyring {
     }
 
     /// Drops the key of an account that was deleted.
-    pub fn evict(&self, account: AccountId) {
+    pub fn evict_account_key(&self, account: AccountId) {
         self.0.unwrapped_keys.write().remove(&account);
     }
 }
@@ -208,8 +208,11 @@ fn find_root_key<'r>(root_keys: &'r [RootKey], name: &RootKeyName) -> Result<&'r
     root_keys.iter().find(|root_key| root_key.name == *name).ok_or_else(|| RootKeyError::Missing(name.clone()))
 }
 
-fn check_contains_required_keys(root_keys: &[RootKey], cell_root_keys: Option<&RootKeys>) -> Result<(), RootKeyError> {
-    cell_root_keys
+fn check_contains_required_keys(
+    root_keys: &[RootKey],
+    required_root_keys: Option<&RootKeys>,
+) -> Result<(), RootKeyError> {
+    required_root_keys
         .into_iter()
         .flat_map(RootKeys::required_keys)
         .try_for_each(|name| find_root_key(root_keys, name).map(drop))

@@ -6,8 +6,8 @@
 
 pub mod blocks;
 mod keyring;
-mod named;
-pub mod roots;
+mod named_keys;
+pub mod root_keys;
 mod secret;
 pub mod startup;
 mod vault;
@@ -17,7 +17,8 @@ pub use secret::Secret;
 
 use bulkhead_cell_index::encryption::RootKeyName;
 
-/// The bytes were encrypted with another key or for another position, or have been modified.
+/// Decryption failed, because the bytes were encrypted with another key or for another position in a blob, or have been
+/// modified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the data cannot be decrypted with its key")]
 pub struct DecryptionError;

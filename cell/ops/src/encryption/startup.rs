@@ -1,5 +1,5 @@
-//! Checks at startup that a node has the keys that its data needs. With a wrong key, the node would reject every
-//! request and might store secrets that no other node can read.
+//! Checks at startup that a node has the root keys that the cell's account keys need. With a wrong key, the node would
+//! reject every request and might store secrets that no other node can read.
 
 use super::Keyring;
 use bulkhead_cell_index::view::IndexView;

@@ -23,11 +23,11 @@ pub(super) fn throttle(bytes_per_second: u64, seek_ms: u64) {
     IoSimulator::registered_simulators().values().for_each(|io_simulator| io_simulator.set_speed(speed));
 }
 
-pub(super) fn reset() {
+pub(super) fn clear_faults() {
     IoSimulator::registered_simulators().values().for_each(IoSimulator::reset);
 }
 
-pub(super) fn status() -> Vec<FaultyDiskStats> {
+pub(super) fn faulty_disk_stats() -> Vec<FaultyDiskStats> {
     let faulty_disks =
         IoSimulator::registered_simulators().into_iter().filter(|(_, io_simulator)| io_simulator.has_fault());
     faulty_disks

@@ -11,7 +11,7 @@ mod os;
 
 use bulkhead_model::{
     NodeId, Timestamp,
-    api::faults::{Fault, FaultPermit, FaultPurpose, FaultStatus, PERMIT_SECONDS_MAX},
+    api::faults::{FAULT_PERMIT_SECONDS_MAX, Fault, FaultPermit, FaultPermitPurpose, FaultStatus},
 };
 use bulkhead_service::{env::Clock, faults::injected_faults};
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub enum FaultError {
     HasBuckets { buckets: u64 },
     #[error("fault injection requires `drills = true` in the node's configuration, or the `dev` blueprint")]
     TestFaultsNotAllowed,
-    #[error("the duration of a mark must be 1 to {PERMIT_SECONDS_MAX} seconds, not {0}")]
+    #[error("the duration of a mark must be 1 to {FAULT_PERMIT_SECONDS_MAX} seconds, not {0}")]
     InvalidDuration(u64),
     #[error("node {0} is not a member of this cell")]
     NoSuchNode(NodeId),
@@ -54,7 +54,7 @@ pub enum FaultError {
 /// The permit as it is stored in its file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct StoredPermit {
-    purpose: FaultPurpose,
+    purpose: FaultPermitPurpose,
     until: Timestamp,
 }
 
@@ -97,23 +97,23 @@ impl FaultInjector {
     }
 
     /// Returns the purpose for which faults may be injected now. Removes an expired permit and clears its faults.
-    pub fn permitted_purpose(&self) -> Option<FaultPurpose> {
+    pub fn permitted_purpose(&self) -> Option<FaultPermitPurpose> {
         let stored_permit = (*self.0.permit.lock())?;
-        if stored_permit.until > self.now() {
+        if stored_permit.until > self.wall_time_without_offset() {
             return Some(stored_permit.purpose);
         }
-        self.disable();
+        self.revoke_permit();
         None
     }
 
     /// Whether the cell is being certified. During that time, only the certification's load test may create buckets.
     pub fn is_certifying(&self) -> bool {
-        self.permitted_purpose() == Some(FaultPurpose::Certify)
+        self.permitted_purpose() == Some(FaultPermitPurpose::Certify)
     }
 
     /// The wall time without any injected clock offset, so that a clock fault cannot make a permit expire early or
     /// late.
-    fn now(&self) -> Timestamp {
+    fn wall_time_without_offset(&self) -> Timestamp {
         Timestamp(self.0.clock.machine_time().0.saturating_sub_signed(injected_faults().clock_offset_ms()))
     }
 
@@ -121,22 +121,22 @@ impl FaultInjector {
     ///
     /// # Errors
     /// Fails if faults must not be injected into this node for the permit's purpose.
-    pub fn enable(&self, permit: FaultPermit, bucket_count: u64) -> Result<(), FaultError> {
-        if !(1..=PERMIT_SECONDS_MAX).contains(&permit.seconds) {
+    pub fn grant_permit(&self, permit: FaultPermit, bucket_count: u64) -> Result<(), FaultError> {
+        if !(1..=FAULT_PERMIT_SECONDS_MAX).contains(&permit.seconds) {
             return Err(FaultError::InvalidDuration(permit.seconds));
         }
 
         match permit.purpose {
             // Certification creates buckets of its own, so a node that already has a certification permit may renew it
             // although the cell is no longer empty.
-            FaultPurpose::Certify if bucket_count > 0 && !self.is_certifying() => {
+            FaultPermitPurpose::Certify if bucket_count > 0 && !self.is_certifying() => {
                 return Err(FaultError::HasBuckets { buckets: bucket_count });
             }
-            FaultPurpose::Test if !self.0.allows_test_faults => return Err(FaultError::TestFaultsNotAllowed),
-            FaultPurpose::Certify | FaultPurpose::Test => {}
+            FaultPermitPurpose::Test if !self.0.allows_test_faults => return Err(FaultError::TestFaultsNotAllowed),
+            FaultPermitPurpose::Certify | FaultPermitPurpose::Test => {}
         }
 
-        let expires_at = self.now().plus(Duration::from_secs(permit.seconds));
+        let expires_at = self.wall_time_without_offset().plus(Duration::from_secs(permit.seconds));
         let stored_permit = StoredPermit { purpose: permit.purpose, until: expires_at };
         let bytes = serde_json::to_vec(&stored_permit).expect("a permit is serializable");
         os::write_synced(&permit_path(&self.0.data_dir), &bytes)?;
@@ -147,7 +147,7 @@ impl FaultInjector {
     }
 
     /// Removes the permit and clears all faults.
-    pub fn disable(&self) {
+    pub fn revoke_permit(&self) {
         *self.0.permit.lock() = None;
         self.clear_faults();
         if let Err(error) = std::fs::remove_file(permit_path(&self.0.data_dir))
@@ -214,7 +214,7 @@ impl FaultInjector {
             partitioned_from: self.0.partitioned_from.lock().clone(),
             clock_offset_ms: injected_faults().clock_offset_ms(),
             filled_bytes: std::fs::metadata(filler_path(&self.0.data_dir)).map_or(0, |metadata| metadata.len()),
-            faulty_disks: disks::status(),
+            faulty_disks: disks::faulty_disk_stats(),
         }
     }
 
@@ -231,7 +231,7 @@ impl FaultInjector {
 
     fn clear_faults(&self) {
         injected_faults().clear();
-        disks::reset();
+        disks::clear_faults();
         self.0.cleared_signal.send_replace(());
         self.0.partitioned_from.lock().clear();
         self.remove_filler_file();

@@ -19,7 +19,7 @@ impl Fixture {
     }
 }
 
-fn permit(purpose: FaultPurpose, seconds: u64) -> FaultPermit {
+fn permit(purpose: FaultPermitPurpose, seconds: u64) -> FaultPermit {
     FaultPermit { purpose, seconds }
 }
 
@@ -51,14 +51,19 @@ fn certification_permit_requires_empty_cell_unless_renewed() {
     let fixture = Fixture::new();
     let injector = fixture.injector(false);
     assert!(matches!(
-        injector.enable(permit(FaultPurpose::Certify, 60), 1),
+        injector.grant_permit(permit(FaultPermitPurpose::Certify, 60), 1),
         Err(FaultError::HasBuckets { buckets: 1 })
     ));
-    assert!(matches!(injector.enable(permit(FaultPurpose::Test, 60), 0), Err(FaultError::TestFaultsNotAllowed)));
-    injector.enable(permit(FaultPurpose::Certify, 60), 0).expect("an empty cell accepts a certification permit");
+    assert!(matches!(
+        injector.grant_permit(permit(FaultPermitPurpose::Test, 60), 0),
+        Err(FaultError::TestFaultsNotAllowed)
+    ));
+    injector
+        .grant_permit(permit(FaultPermitPurpose::Certify, 60), 0)
+        .expect("an empty cell accepts a certification permit");
     assert!(injector.is_certifying());
     injector
-        .enable(permit(FaultPurpose::Certify, 90), 3)
+        .grant_permit(permit(FaultPermitPurpose::Certify, 90), 3)
         .expect("the permit can be renewed after certification has created buckets");
     injector.inject(&harmless_fault(), &[]).expect("the node has a permit");
 }
@@ -67,33 +72,36 @@ fn certification_permit_requires_empty_cell_unless_renewed() {
 fn permit_survives_restart_and_expires_on_time() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.enable(permit(FaultPurpose::Test, 60), 7).expect("allowed");
+    injector.grant_permit(permit(FaultPermitPurpose::Test, 60), 7).expect("allowed");
     assert!(!injector.is_certifying());
 
     let reopened = fixture.injector(true);
-    assert_eq!(reopened.permitted_purpose(), Some(FaultPurpose::Test));
+    assert_eq!(reopened.permitted_purpose(), Some(FaultPermitPurpose::Test));
     fixture.clock.set_manual_time(Timestamp(1_000_000 + 60_000));
     assert_eq!(reopened.permitted_purpose(), None);
     assert!(matches!(reopened.inject(&harmless_fault(), &[]), Err(FaultError::InjectionNotEnabled)));
     assert_eq!(fixture.injector(true).permitted_purpose(), None);
-    for seconds in [0, PERMIT_SECONDS_MAX + 1] {
-        assert!(matches!(injector.enable(permit(FaultPurpose::Test, seconds), 0), Err(FaultError::InvalidDuration(_))));
+    for seconds in [0, FAULT_PERMIT_SECONDS_MAX + 1] {
+        assert!(matches!(
+            injector.grant_permit(permit(FaultPermitPurpose::Test, seconds), 0),
+            Err(FaultError::InvalidDuration(_))
+        ));
     }
 }
 
 #[test]
-fn disabling_injection_removes_disk_filler_file() {
+fn revoking_permit_removes_disk_filler_file() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.enable(permit(FaultPurpose::Test, 60), 0).expect("allowed");
+    injector.grant_permit(permit(FaultPermitPurpose::Test, 60), 0).expect("allowed");
     std::fs::write(filler_path(fixture.dir.path()), b"ballast").expect("written");
     assert_eq!(injector.status().filled_bytes, 7);
-    injector.disable();
+    injector.revoke_permit();
     assert_eq!((injector.status().filled_bytes, injector.status().purpose), (0, None));
 }
 
 #[test]
-fn corrupt_flips_at_most_the_requested_bits() {
+fn corruption_flips_at_most_the_requested_bits() {
     let fixture = Fixture::new();
     let chunks_dir = fixture.dir.path().join("chunks");
     std::fs::create_dir(&chunks_dir).expect("the directory is created");

@@ -1,4 +1,5 @@
-//! The properties of a caller that policies can test besides its name: its tags, and those of its session.
+//! The properties of a caller that policies can test besides its name: its tags, and the tags, source identity and
+//! issue time of its session.
 
 use super::{IdentityError, check_name, check_tags};
 use crate::OpError;
@@ -10,18 +11,18 @@ use serde_json::{Map, Value};
 use std::{borrow::Cow, collections::HashSet};
 
 const TAGS_CLAIM: &str = "https://aws.amazon.com/tags";
-const FLAT_TAG_CLAIM: &str = "https://aws.amazon.com/tags/principal_tags/";
-const FLAT_TRANSITIVE_CLAIM: &str = "https://aws.amazon.com/tags/transitive_tag_keys";
+const FLAT_TAG_CLAIM_PREFIX: &str = "https://aws.amazon.com/tags/principal_tags/";
+const FLAT_TRANSITIVE_KEYS_CLAIM: &str = "https://aws.amazon.com/tags/transitive_tag_keys";
 const SOURCE_IDENTITY_CLAIM: &str = "https://aws.amazon.com/source_identity";
 
-/// The attributes of a caller. This type is sent to other cells as part of the attestation of a caller's identity, so
-/// its encoding must not change.
+/// The attributes of a caller. A cell sends this type to another cell when it confirms a caller's identity to that
+/// cell, so its encoding must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallerAttributes {
     /// The current tags of the user or role.
     pub tags: Tags,
     #[serde(rename = "session")]
-    pub session_tags: SessionTags,
+    pub session_attributes: SessionAttributes,
     /// When the credentials were issued, if they are temporary.
     #[serde(rename = "issued")]
     pub issued_at: Option<Timestamp>,
@@ -46,11 +47,11 @@ impl ConditionValueSource for CallerAttributes {
         match key {
             Key::Tag(TagOwner::Principal, tag_key) => {
                 let has_requested_key = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
-                // After a recovery, a role can have an extra tag that holds the earlier value of another tag. A session
-                // tag overrides the role's tag of the same key, so it must hide that earlier value too.
+                // After a recovery, a role can have an extra tag that preserves an earlier value of one of its tags. A
+                // session tag overrides the role's tag of the same key, so it must also hide the extra tag.
                 let original_key = restore_point_tags::original_tag_key(tag_key);
                 match self
-                    .session_tags
+                    .session_attributes
                     .tags
                     .iter()
                     .find(|(key, _)| key.to_lowercase() == original_key.unwrap_or(tag_key))
@@ -60,7 +61,7 @@ impl ConditionValueSource for CallerAttributes {
                     None => self.tags.iter().filter(has_requested_key).map(|(_, value)| value.into()).collect(),
                 }
             }
-            Key::SourceIdentity => self.session_tags.source_identity.iter().map(Cow::from).collect(),
+            Key::SourceIdentity => self.session_attributes.source_identity.iter().map(Cow::from).collect(),
             Key::TokenIssueTime => self.issued_at.iter().map(|time| xml_date(*time).into()).collect(),
             Key::MultiFactorAuthPresent if self.issued_at.is_some() => vec!["false".into()],
             _ => Vec::new(),
@@ -84,22 +85,24 @@ impl ConditionValueSource for CallerAttributes {
 /// The tags and the source identity of a session. This type is stored in session tokens and sent to other cells, so its
 /// encoding must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionTags {
+pub struct SessionAttributes {
     pub tags: Tags,
-    /// The keys of the tags that chained sessions inherit.
+    /// The keys of the transitive tags. If this session assumes another role, the new session inherits those tags.
     #[serde(rename = "transitive")]
     pub transitive_keys: Vec<String>,
     pub source_identity: Option<String>,
 }
 
-impl SessionTags {
-    /// Reads the session tags and the source identity from the claims of an identity token, in the nested or the flat
-    /// form. Returns `None` if a claim is malformed. Such a claim must not be ignored, because a `Deny` statement could
-    /// depend on it.
+impl SessionAttributes {
+    /// Reads the session tags and the source identity from the claims of an OpenID Connect token. The tags may be
+    /// nested in one claim, or flat with one claim each. Returns `None` if a claim is malformed. Such a claim must not
+    /// be ignored, because a `Deny` statement could depend on it.
     pub fn from_claims(claims: &Map<String, Value>) -> Option<Self> {
-        let mut tags: Vec<_> =
-            claims.iter().filter_map(|(name, value)| Some((name.strip_prefix(FLAT_TAG_CLAIM)?, value))).collect();
-        let mut transitive_keys = claims.get(FLAT_TRANSITIVE_CLAIM).map_or(Some(Vec::new()), parse_strings)?;
+        let mut tags: Vec<_> = claims
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix(FLAT_TAG_CLAIM_PREFIX)?, value)))
+            .collect();
+        let mut transitive_keys = claims.get(FLAT_TRANSITIVE_KEYS_CLAIM).map_or(Some(Vec::new()), parse_strings)?;
         if let Some(nested) = claims.get(TAGS_CLAIM) {
             for (name, value) in nested.as_object()? {
                 match name.as_str() {
@@ -130,10 +133,10 @@ impl SessionTags {
     ///
     /// # Errors
     /// Fails with `Invalid` or `LimitExceeded`.
-    pub fn inherit(mut self, parent: &Self) -> Result<Self, OpError> {
+    pub fn inherit_and_validate(mut self, parent: &Self) -> Result<Self, OpError> {
         let invalid = |message: String| Err(IdentityError::Invalid(message).into());
         let is_transitive =
-            |(key, _): &&(String, String)| parent.transitive_keys.iter().any(|other| is_same_key(key, other));
+            |(key, _): &&(String, String)| parent.transitive_keys.iter().any(|other| is_same_tag_key(key, other));
         self.tags.extend(parent.tags.iter().filter(is_transitive).cloned());
         self.transitive_keys.extend(parent.transitive_keys.iter().cloned());
         self.transitive_keys.sort_unstable();
@@ -177,13 +180,13 @@ impl SessionTags {
 
     /// The permissions that the caller needs in addition to the action that creates the session.
     pub fn required_permissions(&self) -> impl Iterator<Item = &'static str> {
-        let tags = (!self.tags.is_empty()).then_some("sts:TagSession");
-        tags.into_iter().chain(self.source_identity.is_some().then_some("sts:SetSourceIdentity"))
+        let tag_permission = (!self.tags.is_empty()).then_some("sts:TagSession");
+        tag_permission.into_iter().chain(self.source_identity.is_some().then_some("sts:SetSourceIdentity"))
     }
 }
 
 /// Whether two tag keys are equal. Tag keys of users, roles and sessions are case-insensitive.
-pub fn is_same_key(left: &str, right: &str) -> bool {
+pub fn is_same_tag_key(left: &str, right: &str) -> bool {
     left.to_lowercase() == right.to_lowercase()
 }
 

@@ -3,16 +3,16 @@
 //! A change is computed from one view of the index, collected in an [`IdentityEdit`], and committed atomically. If a
 //! concurrent change commits first, the change is computed again.
 
+mod access_keys;
 pub mod attributes;
 pub mod aws_managed;
-mod keys;
-mod members;
 mod policies;
 pub mod providers;
-pub mod purpose;
 pub mod sessions;
+pub mod special_sessions;
+mod users_groups_roles;
 
-pub use keys::NewAccessKey;
+pub use access_keys::NewAccessKey;
 
 use super::{
     Caller, NodeContext, OpError,
@@ -23,13 +23,13 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    identity::{Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy},
+    identity::{AccountConfigChange, Identity, IdentityKind, InlinePolicy, ManagedPolicy},
     restrictions,
     version::Tags,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
-    IDENTITY_CHANGE_ATTEMPTS, IDENTITY_TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX,
+    ACCOUNT_CONFIG_CHANGE_ATTEMPTS, IDENTITY_TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -74,7 +74,7 @@ pub struct IdentityEdit<'v> {
     /// Whether this is a retry of a request that was already executed. If so, its creations and deletions have already
     /// taken effect, and no changes are applied again.
     pub(super) was_already_executed: bool,
-    /// The request id: random bits that are the same in every retry.
+    /// The request id. Its bits are random and the same in every retry, so the ids of new entities are derived from it.
     pub(super) request_id: u128,
     /// The hosts of identity providers that the operator allows.
     allowed_provider_hosts: HostAllowlist,
@@ -84,7 +84,7 @@ pub struct IdentityEdit<'v> {
     /// with the account's secret.
     supports_account_moves: bool,
     pub(super) remote_principal_ids: &'v RemotePrincipalIds,
-    pub(super) changes: Vec<IdentityChange>,
+    pub(super) changes: Vec<AccountConfigChange>,
 }
 
 /// Runs `compute_changes` on a view of the caller's identities, and commits the resulting changes.
@@ -98,7 +98,7 @@ pub async fn commit_edit<T>(
     compute_changes: impl Fn(&mut IdentityEdit<'_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
     let remote_principal_ids = RemotePrincipalIds::default();
-    for _ in 0..IDENTITY_CHANGE_ATTEMPTS {
+    for _ in 0..ACCOUNT_CONFIG_CHANGE_ATTEMPTS {
         remote_principal_ids.fetch_pending(node, caller).await;
         let (output, command) = {
             let view = node.linearizable_view(caller).await?;
@@ -129,14 +129,14 @@ pub async fn commit_edit<T>(
                 return Ok(output);
             }
 
-            let revision = view.identities_revision(account)?;
-            (output, Command::ChangeIdentities { account, revision, changes })
+            let revision = view.account_config_revision(account)?;
+            (output, Command::ChangeAccountConfig { account, revision, changes })
         };
 
         match node.execute(caller, caller.request_id, command, caller.deadline).await {
             Ok(CommandResponse::Ok) => return Ok(output),
             Ok(other) => return Err(unexpected_response_error(&other)),
-            Err(OpError::Rejected(Rejection::IdentitiesChanged)) => {}
+            Err(OpError::Rejected(Rejection::AccountConfigChanged)) => {}
             Err(error) => return Err(error),
         }
     }
@@ -196,15 +196,15 @@ pub fn effective_policies<R: StateReader>(
 impl IdentityEdit<'_> {
     fn put_identity(&mut self, kind: IdentityKind, identity: Identity) {
         let name = identity.name.clone();
-        self.changes.push(IdentityChange::Identity { kind, name, identity: Some(identity) });
+        self.changes.push(AccountConfigChange::Identity { kind, name, identity: Some(identity) });
     }
 
-    /// Records `restrictions` that describe what this request has set or removed, if the account may have unsent
-    /// writes: earlier changes that a failover left behind in another cell. If those writes are merged later, the
+    /// Records `restrictions` that describe what this request has set or removed, but only if another cell or a backup
+    /// may have earlier changes of the account that are missing from this cell. If those changes are merged later, the
     /// record lets this request take precedence over them.
-    pub fn record_restrictions(&mut self, restrictions: Vec<Restriction>) -> Result<(), OpError> {
-        if !restrictions.is_empty() && restrictions::has_missing_changes(self.view.reader(), self.account)? {
-            self.changes.push(IdentityChange::AddRestrictions(restrictions));
+    pub fn record_restrictions_if_needed(&mut self, restrictions: Vec<Restriction>) -> Result<(), OpError> {
+        if !restrictions.is_empty() && restrictions::has_unrecovered_changes(self.view.reader(), self.account)? {
+            self.changes.push(AccountConfigChange::AddRestrictions(restrictions));
         }
         Ok(())
     }

@@ -5,10 +5,10 @@ use super::{
     aws_managed::{self, no_such_policy},
     check_name, check_path, check_tags,
 };
-use crate::{OpError, policies::check_supported_by_format};
+use crate::{OpError, policies::check_supported_by_data_format};
 use bulkhead_cell_index::{
-    identity::{Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion},
-    restrictions::requests,
+    identity::{AccountConfigChange, Identity, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion},
+    restrictions::request_restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -19,12 +19,12 @@ use bulkhead_policy::Policy;
 use std::collections::HashMap;
 
 /// # Errors
-/// Fails with `MalformedPolicy`, or like [`check_supported_by_format`].
+/// Fails with `MalformedPolicy`, or like [`check_supported_by_data_format`].
 pub(super) fn check_identity_policy(document: &str, data_format: u8) -> Result<(), OpError> {
     let malformed_error = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
-    check_supported_by_format(
+    check_supported_by_data_format(
         &reject_source_condition_keys(Policy::for_identity(document).map_err(malformed_error)?)?,
         data_format,
     )
@@ -102,7 +102,7 @@ impl IdentityEdit<'_> {
             )
         })?;
 
-        self.record_restrictions(requests::for_inline_policy_changed(
+        self.record_restrictions_if_needed(request_restrictions::for_inline_policy_changed(
             &self.identity(kind, identity_name)?,
             name,
             document,
@@ -122,7 +122,11 @@ impl IdentityEdit<'_> {
                 Ok(())
             }
         })?;
-        self.record_restrictions(requests::for_inline_policy_changed(&self.identity(kind, identity_name)?, name, ""))
+        self.record_restrictions_if_needed(request_restrictions::for_inline_policy_changed(
+            &self.identity(kind, identity_name)?,
+            name,
+            "",
+        ))
     }
 
     /// # Errors
@@ -138,7 +142,7 @@ impl IdentityEdit<'_> {
     }
 
     fn put_managed_policy(&mut self, policy: ManagedPolicy) {
-        self.changes.push(IdentityChange::Policy { name: policy.name.clone(), policy: Some(policy) });
+        self.changes.push(AccountConfigChange::Policy { name: policy.name.clone(), policy: Some(policy) });
     }
 
     /// # Errors
@@ -200,7 +204,7 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
-    pub fn add_version(
+    pub fn add_policy_version(
         &mut self,
         name: &str,
         mut document: String,
@@ -233,7 +237,7 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` if the policy or the version does not exist.
-    pub fn set_default_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
+    pub fn set_default_policy_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
         let policy = self.changeable_managed_policy(name)?;
         if policy.versions.iter().all(|version| version.number != number) {
             return Err(no_such_version(number));
@@ -244,7 +248,7 @@ impl IdentityEdit<'_> {
 
     /// # Errors
     /// Fails with `NoSuchEntity`, or with `DeleteConflict` for the default version.
-    pub fn delete_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
+    pub fn delete_policy_version(&mut self, name: &str, number: u32) -> Result<(), OpError> {
         let mut policy = self.changeable_managed_policy(name)?;
         if policy.default_version == number {
             return Err(IdentityError::DeleteConflict("make another version the default").into());
@@ -277,7 +281,7 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::DeleteConflict("delete all non-default versions of the policy").into());
         }
 
-        self.changes.push(IdentityChange::Policy { name: name.to_owned(), policy: None });
+        self.changes.push(AccountConfigChange::Policy { name: name.to_owned(), policy: None });
         Ok(())
     }
 

@@ -1,9 +1,9 @@
 //! OpenID Connect identity providers, whose tokens can be exchanged for role sessions.
 
 use super::{IdentityEdit, IdentityError};
-use crate::{OpError, issuers::check_host_allowed};
+use crate::{OpError, identity_tokens::check_host_allowed};
 use bulkhead_cell_index::{
-    identity::{IdentityChange, IdentityProvider},
+    identity::{AccountConfigChange, IdentityProvider},
     restrictions,
     version::Tags,
 };
@@ -75,7 +75,7 @@ impl IdentityEdit<'_> {
         let mut provider = previous.clone();
         change(&mut provider);
         validate_provider(&provider, IDENTITY_TAGS_MAX.max(previous.tags.len()))?;
-        if provider != previous || restrictions::has_missing_changes(self.view.reader(), self.account)? {
+        if provider != previous || restrictions::has_unrecovered_changes(self.view.reader(), self.account)? {
             self.put_provider(provider);
         }
         Ok(())
@@ -85,17 +85,19 @@ impl IdentityEdit<'_> {
     pub fn delete_provider(&mut self, arn: &str) -> Result<(), OpError> {
         let Some(name) = arn.strip_prefix(&provider_arn(self.account, "")) else { return Ok(()) };
         let Some(provider) = self.view.identity_provider(self.account, name)? else {
-            return self.record_restrictions(restrictions::requests::for_resource_deleted(&format!("provider {name}")));
+            return self.record_restrictions_if_needed(restrictions::request_restrictions::for_resource_deleted(
+                &format!("provider {name}"),
+            ));
         };
 
         let name = provider_name(&provider.issuer).to_owned();
-        self.changes.push(IdentityChange::Provider { name, provider: None });
+        self.changes.push(AccountConfigChange::Provider { name, provider: None });
         Ok(())
     }
 
     fn put_provider(&mut self, provider: IdentityProvider) {
         let name = provider_name(&provider.issuer).to_owned();
-        self.changes.push(IdentityChange::Provider { name, provider: Some(provider) });
+        self.changes.push(AccountConfigChange::Provider { name, provider: Some(provider) });
     }
 }
 

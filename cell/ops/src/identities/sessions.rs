@@ -2,14 +2,15 @@
 //! cell can verify it and no node has to store it.
 
 use super::{
-    IdentityEdit, IdentityError, attributes::SessionTags, policies::check_identity_policy, purpose::SessionPurpose,
+    IdentityEdit, IdentityError, attributes::SessionAttributes, policies::check_identity_policy,
+    special_sessions::SessionPurpose,
 };
 use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
     cell_key::CellKey,
     format::{V14, V15},
-    identity::{IdentityChange, IdentityKind},
+    identity::{AccountConfigChange, IdentityKind},
     restrictions::{self, session_revocation},
     view::IndexView,
 };
@@ -32,13 +33,14 @@ const FORMAT_WITH_POLICY: u8 = 2;
 /// The first byte of a token in which the optional policy and the web identity follow the session. The issue time may
 /// come next; older builds ignore it.
 const FORMAT_WITH_WEB_IDENTITY: u8 = 3;
-/// Like the previous format, with session tags appended. Older builds reject such a token, because they would ignore
-/// its tags.
-const FORMAT_WITH_TAGS: u8 = 4;
-/// Like the previous format, with a [`SessionPurpose`] after the tags. Older builds reject such a token, because they
-/// would not enforce the purpose.
+/// Like the previous format, with the session's tags and source identity appended. Older builds reject such a token,
+/// because they would ignore these attributes.
+const FORMAT_WITH_ATTRIBUTES: u8 = 4;
+/// Like the previous format, with a [`SessionPurpose`] after the attributes. Older builds reject such a token, because
+/// they would not enforce the purpose.
 const FORMAT_WITH_PURPOSE: u8 = 5;
-/// Prevents a token from being confused with other data that the cell has encrypted.
+/// The associated data for encrypting tokens. It prevents a token from being confused with other data that the cell has
+/// encrypted.
 const ASSOCIATED_DATA: &[u8] = b"session token";
 /// The session policy of a federated user for whom no policy was given. A policy needs a statement, so this one allows
 /// only `sts:GetCallerIdentity`, which every caller may use anyway.
@@ -49,7 +51,7 @@ const NO_PERMISSIONS_POLICY: &str =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     pub account: AccountId,
-    /// The access key id that belongs to the token.
+    /// The temporary access key id that is issued together with the token.
     #[serde(rename = "key")]
     pub access_key_id: AccessKeyId,
     #[serde(rename = "expires")]
@@ -61,11 +63,11 @@ pub struct Session {
     /// The web identity that assumed the role with an identity provider's token.
     #[serde(skip)]
     pub web_identity: Option<WebIdentity>,
-    /// `None` in tokens of older builds.
+    /// When the token was issued. `None` in tokens of older builds.
     #[serde(skip)]
     pub(super) issued_at: Option<Timestamp>,
     #[serde(skip)]
-    pub tags: SessionTags,
+    pub attributes: SessionAttributes,
     #[serde(skip)]
     pub purpose: SessionPurpose,
     /// The [`WebIdentity::audit_subject`] of the person who started this session or its chain of roles. Older builds
@@ -75,10 +77,10 @@ pub struct Session {
     /// The access key id of the session that created this share link or assumed this role. It is encoded after
     /// `audit_subject`.
     #[serde(skip)]
-    pub(super) parent_session: Option<AccessKeyId>,
-    /// The permanent access key that assumed the role. Encoded after `parent_session`.
+    pub(super) parent_session_key_id: Option<AccessKeyId>,
+    /// The permanent access key that assumed the role. Encoded after `parent_session_key_id`.
     #[serde(skip)]
-    pub(super) source_key: Option<AccessKeyId>,
+    pub(super) source_access_key_id: Option<AccessKeyId>,
     /// When this share link was created, if a session created it. Such a link inherits `issued_at` from that session.
     /// Encoded last.
     #[serde(skip)]
@@ -109,7 +111,7 @@ pub enum SessionHolder {
 }
 
 /// New temporary credentials.
-pub struct NewSession {
+pub struct IssuedCredentials {
     pub session: Session,
     pub secret: String,
     pub token: String,
@@ -121,9 +123,9 @@ fn decode_if_present<T: Default + DeserializeOwned>(is_present: bool, bytes: &[u
 }
 
 impl Session {
-    /// A session with all of its holder's permissions and no attributes.
+    /// Creates a session that has all of its holder's permissions, and none of the optional fields.
     fn new(account: AccountId, key: AccessKeyId, expires_at: Timestamp, holder: SessionHolder) -> Self {
-        let tags = SessionTags::default();
+        let attributes = SessionAttributes::default();
         let purpose = SessionPurpose::General;
         Self {
             account,
@@ -133,19 +135,19 @@ impl Session {
             policy: None,
             web_identity: None,
             issued_at: None,
-            tags,
+            attributes,
             purpose,
             audit_subject: None,
-            parent_session: None,
-            source_key: None,
+            parent_session_key_id: None,
+            source_access_key_id: None,
             link_created_at: None,
         }
     }
 
     /// Decrypts a token. Returns `None` if it is malformed or was not encrypted with this key.
-    pub fn from_token(token: &str, cell_key: &CellKey) -> Option<Self> {
+    pub fn from_token(token: &str, token_key: &CellKey) -> Option<Self> {
         let encoded_token = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
-        let bytes = cell_key.decrypt_bytes(&BASE64.decode(encoded_token).ok()?, ASSOCIATED_DATA).ok()?;
+        let bytes = token_key.decrypt_bytes(&BASE64.decode(encoded_token).ok()?, ASSOCIATED_DATA).ok()?;
         let (format, bytes) = bytes.split_first()?;
         let (session, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         let ((policy, web_identity), rest) = match *format {
@@ -158,21 +160,21 @@ impl Session {
         };
 
         let (issued_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (tags, rest) = decode_if_present(*format >= FORMAT_WITH_TAGS, rest)?;
+        let (attributes, rest) = decode_if_present(*format >= FORMAT_WITH_ATTRIBUTES, rest)?;
         let (purpose, rest) = decode_if_present(*format >= FORMAT_WITH_PURPOSE, rest)?;
         let (audit_subject, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (parent_session, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (source_key, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (parent_session_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (source_access_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (link_created_at, _) = decode_if_present(!rest.is_empty(), rest)?;
         Some(Self {
             policy,
             web_identity,
             issued_at,
-            tags,
+            attributes,
             purpose,
             audit_subject,
-            parent_session,
-            source_key,
+            parent_session_key_id,
+            source_access_key_id,
             link_created_at,
             ..session
         })
@@ -191,8 +193,9 @@ impl Session {
     /// Whether the session was revoked, or its role was deleted after it was issued, even if the role has been restored
     /// since.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
-        let load_restriction_state = |restriction| restrictions::load_state(view.reader(), self.account, &restriction);
-        for (issuer, issued_at) in self.issuers() {
+        let load_restriction_state =
+            |restriction| restrictions::load_restriction_state(view.reader(), self.account, &restriction);
+        for (issuer, issued_at) in self.issuing_principals() {
             if session_revocation::is_revoked(view.reader(), self.account, issuer, issued_at)? {
                 return Ok(true);
             }
@@ -205,7 +208,7 @@ impl Session {
             return Ok(true);
         }
 
-        if let Some(parent) = &self.parent_session
+        if let Some(parent) = &self.parent_session_key_id
             && matches!(self.purpose, SessionPurpose::ShareLink { .. })
             && load_restriction_state(Restriction::RevokedShareLinks(parent.clone()))?.is_some()
         {
@@ -213,8 +216,9 @@ impl Session {
         }
 
         // A share link normally stays valid after the session that created it signs out. It is revoked only if it was
-        // created after the sign-out, which is possible in a cell that had not received the sign-out before a failover.
-        if let Some((parent, link_created_at)) = self.parent_session.as_ref().zip(self.link_created_at)
+        // created after the sign-out. That can happen after a failover, if the sign-out had not reached the account's
+        // new cell.
+        if let Some((parent, link_created_at)) = self.parent_session_key_id.as_ref().zip(self.link_created_at)
             && load_restriction_state(Restriction::RevokedSession(parent.clone()))?
                 .is_some_and(|sign_out| sign_out.imposed_at < link_created_at)
         {
@@ -227,19 +231,19 @@ impl Session {
     /// Returns each principal whose permissions were used to issue these credentials, with the time of that use. A
     /// recovery can reveal that a principal had already lost its access at that time, in which case the session is
     /// invalid.
-    fn issuers(&self) -> Vec<(&str, Timestamp)> {
+    fn issuing_principals(&self) -> Vec<(&str, Timestamp)> {
         let issued_at = self.issued_at();
         match &self.holder {
             SessionHolder::Role { id, .. } => {
-                let mut issuers = vec![(id.as_str(), issued_at), (self.source_credentials_id(), issued_at)];
-                issuers.extend(
-                    self.parent_session.as_ref().map(|_| (session_revocation::USER_SESSIONS_ISSUER, issued_at)),
+                let mut issuing_principals = vec![(id.as_str(), issued_at), (self.source_credentials_id(), issued_at)];
+                issuing_principals.extend(
+                    self.parent_session_key_id.as_ref().map(|_| (session_revocation::USER_SESSIONS_ISSUER, issued_at)),
                 );
-                issuers.extend(
+                issuing_principals.extend(
                     self.link_created_at
                         .map(|link_created_at| (session_revocation::ROLE_SHARE_LINKS_ISSUER, link_created_at)),
                 );
-                issuers
+                issuing_principals
             }
             SessionHolder::Key(_) if !matches!(self.purpose, SessionPurpose::ShareLink { .. }) => Vec::new(),
             SessionHolder::Key(key) | SessionHolder::Federated { key, .. } => {
@@ -248,34 +252,35 @@ impl Session {
         }
     }
 
-    /// Identifies the credentials that assumed the session's role: an access key id, or a placeholder for all web
-    /// identities or all chained role sessions.
+    /// Identifies the credentials that assumed the session's role. This is an access key id if one is recorded.
+    /// Otherwise it is a placeholder that stands for all web identities, or for all sessions that another role session
+    /// created.
     fn source_credentials_id(&self) -> &str {
-        match (&self.source_key, &self.web_identity) {
+        match (&self.source_access_key_id, &self.web_identity) {
             (Some(key), _) => key.as_str(),
             (None, Some(_)) => restrictions::WEB_IDENTITY_SESSIONS,
             (None, None) => restrictions::CHAINED_ROLE_SESSIONS,
         }
     }
 
-    fn to_token(&self, cell_key: &CellKey, rng: &Rng) -> String {
+    fn to_token(&self, token_key: &CellKey, rng: &Rng) -> String {
         let expect_message = "plain data, and a vector takes all of it";
         let encode_base = |format| postcard::to_extend(self, vec![format]).expect(expect_message);
         let mut bytes = match (&self.policy, &self.web_identity) {
             policy_and_web_identity if self.purpose != SessionPurpose::General => {
-                let fields = (policy_and_web_identity, self.issued_at, &self.tags, &self.purpose);
+                let fields = (policy_and_web_identity, self.issued_at, &self.attributes, &self.purpose);
                 postcard::to_extend(&fields, encode_base(FORMAT_WITH_PURPOSE)).expect(expect_message)
             }
-            policy_and_web_identity if self.tags != SessionTags::default() => postcard::to_extend(
-                &(policy_and_web_identity, self.issued_at, &self.tags),
-                encode_base(FORMAT_WITH_TAGS),
+            policy_and_web_identity if self.attributes != SessionAttributes::default() => postcard::to_extend(
+                &(policy_and_web_identity, self.issued_at, &self.attributes),
+                encode_base(FORMAT_WITH_ATTRIBUTES),
             )
             .expect(expect_message),
             policy_and_web_identity
                 if self.issued_at.is_some()
                     || self.audit_subject.is_some()
-                    || self.parent_session.is_some()
-                    || self.source_key.is_some() =>
+                    || self.parent_session_key_id.is_some()
+                    || self.source_access_key_id.is_some() =>
             {
                 postcard::to_extend(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
                     .expect(expect_message)
@@ -289,18 +294,23 @@ impl Session {
         };
 
         if self.link_created_at.is_some() {
-            let fields = (&self.audit_subject, &self.parent_session, &self.source_key, self.link_created_at);
+            let fields =
+                (&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id, self.link_created_at);
             bytes = postcard::to_extend(&fields, bytes).expect(expect_message);
-        } else if self.source_key.is_some() {
-            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent_session, &self.source_key), bytes)
-                .expect(expect_message);
-        } else if self.parent_session.is_some() {
-            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent_session), bytes).expect(expect_message);
+        } else if self.source_access_key_id.is_some() {
+            bytes = postcard::to_extend(
+                &(&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id),
+                bytes,
+            )
+            .expect(expect_message);
+        } else if self.parent_session_key_id.is_some() {
+            bytes =
+                postcard::to_extend(&(&self.audit_subject, &self.parent_session_key_id), bytes).expect(expect_message);
         } else if self.audit_subject.is_some() {
             bytes = postcard::to_extend(&self.audit_subject, bytes).expect(expect_message);
         }
 
-        BASE64.encode(cell_key.encrypt_bytes(rng, &bytes, ASSOCIATED_DATA))
+        BASE64.encode(token_key.encrypt_bytes(rng, &bytes, ASSOCIATED_DATA))
     }
 }
 
@@ -331,8 +341,11 @@ impl IdentityEdit<'_> {
         }
 
         let invalid = || IdentityError::Invalid("AccessKeyId does not belong to a session of this account.".into());
-        let key =
-            key.parse::<AccessKeyId>().ok().filter(|key| key.account() == Some(self.account)).ok_or_else(invalid)?;
+        let key = key
+            .parse::<AccessKeyId>()
+            .ok()
+            .filter(|key| key.embedded_account_id() == Some(self.account))
+            .ok_or_else(invalid)?;
         if self.view.credential(&key)?.is_some() {
             return Err(invalid().into());
         }
@@ -341,8 +354,11 @@ impl IdentityEdit<'_> {
         if restrictions::load(self.view.reader(), self.account)?.revoked_session_count(self.now) >= max {
             return Err(IdentityError::LimitExceeded { quota: "RevokedSessions", max }.into());
         }
-        let make_change =
-            if is_sign_out { IdentityChange::RevokeSession } else { IdentityChange::RevokeSessionAndShareLinks };
+        let make_change = if is_sign_out {
+            AccountConfigChange::RevokeSession
+        } else {
+            AccountConfigChange::RevokeSessionAndShareLinks
+        };
         self.changes.push(make_change(key));
         Ok(())
     }
@@ -376,8 +392,8 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `UpgradeRequired` if some node might not be able to read the token, and with `Invalid` if the token
     /// is too long.
-    pub fn issue_credentials(&self, session: Session, cell_key: &CellKey) -> Result<NewSession, OpError> {
-        if session.tags != SessionTags::default() && self.data_format < V14 {
+    pub fn issue_credentials(&self, session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
+        if session.attributes != SessionAttributes::default() && self.data_format < V14 {
             return Err(OpError::UpgradeRequired("A session with tags or a source identity"));
         }
         if session.purpose != SessionPurpose::General && self.data_format < V14 {
@@ -396,7 +412,7 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::Invalid(message.into()).into());
         }
 
-        Ok(NewSession { secret: cell_key.derive_user_key_secret(&session.access_key_id), session, token })
+        Ok(IssuedCredentials { secret: cell_key.derive_user_key_secret(&session.access_key_id), session, token })
     }
 
     /// Validates a session policy. If the policy has conditions on tags or key aliases, also records that the account
@@ -405,11 +421,11 @@ impl IdentityEdit<'_> {
     fn check_and_record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
         check_session_policy(policy, self.data_format)?;
 
-        for restriction in restrictions::requests::for_session_issued(policy) {
+        for restriction in restrictions::request_restrictions::for_session_issued(policy) {
             if self.data_format >= V15
-                && restrictions::load_state(self.view.reader(), self.account, &restriction)?.is_none()
+                && restrictions::load_restriction_state(self.view.reader(), self.account, &restriction)?.is_none()
             {
-                self.changes.push(IdentityChange::AddRestrictions(vec![restriction]));
+                self.changes.push(AccountConfigChange::AddRestrictions(vec![restriction]));
             }
         }
         Ok(())
@@ -424,15 +440,15 @@ impl IdentityEdit<'_> {
         &mut self,
         key: &AccessKeyId,
         name: &str,
-        (policy, tags): (Option<&str>, &SessionTags),
+        (policy, attributes): (Option<&str>, &SessionAttributes),
         seconds: u32,
         cell_key: &CellKey,
-    ) -> Result<NewSession, OpError> {
+    ) -> Result<IssuedCredentials, OpError> {
         policy.map_or(Ok(()), |policy| self.check_and_record_session_policy(policy))?;
         let holder = SessionHolder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NO_PERMISSIONS_POLICY).to_owned();
         let session = self.new_session(holder, seconds, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
-        self.issue_credentials(Session { policy: Some(policy), tags: tags.clone(), ..session }, cell_key)
+        self.issue_credentials(Session { policy: Some(policy), attributes: attributes.clone(), ..session }, cell_key)
     }
 
     /// Issues a role session, limited by the session policy if there is one. The caller must already be authorised to
@@ -444,11 +460,11 @@ impl IdentityEdit<'_> {
         &mut self,
         role: &str,
         (session_name, audit_subject): (&str, Option<&str>),
-        (policy, web_identity, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
+        (policy, web_identity, attributes): (Option<&str>, Option<&WebIdentity>, &SessionAttributes),
         source_credentials: Option<AssumeRoleCredentials<'_>>,
         seconds: u32,
         cell_key: &CellKey,
-    ) -> Result<NewSession, OpError> {
+    ) -> Result<IssuedCredentials, OpError> {
         super::check_name("roleSessionName", session_name, 64)?;
         if session_name.len() < 2 {
             return Err(IdentityError::Invalid("RoleSessionName must have at least 2 characters.".into()).into());
@@ -463,10 +479,10 @@ impl IdentityEdit<'_> {
         let session = Session {
             policy: policy.map(str::to_owned),
             web_identity: web_identity.map(WebIdentity::with_only_session_claims),
-            tags: tags.clone(),
+            attributes: attributes.clone(),
             audit_subject: audit_subject.filter(|_| self.data_format >= V14).map(str::to_owned),
-            parent_session: source_credentials.and_then(|source| Some(source.session?.access_key_id.clone())),
-            source_key: source_credentials.map(|source| source.key.clone()),
+            parent_session_key_id: source_credentials.and_then(|source| Some(source.session?.access_key_id.clone())),
+            source_access_key_id: source_credentials.map(|source| source.key.clone()),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
         };
 
@@ -489,7 +505,7 @@ fn check_session_policy(policy: &str, data_format: u8) -> Result<(), OpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identities::purpose::SharedObject;
+    use crate::identities::special_sessions::SharedObject;
 
     #[test]
     fn new_token_fields_follow_those_that_older_builds_read() {
@@ -502,13 +518,13 @@ mod tests {
         let legacy_session = Session::new(account, key, expires_at, holder);
         let with_issue_time = Session { issued_at: Some(Timestamp(9)), ..legacy_session.clone() };
 
-        let tags = SessionTags {
+        let attributes = SessionAttributes {
             tags: vec![("k".into(), "v".into())],
             transitive_keys: vec!["k".into()],
             source_identity: Some("s".into()),
         };
 
-        let tagged = Session { tags, ..with_issue_time.clone() };
+        let tagged = Session { attributes, ..with_issue_time.clone() };
         let share_link_purpose = SessionPurpose::ShareLink(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
         for (session, issued_at_ms, format, suffix) in [
             (legacy_session, 2, 1, &b""[..]),

@@ -3,7 +3,7 @@
 use super::files::Journal;
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::{
-    logging::{LoggingConfig, buckets_with_access_logging},
+    access_logging::{LoggingConfig, buckets_with_access_logging},
     view::IndexView,
 };
 use bulkhead_cell_limits::journals::ACCOUNT_LOG_BYTES_MAX;
@@ -21,7 +21,8 @@ pub struct AccessLogs {
     pub journal: Journal,
     /// The buckets that had logging enabled at the last refresh. Requests to other buckets need no index lookup.
     logged_bucket_names: ArcSwap<HashSet<String>>,
-    /// The bytes that each account has logged since the last log delivery began, for enforcing its quota.
+    /// The bytes that each account has logged since the last log delivery began. They are limited by a per-account
+    /// quota.
     logged_bytes_by_account: Mutex<HashMap<AccountId, u64>>,
 }
 
@@ -65,8 +66,8 @@ impl AccessLogs {
             <= ACCOUNT_LOG_BYTES_MAX
     }
 
-    /// Resets the quota of every account.
-    pub fn reset_quotas(&self) {
+    /// Resets the count of logged bytes for every account.
+    pub fn reset_quota_usage(&self) {
         self.logged_bytes_by_account.lock().clear();
     }
 
@@ -85,7 +86,7 @@ mod tests {
         let [busy_account, quiet_account] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
         assert!(logs.try_charge_quota(busy_account, ACCOUNT_LOG_BYTES_MAX));
         assert_eq!([busy_account, quiet_account].map(|account| logs.try_charge_quota(account, 1)), [false, true]);
-        logs.reset_quotas();
+        logs.reset_quota_usage();
         assert!(logs.try_charge_quota(busy_account, 1));
     }
 }

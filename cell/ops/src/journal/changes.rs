@@ -25,14 +25,14 @@ impl ChangeJournal {
         hex::encode(&blake3::keyed_hash(&self.hash_key, object_key.as_bytes()).as_bytes()[..8])
     }
 
-    /// Returns the newest matching changes. Reads the files from newest to oldest while `has_time_left` returns true.
-    /// Performs blocking I/O.
+    /// Returns the newest matching changes. Reads the journal's files from newest to oldest while `has_time_left`
+    /// returns true. Performs blocking I/O.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
     pub fn find(&self, query: &AuditQuery, has_time_left: impl Fn() -> bool) -> io::Result<AuditQueryResult> {
         let mut files = self.journal.files()?;
-        let oldest_at = files.first().map(|file| file.started_at);
+        let oldest_file_started_at = files.first().map(|file| file.started_at);
         files.retain(|file| query.to.is_none_or(|to| file.started_at < to));
 
         let mut results = AuditQueryResult::default();
@@ -56,12 +56,13 @@ impl ChangeJournal {
             }
         }
 
-        if let Some(oldest_at) = oldest_at.filter(|_| query.from.max(results.next_page_before) < oldest_at)
+        if let Some(oldest_file_started_at) =
+            oldest_file_started_at.filter(|_| query.from.max(results.next_page_before) < oldest_file_started_at)
             && self.journal.was_trimmed()?
         {
             results
                 .gap_reasons
-                .push(format!("a node deleted entries older than {} to free space", xml_date(oldest_at)));
+                .push(format!("a node deleted entries older than {} to free space", xml_date(oldest_file_started_at)));
         }
 
         Ok(results)

@@ -1,7 +1,7 @@
 //! Decides whether a caller may perform an action on a named key (a KMS key that a tenant manages). This is the only
 //! module that does so.
 
-use super::{name::KeyReference, usage::MANAGED_KEY_ALIAS};
+use super::{key_reference::KeyReference, key_use::MANAGED_KEY_ALIAS};
 use crate::{
     Caller, OpError,
     denial::{self, Denial},
@@ -14,9 +14,9 @@ use bulkhead_policy::{
 };
 use std::{borrow::Cow, sync::Arc};
 
-/// Returns the caller, with the tags and aliases of `key` added as condition values. The key belongs to `owner`. `None`
-/// means the account's built-in managed key, `alias/aws/s3`.
-pub fn with_key_conditions(
+/// Returns the caller, with the tags and aliases of `key` added as values that policy conditions can test. The key
+/// belongs to `owner`. `None` means the account's built-in managed key, `alias/aws/s3`.
+pub fn with_key_condition_values(
     view: &IndexView,
     caller: &Caller,
     owner: AccountId,
@@ -30,7 +30,8 @@ pub fn with_key_conditions(
     let policy = caller.requester.policy_cache.key_policy(&key.policy)?;
 
     // Look up the key's aliases only if a policy tests them, because the lookup reads all aliases of the account.
-    if caller.requester.caller_policies.any_uses_condition_key(Some(&policy), |key| *key == Key::ResourceAliases) {
+    if caller.requester.caller_policies.any_policy_uses_condition_key(Some(&policy), |key| *key == Key::ResourceAliases)
+    {
         let aliases = view.key_aliases(owner)?.into_iter().filter(|alias| alias.key_id == key.id);
         values = values.with(&Key::ResourceAliases, aliases.map(|alias| alias.name));
     }
@@ -38,7 +39,7 @@ pub fn with_key_conditions(
 }
 
 /// Returns the caller, with the alias added as a condition value if `key_reference` is an alias.
-pub fn with_alias_condition(caller: &Caller, key_reference: &KeyReference<'_>) -> Caller {
+pub fn with_alias_condition_value(caller: &Caller, key_reference: &KeyReference<'_>) -> Caller {
     match key_reference {
         KeyReference::Alias(alias) => {
             caller.with_condition_values(ConditionValueList::default().with(&Key::RequestAlias, [alias]))
@@ -55,8 +56,8 @@ pub struct KeyAccessRequest<'q> {
     /// The ARN of the key or the alias; `*` for an action on neither.
     pub arn: &'q str,
     pub owner: AccountId,
-    /// The region and the encryption context, if S3 uses the key for the caller.
-    pub via_s3: Option<(&'q str, &'q EncryptionContext)>,
+    /// The region and the encryption context, if S3 uses the key on behalf of the caller. `None` for a direct KMS call.
+    pub s3_region_and_context: Option<(&'q str, &'q EncryptionContext)>,
 }
 
 impl KeyAccessRequest<'_> {
@@ -160,9 +161,10 @@ pub(crate) fn require_allowed(
 impl ConditionValueSource for KeyAccessRequest<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let requester = &self.caller.requester;
-        let encryption_context = || self.via_s3.into_iter().flat_map(|(_, encryption_context)| encryption_context);
+        let encryption_context =
+            || self.s3_region_and_context.into_iter().flat_map(|(_, encryption_context)| encryption_context);
         let is_action_on_key = self.action == "kms:CreateKey" || self.arn.contains(":key/");
-        let is_via_s3 = self.via_s3.is_some();
+        let is_via_s3 = self.s3_region_and_context.is_some();
         match key {
             Key::Spec | Key::CustomerMasterKeySpec if is_action_on_key => vec!["SYMMETRIC_DEFAULT".into()],
             Key::Usage | Key::CustomerMasterKeyUsage if is_action_on_key => vec!["ENCRYPT_DECRYPT".into()],
@@ -172,9 +174,11 @@ impl ConditionValueSource for KeyAccessRequest<'_> {
             Key::ViaAwsService if is_via_s3 => vec!["true".into()],
             Key::CalledVia | Key::CalledViaFirst | Key::CalledViaLast if is_via_s3 => vec!["s3.amazonaws.com".into()],
             Key::GlobalResourceAccount => vec![self.owner.to_string().into()],
-            Key::ViaService => {
-                self.via_s3.iter().map(|(region, _)| format!("s3.{region}.amazonaws.com").into()).collect()
-            }
+            Key::ViaService => self
+                .s3_region_and_context
+                .iter()
+                .map(|(region, _)| format!("s3.{region}.amazonaws.com").into())
+                .collect(),
             Key::CallerAccount => requester.identity.account().iter().map(|id| id.to_string().into()).collect(),
             Key::EncryptionContextKeys => encryption_context().map(|(name, _)| name.into()).collect(),
             // Compare names case-sensitively, as for tags. Otherwise a client could supply a name that differs only in

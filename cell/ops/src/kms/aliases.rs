@@ -2,13 +2,14 @@
 //! its old and its new target key.
 
 use super::{
-    KeyEditor, missing_alias_error,
-    name::{alias_arn, check_alias},
-    usage::{MANAGED_KEY_ALIAS, aws_managed_key_id},
+    KeyEditor,
+    key_reference::{alias_arn, check_alias},
+    key_use::{MANAGED_KEY_ALIAS, aws_managed_key_id},
+    missing_alias_error,
 };
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
-    encryption::NamedKeyId, identity::IdentityChange, named_key::KeyAlias, restrictions::requests,
+    encryption::NamedKeyId, identity::AccountConfigChange, named_key::KeyAlias, restrictions::request_restrictions,
 };
 use bulkhead_cell_limits::named_keys::{ALIASES_MAX, ALIASES_PER_KEY_MAX};
 use bulkhead_model::Timestamp;
@@ -24,7 +25,7 @@ impl KeyEditor<'_, '_> {
     /// Fails with `NotFound` or [`OpError::AccessDenied`].
     pub fn aliases(&self, key_name: Option<&str>) -> Result<Vec<KeyAlias>, OpError> {
         self.authorise_without_key_policy("*")?;
-        let key_filter = key_name.map(|name| self.load_key(self.parse_key_id(name)?)).transpose()?;
+        let requested_key = key_name.map(|name| self.load_key(self.parse_key_id(name)?)).transpose()?;
         let mut aliases = self.edit.view.key_aliases(self.account())?;
         let managed_key_id = aws_managed_key_id(self.account_key);
         let created_at = Timestamp::default();
@@ -34,7 +35,7 @@ impl KeyEditor<'_, '_> {
             created_at,
             updated_at: created_at,
         });
-        aliases.retain(|alias| key_filter.as_ref().is_none_or(|key| key.id == alias.key_id));
+        aliases.retain(|alias| requested_key.as_ref().is_none_or(|key| key.id == alias.key_id));
         Ok(aliases)
     }
 
@@ -45,7 +46,7 @@ impl KeyEditor<'_, '_> {
             if existing.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("alias {}", editor.alias_arn(name))).into());
             }
-            let key_id = editor.resolve_target(name, target)?;
+            let key_id = editor.resolve_alias_target(name, target)?;
             let now = editor.edit.now;
             Ok(Some(KeyAlias { name: name.into(), key_id, created_at: now, updated_at: now }))
         })
@@ -59,11 +60,15 @@ impl KeyEditor<'_, '_> {
         self.change_alias(name, |editor, existing| {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
             editor.load_authorised_key(alias.key_id)?;
-            Ok(Some(KeyAlias { key_id: editor.resolve_target(name, target)?, updated_at: editor.edit.now, ..alias }))
+            Ok(Some(KeyAlias {
+                key_id: editor.resolve_alias_target(name, target)?,
+                updated_at: editor.edit.now,
+                ..alias
+            }))
         })?;
 
         let key_id = self.parse_key_id(target)?;
-        self.edit.record_restrictions(requests::for_value_set(name, &key_id.to_string()))
+        self.edit.record_restrictions_if_needed(request_restrictions::for_value_set(name, &key_id.to_string()))
     }
 
     /// # Errors
@@ -73,7 +78,7 @@ impl KeyEditor<'_, '_> {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
             editor.load_authorised_key(alias.key_id).map(|_| None)
         })?;
-        self.edit.record_restrictions(requests::for_alias_deleted(name))
+        self.edit.record_restrictions_if_needed(request_restrictions::for_alias_deleted(name))
     }
 
     /// Replaces an alias with the result of `change`.
@@ -88,12 +93,12 @@ impl KeyEditor<'_, '_> {
         check_alias(name)?;
         self.authorise_without_key_policy(&self.alias_arn(name))?;
         let alias = change(self, self.edit.view.key_alias(self.account(), name)?)?;
-        self.edit.changes.push(IdentityChange::Alias { name: name.into(), alias });
+        self.edit.changes.push(AccountConfigChange::Alias { name: name.into(), alias });
         Ok(())
     }
 
     /// Returns the id of the key that the alias `name` should point to, after checking the alias quotas.
-    fn resolve_target(&self, name: &str, target: &str) -> Result<NamedKeyId, OpError> {
+    fn resolve_alias_target(&self, name: &str, target: &str) -> Result<NamedKeyId, OpError> {
         let key = self.load_changeable_key(self.parse_key_id(target)?)?;
         self.reject_if_pending_deletion(&key)?;
         let mut other_aliases = self.edit.view.key_aliases(self.account())?;

@@ -1,6 +1,6 @@
 //! Creates KMS keys, lists them, and changes their state.
 
-use super::{KeyEditor, KmsError, require_in_range, settings::merged_tags, usage::aws_managed_key_id};
+use super::{KeyEditor, KmsError, key_use::aws_managed_key_id, require_in_range, settings::merged_tags};
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
@@ -41,7 +41,7 @@ impl KeyEditor<'_, '_> {
         }
 
         let ids = named_keys::ids(self.edit.view.reader(), self.account())?;
-        // A very late retry is not recognised as one, because the recorded outcome of its first attempt has expired.
+        // A very late retry looks like a new request, because the recorded outcome of its first attempt has expired.
         // Reject it, since creating the key again would overwrite the key's secret.
         if ids.contains(&id) {
             return Err(IdentityError::AlreadyExists(format!("key {id}")).into());
@@ -75,7 +75,7 @@ impl KeyEditor<'_, '_> {
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
-    pub fn ids(&self) -> Result<Vec<NamedKeyId>, OpError> {
+    pub fn key_ids(&self) -> Result<Vec<NamedKeyId>, OpError> {
         self.authorise_without_key_policy("*")?;
         let mut ids = named_keys::ids(self.edit.view.reader(), self.account())?;
         ids.push(aws_managed_key_id(self.account_key));
@@ -114,9 +114,9 @@ impl KeyEditor<'_, '_> {
         self.set_condition_value(&Key::PendingWindowInDays, &days);
         self.update_key(name, |editor, key| {
             editor.reject_if_pending_deletion(key)?;
-            let waiting_ends_at = editor.edit.now.plus(editor.day_length.duration() * days);
+            let waiting_period_ends_at = editor.edit.now.plus(editor.day_length.duration() * days);
             key.state = KeyState::PendingDeletion(KeyDeletionSchedule {
-                waiting_period_ends_at: waiting_ends_at,
+                waiting_period_ends_at,
                 waiting_period_days: days,
                 locked_until: None,
             });

@@ -6,10 +6,10 @@
 
 pub(crate) mod access;
 mod aliases;
+pub mod key_reference;
+pub mod key_use;
 mod keys;
-pub mod name;
 mod settings;
-pub mod usage;
 
 pub use keys::CreateKeyOptions;
 
@@ -21,16 +21,16 @@ use super::{
 use access::KeyAccessRequest;
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     lifecycle::DayLength,
     named_key::{KeyState, NamedKey},
     view::IndexView,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_policy::{ConditionValueList, Key};
-use name::{KeyReference, alias_arn};
+use key_reference::{KeyReference, alias_arn};
+use key_use::{MANAGED_KEY_ALIAS, aws_managed_key_id};
 use std::ops::RangeInclusive;
-use usage::{MANAGED_KEY_ALIAS, aws_managed_key_id};
 
 /// Why a named key cannot be used or changed. The messages are shown to clients. Errors that KMS shares with IAM are in
 /// [`IdentityError`].
@@ -116,7 +116,7 @@ impl KeyEditor<'_, '_> {
         id.arn(self.region, self.account())
     }
 
-    /// Whether `id` is the account's managed key, which cannot be changed.
+    /// Whether `id` is the account's built-in managed key (`alias/aws/s3`), which cannot be changed.
     pub fn is_aws_managed(&self, id: NamedKeyId) -> bool {
         id == aws_managed_key_id(self.account_key)
     }
@@ -135,7 +135,7 @@ impl KeyEditor<'_, '_> {
     /// Fails like [`Self::key`].
     pub fn key_by_id_or_alias(&self, name: &str) -> Result<NamedKey, OpError> {
         let key_reference = KeyReference::parse(name, self.region, self.account())?;
-        let caller = access::with_alias_condition(&self.caller, &key_reference);
+        let caller = access::with_alias_condition_value(&self.caller, &key_reference);
         let key = self.load_key(resolve_key_id(self.edit.view, self.region, self.account_key, key_reference)?)?;
         self.authorise(&caller, self.action, &key)?;
         Ok(key)
@@ -167,7 +167,7 @@ impl KeyEditor<'_, '_> {
 
     fn authorise(&self, caller: &Caller, action: &str, key: &NamedKey) -> Result<(), OpError> {
         let stored_key = Some(key).filter(|key| !self.is_aws_managed(key.id));
-        let caller = &access::with_key_conditions(self.edit.view, caller, self.account(), stored_key)?;
+        let caller = &access::with_key_condition_values(self.edit.view, caller, self.account(), stored_key)?;
         let arn = self.arn(key.id);
         KeyAccessRequest { caller, ..self.access_request(action, &arn) }
             .authorise(&*caller.requester.policy_cache.key_policy(&key.policy)?)
@@ -205,7 +205,7 @@ impl KeyEditor<'_, '_> {
     }
 
     fn put_key(&mut self, key: NamedKey) {
-        self.edit.changes.push(IdentityChange::NamedKey { id: key.id, key: Some(key) });
+        self.edit.changes.push(AccountConfigChange::NamedKey { id: key.id, key: Some(key) });
     }
 
     fn reject_if_pending_deletion(&self, key: &NamedKey) -> Result<(), OpError> {
@@ -216,7 +216,7 @@ impl KeyEditor<'_, '_> {
     }
 
     fn access_request<'q>(&'q self, action: &'q str, arn: &'q str) -> KeyAccessRequest<'q> {
-        KeyAccessRequest { caller: &self.caller, action, arn, owner: self.account(), via_s3: None }
+        KeyAccessRequest { caller: &self.caller, action, arn, owner: self.account(), s3_region_and_context: None }
     }
 
     /// Authorises the action on a resource that has no key policy.
@@ -224,8 +224,8 @@ impl KeyEditor<'_, '_> {
         self.access_request(self.action, arn).authorise_without_key_policy()
     }
 
-    /// Returns the managed key as clients see it. Its policy describes the uses that [`usage`] allows, and lets the
-    /// account read the key's metadata.
+    /// Returns the built-in managed key as clients see it. Its policy describes how S3 may use the key, which
+    /// [`key_use`] enforces, and lets the account read the key's metadata.
     fn managed_key_record(&self) -> NamedKey {
         let account = self.account();
         let region = self.region;

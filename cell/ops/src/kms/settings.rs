@@ -4,12 +4,12 @@ use super::{KeyEditor, KmsError, require_in_range};
 use crate::{
     OpError,
     identities::{IdentityError, check_tags, merge_tags, remove_tags},
-    policies::check_supported_by_format,
+    policies::check_supported_by_data_format,
     principals::{self, PolicyRenderer, malformed_policy_error},
 };
 use bulkhead_cell_index::{
     named_key::{KeyRotation, KeyState, NamedKey},
-    restrictions::requests,
+    restrictions::request_restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::named_keys::{
@@ -19,7 +19,8 @@ use bulkhead_policy::{Key, Policy};
 use std::collections::HashSet;
 
 impl KeyEditor<'_, '_> {
-    /// Enables automatic rotation, or changes its period. A period in progress keeps its start time.
+    /// Enables automatic rotation, or changes its period. If rotation is already enabled, the current period keeps its
+    /// start time.
     ///
     /// # Errors
     /// Fails like [`Self::key`], or with `Invalid`, `Disabled` or `InvalidState`.
@@ -100,7 +101,10 @@ impl KeyEditor<'_, '_> {
             key.tags = merged_tags(&key.tags, tags.clone())?;
             editor.reject_if_pending_deletion(key)
         })?;
-        self.edit.record_restrictions(requests::for_tags_set(&format!("key {}", updated_key.id), &tags))
+        self.edit.record_restrictions_if_needed(request_restrictions::for_tags_set(
+            &format!("key {}", updated_key.id),
+            &tags,
+        ))
     }
 
     /// # Errors
@@ -110,7 +114,10 @@ impl KeyEditor<'_, '_> {
             remove_tags(&mut key.tags, tag_keys);
             Ok(())
         })?;
-        self.edit.record_restrictions(requests::for_tags_removed(&format!("key {}", updated_key.id), tag_keys))
+        self.edit.record_restrictions_if_needed(request_restrictions::for_tags_removed(
+            &format!("key {}", updated_key.id),
+            tag_keys,
+        ))
     }
 
     pub(super) fn set_policy(
@@ -124,7 +131,7 @@ impl KeyEditor<'_, '_> {
         }
 
         let policy = Policy::for_kms_key(document).map_err(malformed_policy_error)?;
-        check_supported_by_format(&policy, self.edit.data_format)?;
+        check_supported_by_data_format(&policy, self.edit.data_format)?;
         key.policy = principals::to_stored_form(self.edit.view, &policy, &key.policy, self.edit.remote_principal_ids)?;
         match self.authorise(&self.caller, "kms:PutKeyPolicy", key) {
             Err(OpError::AccessDenied(_)) if bypasses_lockout_check => Ok(()),

@@ -1,11 +1,11 @@
-//! ListenBucketNotification: streams a bucket's events to one client. The events pass through an internal queue that
-//! SQS clients cannot see.
+//! ListenBucketNotification: streams a bucket's events to one client, called a listener. The events pass through an
+//! internal queue that SQS clients cannot see. The queue is removed if the listener stops renewing its lease.
 //!
 //! The queue has a single consumer, so its messages need no visibility timeout. The listener reads them in order from
 //! the node's local index, and deletes them after they were sent. It never skips an event: if one was lost, the
 //! listener fails.
 
-use super::{record, require_owner};
+use super::{event_json, require_owner};
 use crate::{Caller, NodeContext, OpError, Requester, bucket, queues::require_queue_support};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
@@ -29,7 +29,7 @@ use tokio::time::sleep;
 const ACCOUNT_MOVED_ERROR: OpError = OpError::InvalidRequest("The account is moving to another cell.");
 const LEASE_EXPIRED_ERROR: OpError = OpError::InvalidRequest("The listener's lease has expired.");
 
-pub struct Listener {
+pub struct EventListener {
     node: NodeContext,
     account: AccountId,
     bucket_name_and_id: (String, BucketId),
@@ -38,21 +38,21 @@ pub struct Listener {
 
 /// The position in the queue at which the next read begins: the time at which a message becomes visible, and the
 /// message's number.
-pub type Cursor = (Timestamp, u64);
+pub type QueueCursor = (Timestamp, u64);
 
 /// Events that have been read but not yet deleted.
-pub struct Batch {
+pub struct EventBatch {
     queue: QueueRef,
     receipts: Vec<Receipt>,
 }
 
-impl Batch {
+impl EventBatch {
     pub fn is_full(&self) -> bool {
         self.receipts.len() >= LISTENER_BATCH_MAX
     }
 }
 
-impl Listener {
+impl EventListener {
     /// Registers a listener, which receives the events of all later changes.
     ///
     /// # Errors
@@ -82,13 +82,14 @@ impl Listener {
 
         // Submit the command without a request id, so that it is not deduplicated. A router may send the same request
         // to two nodes, and each needs its own listener.
-        let request_metadata = RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch };
+        let request_metadata =
+            RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_account_and_epoch };
         let outcome = node
             .index
             .execute(request_metadata, listener.command(ListenerCommand::Open(bucket.id, filter)), caller.deadline)
             .await?;
 
-        if let Err(Rejection::TooManyFeedConsumers { .. }) = outcome {
+        if let Err(Rejection::TooManyConsumersOrListeners { .. }) = outcome {
             return Err(OpError::InvalidRequest(
                 "The account or its cell has too many listeners. Stop one, or use a queue.",
             ));
@@ -104,7 +105,7 @@ impl Listener {
     ///
     /// # Errors
     /// Fails if the permission was revoked, the bucket was deleted, the account has moved, or an event was lost.
-    pub fn read(&self, requester: Requester, cursor: &mut Cursor) -> Result<(String, Batch), OpError> {
+    pub fn read(&self, requester: Requester, cursor: &mut QueueCursor) -> Result<(String, EventBatch), OpError> {
         let view = self.node.index.local_view();
         let account = self.account;
         let queue_name = listener_queue_name(self.queue_id);
@@ -151,18 +152,18 @@ impl Listener {
             else {
                 return Err(OpError::Internal(format!("message {number} of a listener is not an event")));
             };
-            lines.extend(record::to_listener_line(&event, account, &region));
+            lines.extend(event_json::to_listener_line(&event, account, &region));
             receipts.push(Receipt { message_number: number, message_id: id, receive_count: 0 });
         }
 
-        Ok((lines, Batch { queue: (&queue).into(), receipts }))
+        Ok((lines, EventBatch { queue: (&queue).into(), receipts }))
     }
 
     /// Deletes a batch of events from the queue after they were sent.
     ///
     /// # Errors
     /// Fails if the listener cannot continue.
-    pub async fn delete_sent_events(&self, Batch { queue, receipts }: Batch) -> Result<(), OpError> {
+    pub async fn delete_sent_events(&self, EventBatch { queue, receipts }: EventBatch) -> Result<(), OpError> {
         if receipts.is_empty() {
             return Ok(());
         }

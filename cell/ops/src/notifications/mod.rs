@@ -1,12 +1,12 @@
-//! Bucket notifications: destination checks, listeners, and the messages that consumers receive. The index's state
-//! machine writes the events.
+//! S3 bucket notifications: checks their destination queues and topics, streams events to ListenBucketNotification
+//! clients, and formats events as JSON. The index's state machine writes the events.
 
+pub mod event_json;
 pub mod listener;
-pub mod record;
 
 use super::{
     Caller, NodeContext, OpError,
-    queues::access::{self, MessagingService, NotifyingService, Resource},
+    queues::access::{self, MessagingResource, MessagingService, NotifyingService},
 };
 use bulkhead_cell_index::{
     keys::queues,
@@ -18,7 +18,7 @@ use bulkhead_policy::Key;
 use bulkhead_s3::Call;
 
 /// Describes the request for the event notifications that it causes. Returns `None` if the cell itself is the caller.
-pub(super) fn event_cause(caller: &Caller) -> Option<RequestDetails> {
+pub(super) fn request_details_for_events(caller: &Caller) -> Option<RequestDetails> {
     let verb = match caller.call? {
         Call::PostObject => RequestVerb::Post,
         Call::CopyObject | Call::UploadPartCopy => RequestVerb::Copy,
@@ -30,10 +30,10 @@ pub(super) fn event_cause(caller: &Caller) -> Option<RequestDetails> {
     Some(RequestDetails { verb, principal, source_ip, request_id: caller.request_id.0.to_be_bytes() })
 }
 
-/// Checks that each destination exists and that its policy allows S3 to send the bucket's events.
+/// Checks that each destination queue or topic exists, and that its policy allows S3 to send the bucket's events.
 ///
-/// If the request skips validation, or a topic still has its default policy, it is enough that the caller itself may
-/// send messages to the destination.
+/// If `should_validate` is false (the request skips destination validation), or a topic still has its default policy,
+/// it is enough that the caller itself may send messages to the destination.
 pub(super) async fn check_destinations(
     node: &NodeContext,
     caller: &Caller,
@@ -53,7 +53,7 @@ pub(super) async fn check_destinations(
             ),
         };
 
-        let authorise_destination = |resource: Resource<'_>, policy_must_allow_s3: bool| {
+        let authorise_destination = |resource: MessagingResource<'_>, policy_must_allow_s3: bool| {
             if policy_must_allow_s3
                 && !access::allows_service(node, caller, NotifyingService::S3, &bucket_arn, resource)?
             {

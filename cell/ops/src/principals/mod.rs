@@ -122,15 +122,17 @@ fn unique_id<R: StateReader>(
     principal: &PrincipalArn<'_>,
     arn: &str,
 ) -> Result<Option<String>, OpError> {
-    let summary = view.identity(principal.account, principal.kind, principal.name)?.map(IdentitySummary::from);
-    Ok(summary.filter(|summary| principal.arn(summary) == arn).map(|summary| principal.id(&summary.id)))
+    let id_and_name = view.identity(principal.account, principal.kind, principal.name)?.map(IdentityIdAndName::from);
+    Ok(id_and_name
+        .filter(|id_and_name| principal.arn(id_and_name) == arn)
+        .map(|id_and_name| principal.id(&id_and_name.id)))
 }
 
 /// The parsed ARN of a principal.
 struct PrincipalArn<'a> {
     account: AccountId,
     kind: IdentityKind,
-    /// `user`, `role` or `assumed-role`
+    /// The resource type in the ARN: `user`, `role` or `assumed-role`.
     resource_type: &'a str,
     name: &'a str,
     /// The session name, for an assumed role.
@@ -159,10 +161,10 @@ impl<'a> PrincipalArn<'a> {
             .filter(|_| !arn.contains(' '))
     }
 
-    /// Returns the principal's ARN, using the path and name in `summary`.
-    fn arn(&self, summary: &IdentitySummary) -> String {
+    /// Returns the principal's ARN, using the path and name in `id_and_name`.
+    fn arn(&self, id_and_name: &IdentityIdAndName) -> String {
         let Self { account, resource_type, .. } = self;
-        let IdentitySummary { path, name, .. } = summary;
+        let IdentityIdAndName { path, name, .. } = id_and_name;
         match self.session_name {
             Some(session) => format!("arn:aws:sts::{account}:{resource_type}/{name}/{session}"),
             None => format!("arn:aws:iam::{account}:{resource_type}{path}{name}"),
@@ -177,13 +179,13 @@ impl<'a> PrincipalArn<'a> {
 
 /// The unique id, path and name of a user or a role.
 #[derive(Clone)]
-struct IdentitySummary {
+struct IdentityIdAndName {
     id: String,
     path: String,
     name: String,
 }
 
-impl From<Identity> for IdentitySummary {
+impl From<Identity> for IdentityIdAndName {
     fn from(Identity { id, path, name, .. }: Identity) -> Self {
         Self { id, path, name }
     }
@@ -192,8 +194,9 @@ impl From<Identity> for IdentitySummary {
 /// Renders stored policies with the current ARNs of their principals.
 pub struct PolicyRenderer<'v, R> {
     view: &'v IndexView<R>,
-    /// The users and roles of the searched accounts, by id. Needed only when a principal has been renamed or deleted.
-    identities_by_id: HashMap<String, IdentitySummary>,
+    /// The users and roles of the accounts in `searched_accounts`, by id. They are loaded only when a principal has
+    /// been renamed or deleted.
+    identities_by_id: HashMap<String, IdentityIdAndName>,
     searched_accounts: HashSet<AccountId>,
     remote_ids: Option<&'v RemotePrincipalIds>,
 }
@@ -219,26 +222,27 @@ impl<'v, R: StateReader> PolicyRenderer<'v, R> {
     fn current_arn_or_id(&mut self, stored_arn: &str, id: &str) -> Result<String, OpError> {
         let Some(principal) = PrincipalArn::parse(stored_arn) else { return Ok(id.to_owned()) };
         if is_in_other_cell(self.view, principal.account)? {
-            let is_outdated =
-                self.remote_ids.is_some_and(|remote_ids| remote_ids.is_outdated(principal.account, stored_arn, id));
+            let is_outdated = self
+                .remote_ids
+                .is_some_and(|remote_ids| remote_ids.is_stored_id_outdated(principal.account, stored_arn, id));
             return Ok(if is_outdated { id } else { stored_arn }.to_owned());
         }
 
         let identity_id = id.split(':').next().unwrap_or(id);
         let identity_found_by_name =
-            self.view.identity(principal.account, principal.kind, principal.name)?.map(IdentitySummary::from);
-        let summary = match identity_found_by_name.filter(|summary| summary.id == identity_id) {
-            Some(summary) => Some(summary),
+            self.view.identity(principal.account, principal.kind, principal.name)?.map(IdentityIdAndName::from);
+        let id_and_name = match identity_found_by_name.filter(|id_and_name| id_and_name.id == identity_id) {
+            Some(id_and_name) => Some(id_and_name),
             None => self.find_by_id(principal.account, identity_id)?,
         };
-        Ok(summary.map_or_else(|| id.to_owned(), |summary| principal.arn(&summary)))
+        Ok(id_and_name.map_or_else(|| id.to_owned(), |id_and_name| principal.arn(&id_and_name)))
     }
 
-    fn find_by_id(&mut self, account: AccountId, id: &str) -> Result<Option<IdentitySummary>, OpError> {
+    fn find_by_id(&mut self, account: AccountId, id: &str) -> Result<Option<IdentityIdAndName>, OpError> {
         if self.searched_accounts.insert(account) {
             for kind in [IdentityKind::User, IdentityKind::Role] {
-                let identities = self.view.identities(account, kind)?.into_iter().map(IdentitySummary::from);
-                self.identities_by_id.extend(identities.map(|summary| (summary.id.clone(), summary)));
+                let identities = self.view.identities(account, kind)?.into_iter().map(IdentityIdAndName::from);
+                self.identities_by_id.extend(identities.map(|id_and_name| (id_and_name.id.clone(), id_and_name)));
             }
         }
         Ok(self.identities_by_id.get(id).cloned())
@@ -250,7 +254,7 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::{
         command::Command,
-        identity::{IdentityChange, Role},
+        identity::{AccountConfigChange, Role},
         testing::{TestIndex, account},
     };
     use bulkhead_model::Timestamp;
@@ -275,17 +279,17 @@ mod tests {
 
         apply_identity_change(
             test_index,
-            IdentityChange::Identity { kind, name: name.into(), identity: Some(identity) },
+            AccountConfigChange::Identity { kind, name: name.into(), identity: Some(identity) },
         );
     }
 
     fn delete_identity(test_index: &mut TestIndex, kind: IdentityKind, name: &str) {
-        apply_identity_change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: None });
+        apply_identity_change(test_index, AccountConfigChange::Identity { kind, name: name.into(), identity: None });
     }
 
-    fn apply_identity_change(test_index: &mut TestIndex, change: IdentityChange) {
-        let revision = test_index.view().identities_revision(account(1)).expect("the in-memory index is readable");
-        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes: vec![change] });
+    fn apply_identity_change(test_index: &mut TestIndex, change: AccountConfigChange) {
+        let revision = test_index.view().account_config_revision(account(1)).expect("the in-memory index is readable");
+        test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes: vec![change] });
     }
 
     fn index_with_user_and_role() -> TestIndex {

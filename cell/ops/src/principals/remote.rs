@@ -40,8 +40,9 @@ impl RemotePrincipalIds {
         })
     }
 
-    /// Whether the ARN is known to refer to no principal, or to one whose id is not `id`.
-    pub(super) fn is_outdated(&self, account: AccountId, arn: &str, id: &str) -> bool {
+    /// Whether the ARN is known to refer to no principal, or to one whose id is not `id`. Returns `false`, and queues a
+    /// lookup, if the account has not been looked up yet.
+    pub(super) fn is_stored_id_outdated(&self, account: AccountId, arn: &str, id: &str) -> bool {
         match self.results.lock().get(&account) {
             Some(Ok(Some(ids))) => ids.get(arn).is_none_or(|current_id| current_id != id),
             Some(Ok(None) | Err(_)) => false,
@@ -63,14 +64,14 @@ impl RemotePrincipalIds {
     ) -> Result<Option<String>, OpError> {
         // Skip the lookup for a principal that the policy only denies, so that a control plane outage cannot prevent a
         // tenant from revoking access.
-        if !may_gain_access(policy.document(), arn) {
+        if !policy_may_grant_access(policy.document(), arn) {
             return Ok(None);
         }
 
         match self.results.lock().get(&account) {
             Some(Ok(Some(ids))) => Ok(Some(ids.get(arn).ok_or_else(|| missing_principal_error(arn))?.clone())),
             Some(Ok(None)) => Ok(None),
-            Some(Err(_)) if may_gain_access(previous_policy, arn) => stored_id(previous_policy, arn),
+            Some(Err(_)) if policy_may_grant_access(previous_policy, arn) => stored_id(previous_policy, arn),
             Some(Err(reason)) => Err(OpError::NotExecuted(format!("cannot look up the principal {arn}: {reason}"))),
             None => {
                 self.pending_arns.lock().entry(account).or_default().push(arn.to_owned());
@@ -82,7 +83,7 @@ impl RemotePrincipalIds {
 
 /// Whether a policy lists the ARN as the `Principal` of an `Allow` statement or the `NotPrincipal` of a `Deny`
 /// statement.
-fn may_gain_access(document: &str, arn: &str) -> bool {
+fn policy_may_grant_access(document: &str, arn: &str) -> bool {
     let document: Value = serde_json::from_str(document).unwrap_or_default();
     let statements = &document["Statement"];
     let quoted_arn = Value::from(arn).to_string();

@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub use bulkhead_policy::NotifyingService;
 pub use bulkhead_s3::messaging::MessagingService;
 
-/// The attribute that holds the policy of a queue or topic, as [`policy_to_store`] returns it.
+/// The name of the attribute that holds the policy of a queue or topic, in the form that [`policy_to_store`] returns.
 pub const POLICY_ATTRIBUTE: &str = "Policy";
 /// No policy can deny these actions to the root user. The root user can therefore always replace a policy that locks
 /// out all users.
@@ -38,7 +38,7 @@ pub fn arn(node: &NodeContext, account: AccountId, service: MessagingService, na
 }
 
 /// Returns the name in the ARN of a queue or topic, which need not exist. Names that contain `/` are rejected, because
-/// they belong to the internal queues of webhooks and listeners.
+/// they belong to the internal queues of webhooks and of ListenBucketNotification clients.
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] for another account's ARN, and with [`OpError::Messaging`] for an ARN that is
@@ -69,16 +69,17 @@ pub fn name_in_arn<'a>(
 /// A queue or topic of the caller's account, with the properties that policy evaluation needs. It can be created from a
 /// `&Queue` or a `&Topic`.
 #[derive(Debug, Clone, Copy)]
-pub struct Resource<'r> {
+pub struct MessagingResource<'r> {
     service: MessagingService,
     name: &'r str,
     attributes: &'r [(String, String)],
     tags: &'r [(String, String)],
 }
 
-impl<'r> Resource<'r> {
-    /// Describes a queue or topic by name only, for one that does not exist. Listings use the name `*`.
-    pub fn named(service: MessagingService, name: &'r str) -> Self {
+impl<'r> MessagingResource<'r> {
+    /// Describes a queue or topic by name only, without a policy or tags. This is used if it does not exist, and for
+    /// listings, which use the name `*`.
+    pub fn from_name(service: MessagingService, name: &'r str) -> Self {
         Self { service, name, attributes: &[], tags: &[] }
     }
 
@@ -86,7 +87,7 @@ impl<'r> Resource<'r> {
         blocked_sources::contains(self.attributes, &blocked_source_name(service, source_arn))
     }
 
-    pub(super) fn has_same_policy_inputs(&self, other: &Self) -> bool {
+    pub(super) fn has_same_policy_and_tags(&self, other: &Self) -> bool {
         stored_policy(self.attributes) == stored_policy(other.attributes) && self.tags == other.tags
     }
 
@@ -110,13 +111,13 @@ impl<'r> Resource<'r> {
     }
 }
 
-impl<'r> From<&'r Queue> for Resource<'r> {
+impl<'r> From<&'r Queue> for MessagingResource<'r> {
     fn from(Queue { name, attributes, tags, .. }: &'r Queue) -> Self {
         Self { service: MessagingService::Sqs, name, attributes, tags }
     }
 }
 
-impl<'r> From<&'r Topic> for Resource<'r> {
+impl<'r> From<&'r Topic> for MessagingResource<'r> {
     fn from(Topic { name, attributes, tags, .. }: &'r Topic) -> Self {
         Self { service: MessagingService::Sns, name, attributes, tags }
     }
@@ -128,7 +129,12 @@ impl<'r> From<&'r Topic> for Resource<'r> {
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] if the action is not allowed. Anonymous callers and other accounts are always
 /// denied.
-pub fn authorise(node: &NodeContext, caller: &Caller, action: &str, target: Resource<'_>) -> Result<(), OpError> {
+pub fn authorise(
+    node: &NodeContext,
+    caller: &Caller,
+    action: &str,
+    target: MessagingResource<'_>,
+) -> Result<(), OpError> {
     let owner = caller.account;
     if !caller.belongs_to(owner) {
         return Err(OpError::AccessDenied(None));
@@ -165,7 +171,7 @@ pub fn allows_service(
     caller: &Caller,
     service: NotifyingService,
     source_arn: &str,
-    destination: Resource<'_>,
+    destination: MessagingResource<'_>,
 ) -> Result<bool, OpError> {
     Ok(decide_for_service(node, caller, service, source_arn, destination)?.allowed)
 }
@@ -181,7 +187,7 @@ pub fn authorise_delivery(
     caller: &Caller,
     service: NotifyingService,
     source_arn: &str,
-    destination: Resource<'_>,
+    destination: MessagingResource<'_>,
 ) -> Result<(), OpError> {
     let decision = decide_for_service(node, caller, service, source_arn, destination)?;
     if decision.is_explicit_deny() || destination.is_source_blocked(service, source_arn) {
@@ -202,9 +208,9 @@ pub fn authorise_delivery(
 pub(super) fn blocked_source_name(service: NotifyingService, arn: &str) -> String {
     let name = arn.rsplit(':').next().unwrap_or_default();
     if service == NotifyingService::S3 {
-        blocked_sources::bucket_source(name)
+        blocked_sources::entry_for_bucket(name)
     } else {
-        blocked_sources::topic_source(name)
+        blocked_sources::entry_for_topic(name)
     }
 }
 
@@ -213,7 +219,7 @@ pub(super) fn decide_for_service(
     caller: &Caller,
     service: NotifyingService,
     source_arn: &str,
-    destination: Resource<'_>,
+    destination: MessagingResource<'_>,
 ) -> Result<Decision, OpError> {
     let owner = caller.account;
     let delivery = blocked_sources::Delivery {

@@ -1,12 +1,12 @@
 //! Maintains the list of blocked sources of each queue and topic: the buckets and topics whose messages must not be
 //! delivered to it. The list is recomputed when the policy or the tags of the queue or topic change.
 
-use super::access::{self, MessagingService, NotifyingService, Resource};
+use super::access::{self, MessagingResource, MessagingService, NotifyingService};
 use crate::{Caller, NodeContext, OpError, identities::IdentityEdit};
 use bulkhead_cell_index::{
-    copy,
+    account_scan,
     format::V15,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     keys,
     queue::{MessageDestination, blocked_sources, read},
     view::IndexView,
@@ -19,18 +19,22 @@ pub(crate) fn update_blocked_sources(
 ) -> Result<(), OpError> {
     let view = edit.view;
     for change in edit.changes.iter_mut().filter(|_| edit.data_format >= V15) {
-        if let IdentityChange::Queue { name, queue: Some(new_queue) } = change {
+        if let AccountConfigChange::Queue { name, queue: Some(new_queue) } = change {
             let old_queue = keys::queues::queue(edit.account, name).get(view.reader())?;
-            let old_resource = old_queue.as_ref().map_or(Resource::named(MessagingService::Sqs, name), Resource::from);
+            let old_resource = old_queue
+                .as_ref()
+                .map_or(MessagingResource::from_name(MessagingService::Sqs, name), MessagingResource::from);
             let destination = MessageDestination::Queue(name.clone());
             if let Some(sources) =
                 compute_blocked_sources(node, caller, view, &destination, old_resource, (&*new_queue).into())?
             {
                 blocked_sources::set_sources(&mut new_queue.attributes, &sources);
             }
-        } else if let IdentityChange::Topic { name, topic: Some(new_topic) } = change {
+        } else if let AccountConfigChange::Topic { name, topic: Some(new_topic) } = change {
             let old_topic = keys::queues::topic(edit.account, name).get(view.reader())?;
-            let old_resource = old_topic.as_ref().map_or(Resource::named(MessagingService::Sns, name), Resource::from);
+            let old_resource = old_topic
+                .as_ref()
+                .map_or(MessagingResource::from_name(MessagingService::Sns, name), MessagingResource::from);
             let destination = MessageDestination::Topic(name.clone());
             if let Some(sources) =
                 compute_blocked_sources(node, caller, view, &destination, old_resource, (&*new_topic).into())?
@@ -45,21 +49,21 @@ pub(crate) fn update_blocked_sources(
 
 /// Returns the sources that the new policy explicitly denies, or that an earlier policy allowed and the new one does
 /// not. A source that no policy ever allowed is not blocked, because it was authorised by the permissions of the user
-/// who connected it. Returns `None` if neither the policy nor the tags have changed.
+/// who configured it to send to this destination. Returns `None` if neither the policy nor the tags have changed.
 fn compute_blocked_sources(
     node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     destination: &MessageDestination,
-    old_resource: Resource<'_>,
-    new_resource: Resource<'_>,
+    old_resource: MessagingResource<'_>,
+    new_resource: MessagingResource<'_>,
 ) -> Result<Option<Vec<String>>, OpError> {
-    if old_resource.has_same_policy_inputs(&new_resource) {
+    if old_resource.has_same_policy_and_tags(&new_resource) {
         return Ok(None);
     }
 
     let mut sources = Vec::new();
-    for (name, bucket) in copy::buckets(view.reader(), caller.account)? {
+    for (name, bucket) in account_scan::buckets(view.reader(), caller.account)? {
         let rules = keys::buckets::notifications(bucket.id).get(view.reader())?.unwrap_or_default();
         if rules.0.iter().any(|rule| rule.destination == *destination) {
             sources.push((NotifyingService::S3, format!("arn:aws:s3:::{name}")));
@@ -81,9 +85,9 @@ fn compute_blocked_sources(
     for (service, arn) in sources {
         let new_decision = access::decide_for_service(node, caller, service, &arn, new_resource)?;
         let old_decision = access::decide_for_service(node, caller, service, &arn, old_resource)?;
-        let relies_on_policy =
+        let was_once_allowed_by_policy =
             old_decision.allowed || old_resource.is_source_blocked(service, &arn) && !old_decision.is_explicit_deny();
-        if new_decision.is_explicit_deny() || relies_on_policy && !new_decision.allowed {
+        if new_decision.is_explicit_deny() || was_once_allowed_by_policy && !new_decision.allowed {
             blocked_names.push(access::blocked_source_name(service, &arn));
         }
     }

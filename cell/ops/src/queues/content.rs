@@ -1,4 +1,5 @@
-//! The part of a message that its sender provides, and its encryption.
+//! The content of a queue message (the body and attributes that its sender provides), and the encryption of that
+//! content.
 
 use crate::{OpError, encryption::UnwrappedAccountKey};
 use bulkhead_cell_index::{

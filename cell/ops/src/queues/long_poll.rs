@@ -40,9 +40,8 @@ pub async fn receive(
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
     let ReceiveOptions { max_messages, visibility_seconds, wait_deadline: deadline } = options;
     let clock = &node.env.clock;
-    let mut no_visible_message_before = Timestamp::default();
-    let messages =
-        try_receive(node, caller, queue, (max_messages, visibility_seconds), &mut no_visible_message_before).await?;
+    let mut scan_from = Timestamp::default();
+    let messages = try_receive(node, caller, queue, (max_messages, visibility_seconds), &mut scan_from).await?;
     if !messages.is_empty() || clock.now() >= deadline {
         return Ok(messages);
     }
@@ -56,9 +55,7 @@ pub async fn receive(
             return Err(OpError::NotExecuted("the node is shutting down".into()));
         }
 
-        let messages =
-            try_receive(node, caller, queue, (max_messages, visibility_seconds), &mut no_visible_message_before)
-                .await?;
+        let messages = try_receive(node, caller, queue, (max_messages, visibility_seconds), &mut scan_from).await?;
         if !messages.is_empty() || clock.now() >= deadline {
             return Ok(messages);
         }
@@ -74,9 +71,9 @@ async fn try_receive(
     caller: &Caller,
     queue: &Queue,
     (max_messages, visibility_seconds): (u32, Option<u32>),
-    no_visible_message_before: &mut Timestamp,
+    scan_from: &mut Timestamp,
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
-    if can_skip_receive(node, caller.account, queue, no_visible_message_before)? {
+    if can_skip_receive(node, caller.account, queue, scan_from)? {
         return Ok(Vec::new());
     }
 
@@ -94,12 +91,13 @@ async fn try_receive(
 }
 
 /// Whether the receive command can be skipped, because according to this node's index it would succeed and return no
-/// messages.
+/// messages. Only messages that became visible at or after `scan_from` are examined. If there are none, `scan_from` is
+/// advanced for the next poll.
 fn can_skip_receive(
     node: &NodeContext,
     account: AccountId,
     queue: &Queue,
-    no_visible_message_before: &mut Timestamp,
+    scan_from: &mut Timestamp,
 ) -> Result<bool, OpError> {
     if node.index.replica().is_quorum_lost() {
         return Err(OpError::NoQuorum);
@@ -107,7 +105,7 @@ fn can_skip_receive(
 
     let view = node.index.local_view();
     let clock = &node.env.clock;
-    // Purging a queue changes its id, so the queue is identified by its creation time.
+    // Emptying a queue with PurgeQueue changes its id, so the queue is identified by its creation time.
     let current_queue = queues::queue(account, &queue.name)
         .get(view.reader())?
         .filter(|stored_queue| stored_queue.created_at == queue.created_at);
@@ -115,9 +113,9 @@ fn can_skip_receive(
     let last_command_time = view.last_command_time()?;
     let now = if clock.may_be_wrong() { last_command_time } else { last_command_time.max(clock.wall_time()) };
     let has_no_visible_message =
-        !read::has_visible_message(view.reader(), (account, current_queue.id), *no_visible_message_before, now)?;
+        !read::has_visible_message(view.reader(), (account, current_queue.id), *scan_from, now)?;
     if has_no_visible_message {
-        *no_visible_message_before = last_command_time;
+        *scan_from = last_command_time;
     }
     Ok(has_no_visible_message)
 }

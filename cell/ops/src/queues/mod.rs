@@ -2,10 +2,10 @@
 //! permissions, so callers must authorise the request first.
 
 pub mod access;
-pub mod attributes;
 pub(crate) mod blocked_sources;
 pub mod content;
 mod long_poll;
+pub mod message_validation;
 pub mod render;
 
 pub use long_poll::{LongPollWaiters, ReceiveOptions, receive};
@@ -32,7 +32,7 @@ impl From<QueueRejection> for OpError {
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`] until all nodes of the cell support queues.
 pub async fn require_queue_support(node: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
-    upgrade::require_format(node, caller, V14, feature).await
+    upgrade::require_data_format(node, caller, V14, feature).await
 }
 
 /// Sends messages, each with an optional delay in seconds, to a queue or topic of `caller.account`. `created_at` is the
@@ -83,6 +83,7 @@ pub async fn execute_idempotent(
     caller: &Caller,
     command: QueueCommand,
 ) -> Result<CommandResponse, OpError> {
-    let request_metadata = RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch };
+    let request_metadata =
+        RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_account_and_epoch };
     Ok(node.index.execute(request_metadata, Command::Queue(caller.account, command), node.commit_deadline()).await??)
 }

@@ -4,7 +4,7 @@ use super::{
     access::{self, MessagingService},
     content::{MessageAttribute, MessageContent},
 };
-use crate::{NodeContext, OpError, encryption::UnwrappedAccountKey, notifications::record};
+use crate::{NodeContext, OpError, encryption::UnwrappedAccountKey, notifications::event_json};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
     date::xml_date,
@@ -20,7 +20,7 @@ pub const SUBJECT_ATTRIBUTE: &str = "Subject";
 ///
 /// # Errors
 /// Fails with [`OpError::Internal`] if the message is damaged.
-pub fn content_for_consumer(
+pub fn decrypt_and_format_message(
     node: &NodeContext,
     account_key: &UnwrappedAccountKey,
     message: &Message,
@@ -29,7 +29,7 @@ pub fn content_for_consumer(
         MessageBody::Encrypted(ciphertext) => MessageContent::decrypt(ciphertext, account_key)
             .map(|mut content| (content.system_attributes.remove(SUBJECT_ATTRIBUTE), content))?,
         MessageBody::Event(event) => {
-            let body = record::to_json(event, account_key.account, &node.arn_region(account_key.account));
+            let body = event_json::to_json(event, account_key.account, &node.arn_region(account_key.account));
             (Some("Amazon S3 Notification".to_owned()), MessageContent { body, ..MessageContent::default() })
         }
     };

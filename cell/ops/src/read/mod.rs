@@ -38,20 +38,20 @@ pub struct ObjectMetadata {
     pub version: Option<ClientVersionId>,
     pub attributes: VersionAttributes,
     /// When a lifecycle rule will delete the object.
-    pub expiry: Option<Expiry>,
+    pub expiry: Option<LifecycleExpiry>,
     /// `None` if the object is not encrypted.
     pub encryption: Option<ResponseEncryption>,
     pub replication_status: Option<ReplicationStatus>,
 }
 
-/// The date from which a lifecycle rule deletes an object, and the rule's id.
+/// The date from which a lifecycle rule deletes an object or aborts a multipart upload, and the rule's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expiry {
+pub struct LifecycleExpiry {
     pub expires_at: Timestamp,
     pub rule_id: String,
 }
 
-impl Expiry {
+impl LifecycleExpiry {
     /// Returns the expiry of a current object, or `None` if no rule applies to it.
     pub fn for_object(
         view: &IndexView,
@@ -64,8 +64,9 @@ impl Expiry {
             return Ok(None);
         }
         let lifecycle = view.lifecycle(bucket.id)?;
-        let expiry =
-            lifecycle.as_ref().and_then(|lifecycle| lifecycle.expiry(lifecycle_filter_input, written_at, day_length));
+        let expiry = lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.current_version_expiry(lifecycle_filter_input, written_at, day_length));
         Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule_id: rule.id.clone() }))
     }
 }
@@ -88,7 +89,7 @@ impl ObjectMetadata {
         if version.is_current {
             let lifecycle_filter_input =
                 FilterInput { key: version.key, len: version.object.len, tags: &version.object.attributes.tags };
-            self.expiry = Expiry::for_object(
+            self.expiry = LifecycleExpiry::for_object(
                 view,
                 bucket,
                 &lifecycle_filter_input,

@@ -19,7 +19,7 @@ use bulkhead_cell_limits::sns::{ATTRIBUTE_BYTES_MAX, SUBJECT_CHARACTERS_MAX};
 use serde::{Deserialize, de::DeserializeOwned};
 
 pub const DELIVERY_POLICY_ATTRIBUTE: &str = "DeliveryPolicy";
-/// The name of the attribute that holds a webhook's URL.
+/// The name of the attribute that holds the URL of a webhook (an HTTP or HTTPS subscription).
 pub const ENDPOINT_ATTRIBUTE: &str = "Endpoint";
 
 #[derive(Deserialize)]
@@ -85,7 +85,7 @@ impl SnsOps<'_> {
             ("RedrivePolicy", _) => {
                 let policy: RedrivePolicy = parse_json_attribute(name, value)?;
                 subscription.dead_letter_queue =
-                    Some(self.authorise_queue(view, topic_arn, &policy.dead_letter_target_arn)?);
+                    Some(self.authorise_delivery_to_queue(view, topic_arn, &policy.dead_letter_target_arn)?);
             }
             (DELIVERY_POLICY_ATTRIBUTE | "SubscriptionRoleArn", "") => {}
             (DELIVERY_POLICY_ATTRIBUTE, _) if webhook::is_webhook_queue(&subscription.queue) => {
@@ -120,8 +120,8 @@ pub fn parse_json_attribute<T: DeserializeOwned>(name: &str, json: &str) -> Resu
     serde_json::from_str(json).map_err(|error| invalid_parameter(format!("{name} is not valid: {error}.")))
 }
 
-/// Fuzz target for policies and endpoints. Checks that retry delays are bounded and never decrease, and that an
-/// accepted URL refers to the allowed host.
+/// Fuzz target for redrive policies, delivery policies and webhook URLs. Checks that retry delays are bounded and never
+/// decrease, and that an accepted URL refers to the allowed host.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     use bulkhead_cell_limits::sns::{RETRIES_MAX, RETRY_DELAY_SECONDS_MAX};

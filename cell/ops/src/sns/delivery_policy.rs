@@ -52,7 +52,7 @@ pub struct RetryPolicy {
     backoff_function: Backoff,
 }
 
-/// The backoff function. The upper-case aliases exist because the AWS CDK writes them.
+/// The backoff function. The upper-case aliases exist because the AWS CDK (Cloud Development Kit) writes them.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Backoff {
@@ -77,7 +77,8 @@ struct RequestPolicy {
 }
 
 impl TopicDeliveryPolicy {
-    /// Returns the defaults, and whether subscriptions may override them.
+    /// Parses a topic's delivery policy. Returns the default policy for its subscriptions, and whether they may
+    /// override it.
     pub fn parse(json: &str) -> Result<(DeliveryPolicy, bool), OpError> {
         let Self { http } = attributes::parse_json_attribute(DELIVERY_POLICY_ATTRIBUTE, json)?;
         let defaults = DeliveryPolicy {

@@ -1,7 +1,7 @@
 //! The operations of SNS. An action on a subscription is authorised against its topic. Topics and queues are changed
 //! through the same mechanism as the account's IAM identities, an `IdentityEdit`.
 //!
-//! The URL of an endpoint may contain a secret, so no error or log line quotes it.
+//! The URL of a webhook (an HTTP or HTTPS subscription) may contain a secret, so no error or log line quotes it.
 
 mod attributes;
 mod delivery_policy;
@@ -16,10 +16,10 @@ pub use subscriptions::SubscribeRequest;
 use crate::{
     Caller, NodeContext, OpError,
     identities::{self, IdentityEdit},
-    queues::access::{self, MessagingService, Resource},
+    queues::access::{self, MessagingResource, MessagingService},
 };
 use bulkhead_cell_index::{
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     keys::queues,
     queue::{
         Queue, QueueId, RedrivePolicy,
@@ -58,7 +58,7 @@ impl SnsOps<'_> {
             self.node,
             self.caller,
             action,
-            topic.map_or(Resource::named(MessagingService::Sns, name), Resource::from),
+            topic.map_or(MessagingResource::from_name(MessagingService::Sns, name), MessagingResource::from),
         )
     }
 
@@ -93,7 +93,7 @@ impl SnsOps<'_> {
     }
 }
 
-/// Stores a topic, and creates or updates the hidden queues of its webhooks. Each webhook has such a queue, which SQS
+/// Stores a topic, and creates or updates the internal queues of its webhooks. Each webhook has such a queue, which SQS
 /// clients cannot see, for its undelivered messages.
 fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError> {
     let old_topic = queues::topic(edit.account, &topic.name).get(edit.view.reader())?;
@@ -120,11 +120,11 @@ fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError>
         });
 
         if queue != stored_queue {
-            edit.changes.push(IdentityChange::Queue { name, queue });
+            edit.changes.push(AccountConfigChange::Queue { name, queue });
         }
     }
 
-    edit.changes.push(IdentityChange::Topic { name: topic.name.clone(), topic: Some(topic) });
+    edit.changes.push(AccountConfigChange::Topic { name: topic.name.clone(), topic: Some(topic) });
     Ok(())
 }
 
@@ -153,7 +153,7 @@ fn has_published_messages(edit: &IdentityEdit<'_>, queue: &Queue) -> Result<bool
 
 fn delete_webhook_queue(edit: &mut IdentityEdit<'_>, subscription: Subscription) {
     if webhook::is_webhook_queue(&subscription.queue) {
-        edit.changes.push(IdentityChange::Queue { name: subscription.queue, queue: None });
+        edit.changes.push(AccountConfigChange::Queue { name: subscription.queue, queue: None });
     }
 }
 

@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
         MessageDestination, MessageId, read,
         topic::{Subscription, Topic},
     },
-    restrictions::requests,
+    restrictions::request_restrictions,
     version::Tags,
     view::IndexView,
 };
@@ -35,7 +35,7 @@ use bulkhead_cell_limits::{
 use bulkhead_model::settings::WEBHOOK_HOSTS;
 use std::collections::BTreeMap;
 
-const AUTHENTICATED_ATTRIBUTE: &str = "ConfirmationWasAuthenticated";
+const CONFIRMATION_AUTHENTICATED_ATTRIBUTE: &str = "ConfirmationWasAuthenticated";
 
 pub struct SubscribeRequest {
     pub topic_arn: String,
@@ -47,7 +47,7 @@ pub struct SubscribeRequest {
 /// The fields of a subscription in a listing.
 type SubscriptionSummary = [(&'static str, String); 5];
 
-fn invalid_token_error() -> OpError {
+fn invalid_confirmation_token_error() -> OpError {
     invalid_parameter("The token is not valid for this topic. Call Subscribe to have it sent again.")
 }
 
@@ -56,7 +56,7 @@ const ARN_BYTES_MAX: usize = 512;
 
 impl SnsOps<'_> {
     /// Creates a subscription. Returns its ARN, and whether it is confirmed. `base_url` is the scheme and host for the
-    /// `SubscribeURL`.
+    /// `SubscribeURL`, the link with which a webhook confirms its subscription.
     ///
     /// For a webhook, a second command queues the confirmation request. If only that command fails, the client's retry
     /// finds the pending subscription and queues the confirmation request again.
@@ -121,9 +121,9 @@ impl SnsOps<'_> {
 
     fn new_subscription(self, view: &IndexView, request: &SubscribeRequest) -> Result<Subscription, OpError> {
         let SubscribeRequest { topic_arn, protocol, endpoint, .. } = request;
-        // Derive the id from the request id, so that every retry gets the same id. Include the topic and the endpoint,
-        // because the confirmation token and the signing secret are derived from the id and must differ between
-        // endpoints.
+        // Derive the subscription's id from the request id, so that every retry gets the same one. Include the topic
+        // and the endpoint, because a webhook's confirmation token and signing secret are derived from the
+        // subscription's id and must differ between endpoints.
         let mut id = MessageId([0; 16]);
         blake3::Hasher::new()
             .update(format!("{} {topic_arn} {endpoint}", self.caller.request_id).as_bytes())
@@ -131,9 +131,9 @@ impl SnsOps<'_> {
             .fill(&mut id.0);
 
         let is_confirmed = protocol == "sqs";
-        let mut attributes = vec![(AUTHENTICATED_ATTRIBUTE.to_owned(), is_confirmed.to_string())];
+        let mut attributes = vec![(CONFIRMATION_AUTHENTICATED_ATTRIBUTE.to_owned(), is_confirmed.to_string())];
         let queue = match protocol.as_str() {
-            "sqs" => self.authorise_queue(view, topic_arn, endpoint)?,
+            "sqs" => self.authorise_delivery_to_queue(view, topic_arn, endpoint)?,
             "https" | "http" => {
                 if webhook::parse_allowed_uri(&self.node.settings.allowed_hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
                     != Some(protocol.as_str())
@@ -153,7 +153,12 @@ impl SnsOps<'_> {
     }
 
     /// Checks that the topic may send to a queue, and returns the queue's name.
-    pub(super) fn authorise_queue(self, view: &IndexView, topic_arn: &str, queue_arn: &str) -> Result<String, OpError> {
+    pub(super) fn authorise_delivery_to_queue(
+        self,
+        view: &IndexView,
+        topic_arn: &str,
+        queue_arn: &str,
+    ) -> Result<String, OpError> {
         let Self { node, caller } = self;
         if !queue_arn.starts_with("arn:") {
             return Err(invalid_parameter("A queue must be specified by its ARN, which is in its attribute QueueArn."));
@@ -161,27 +166,28 @@ impl SnsOps<'_> {
 
         let name = access::name_in_arn(node, caller.account, MessagingService::Sqs, queue_arn)?;
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?;
-        let resource = queue.as_ref().map_or(access::Resource::named(MessagingService::Sqs, name), Into::into);
+        let resource =
+            queue.as_ref().map_or(access::MessagingResource::from_name(MessagingService::Sqs, name), Into::into);
         access::authorise_delivery(node, caller, NotifyingService::Sns, topic_arn, resource)?;
         Ok(queue.ok_or_else(|| invalid_parameter(format!("The queue {name} does not exist. Create it first.")))?.name)
     }
 
-    /// Returns the id of the subscription that a token confirms. An anonymous caller needs only the token, and cannot
-    /// tell a wrong token from a missing topic.
+    /// Returns the id of the subscription that a confirmation token belongs to. The token is sent to a webhook when it
+    /// is subscribed. An anonymous caller needs only the token, and cannot tell a wrong token from a missing topic.
     pub async fn verify_confirmation_token(self, topic_arn: &str, token: &str) -> Result<MessageId, OpError> {
         let Self { node, caller } = self;
         let view = node.linearizable_view(caller).await?;
         let topic = self.topic_to_confirm(&view, topic_arn)?;
 
         // Parse the token as a `blake3::Hash`, whose comparison takes constant time and so prevents timing attacks.
-        let token = blake3::Hash::from_hex(token).map_err(|_| invalid_token_error())?;
-        let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_token_error)?.id;
+        let token = blake3::Hash::from_hex(token).map_err(|_| invalid_confirmation_token_error())?;
+        let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_confirmation_token_error)?.id;
         let account_key = node.account_key_by_id(caller, &view, caller.account, account_key_id).await?;
         Ok(topic
             .subscriptions
             .iter()
             .find(|candidate| webhook::confirmation_token(&account_key, candidate) == token)
-            .ok_or_else(invalid_token_error)?
+            .ok_or_else(invalid_confirmation_token_error)?
             .id)
     }
 
@@ -190,25 +196,28 @@ impl SnsOps<'_> {
         if caller.requester.identity != bulkhead_policy::Caller::Anonymous {
             return self.require_authorised_topic(view, "sns:ConfirmSubscription", arn);
         }
-        let name =
-            access::name_in_arn(node, caller.account, MessagingService::Sns, arn).map_err(|_| invalid_token_error())?;
-        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_token_error)
+        let name = access::name_in_arn(node, caller.account, MessagingService::Sns, arn)
+            .map_err(|_| invalid_confirmation_token_error())?;
+        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_confirmation_token_error)
     }
 
-    /// Confirms the subscription that the token belongs to, and returns the subscription's ARN.
+    /// Confirms the subscription that the confirmation token belongs to, and returns the subscription's ARN.
     pub async fn confirm(self, topic_arn: &str, token: &str) -> Result<String, OpError> {
         let id = self.verify_confirmation_token(topic_arn, token).await?;
         let is_signed = self.caller.requester.identity != bulkhead_policy::Caller::Anonymous;
         identities::commit_edit(self.node, self.caller, |edit| {
             let mut topic = self.topic_to_confirm(edit.view, topic_arn)?;
-            let subscription =
-                topic.subscriptions.iter_mut().find(|candidate| candidate.id == id).ok_or_else(invalid_token_error)?;
+            let subscription = topic
+                .subscriptions
+                .iter_mut()
+                .find(|candidate| candidate.id == id)
+                .ok_or_else(invalid_confirmation_token_error)?;
             let arn = format!("{topic_arn}:{}", subscription.id);
             if !subscription.is_confirmed {
                 subscription.is_confirmed = true;
                 attributes::set_attribute_value(
                     &mut subscription.attributes,
-                    AUTHENTICATED_ATTRIBUTE,
+                    CONFIRMATION_AUTHENTICATED_ATTRIBUTE,
                     &is_signed.to_string(),
                 );
                 store_topic(edit, topic)?;
@@ -228,7 +237,7 @@ impl SnsOps<'_> {
             else {
                 return match arn.split(':').collect::<Vec<_>>()[..] {
                     [.., name, id] if arn.len() <= ARN_BYTES_MAX => {
-                        edit.record_restrictions(requests::for_unsubscribe(name, id))
+                        edit.record_restrictions_if_needed(request_restrictions::for_unsubscribe(name, id))
                     }
                     _ => Ok(()),
                 };
@@ -240,7 +249,7 @@ impl SnsOps<'_> {
         .await
     }
 
-    /// Returns a page of the subscriptions of one topic or of all topics, and the token of the next page.
+    /// Returns a page of the subscriptions of one topic or of all topics, and the pagination token for the next page.
     pub async fn list_subscriptions(
         self,
         topic_arn: Option<&str>,
@@ -320,7 +329,7 @@ impl SnsOps<'_> {
             if name == "RedrivePolicy" {
                 let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[index];
                 let scope = format!("topic {}", topic.name);
-                edit.record_restrictions(requests::for_dead_letter_queue_set(
+                edit.record_restrictions_if_needed(request_restrictions::for_dead_letter_queue_set(
                     scope,
                     Some(queue),
                     dead_letter_queue.as_deref(),

@@ -14,10 +14,10 @@ use crate::{
     },
 };
 use bulkhead_cell_index::{
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     keys,
     queue::{MessageDestination, MessageId, read, topic::Topic},
-    restrictions::requests,
+    restrictions::request_restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -87,10 +87,10 @@ impl SnsOps<'_> {
 
             if let Some(topic) = self.find_authorised_topic(edit.view, "sns:DeleteTopic", arn)? {
                 topic.subscriptions.into_iter().for_each(|subscription| delete_webhook_queue(edit, subscription));
-                edit.changes.push(IdentityChange::Topic { name: topic.name, topic: None });
+                edit.changes.push(AccountConfigChange::Topic { name: topic.name, topic: None });
             }
 
-            edit.record_restrictions(requests::for_resource_deleted(&format!(
+            edit.record_restrictions_if_needed(request_restrictions::for_resource_deleted(&format!(
                 "topic {}",
                 arn.rsplit(':').next().unwrap_or(arn)
             )))
@@ -171,7 +171,10 @@ impl SnsOps<'_> {
     pub async fn tag(self, arn: &str, tags: &Tags) -> Result<(), OpError> {
         self.update_topic("sns:TagResource", arn, |edit, topic| {
             add_tags(topic, tags)?;
-            edit.record_restrictions(requests::for_tags_set(&format!("topic {}", topic.name), tags))
+            edit.record_restrictions_if_needed(request_restrictions::for_tags_set(
+                &format!("topic {}", topic.name),
+                tags,
+            ))
         })
         .await
     }
@@ -179,7 +182,10 @@ impl SnsOps<'_> {
     pub async fn untag(self, arn: &str, keys: &[String]) -> Result<(), OpError> {
         self.update_topic("sns:UntagResource", arn, |edit, topic| {
             identities::remove_tags(&mut topic.tags, keys);
-            edit.record_restrictions(requests::for_tags_removed(&format!("topic {}", topic.name), keys))
+            edit.record_restrictions_if_needed(request_restrictions::for_tags_removed(
+                &format!("topic {}", topic.name),
+                keys,
+            ))
         })
         .await
     }
@@ -194,7 +200,7 @@ impl SnsOps<'_> {
         Ok(content)
     }
 
-    /// Stores every message for every confirmed subscription, in one command.
+    /// Publishes the messages to the topic. One command stores every message for every confirmed subscription.
     pub async fn publish(self, arn: &str, messages: Vec<MessageContent>) -> Result<Vec<MessageId>, OpError> {
         let topic =
             self.require_authorised_topic(&self.node.linearizable_view(self.caller).await?, "sns:Publish", arn)?;

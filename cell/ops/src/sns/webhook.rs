@@ -1,8 +1,10 @@
-//! Delivers messages to a webhook (an HTTP or HTTPS subscription) at least once. The messages wait in a hidden queue,
-//! which SQS clients cannot see. The sender is an ordinary consumer of that queue, so the queue holds all retry state.
+//! Delivers messages to a webhook (an HTTP or HTTPS subscription) at least once. The messages wait in an internal
+//! queue, which SQS clients cannot see. The sender is an ordinary consumer of that queue, so the queue holds all retry
+//! state.
 //!
-//! A message that did not come through the topic is a confirmation request, and its body is the scheme and host of the
-//! `SubscribeURL`. The confirmation token is added on delivery, so that only the endpoint ever sees it.
+//! A queued message that was not published to the topic asks the endpoint to confirm its subscription. Its body is the
+//! scheme and host of the confirmation link (`SubscribeURL`). The secret token in that link is added on delivery, so
+//! that only the endpoint ever sees it.
 
 use super::{
     SnsOps,
@@ -49,7 +51,7 @@ use tokio::{
 };
 
 pub(super) const QUEUE_PREFIX: &str = Queue::WEBHOOK_PREFIX;
-/// The attribute of the hidden queue that holds the topic's name.
+/// The attribute of a webhook's internal queue that holds the topic's name.
 pub(super) const TOPIC_ATTRIBUTE: &str = "Topic";
 
 /// Whether a queue of this name belongs to a webhook.
@@ -104,7 +106,7 @@ impl WebhookSender {
         Self { node, https_connector: Arc::default() }
     }
 
-    /// Delivers the visible messages of a hidden queue until none are left or [`WORKER_TIME_SLICE`] has passed.
+    /// Delivers the visible messages of a webhook's queue until none are left or [`WORKER_TIME_SLICE`] has passed.
     ///
     /// # Errors
     /// Fails only on errors within the cell. An endpoint's failure is counted in the result.
@@ -237,8 +239,8 @@ impl<'c> Webhook<'c> {
         }
 
         if !retry_delays.is_empty() {
-            // Schedule the retries. The results for individual messages are ignored, because a change is rejected only
-            // if its message was deleted or is already visible again.
+            // Schedule the retries by changing the messages' visibility timeouts. The results for individual messages
+            // are ignored, because a change is rejected only if its message was deleted or is already visible again.
             queues::execute_idempotent(
                 node,
                 caller,
@@ -251,8 +253,8 @@ impl<'c> Webhook<'c> {
         Ok(!messages.is_empty())
     }
 
-    /// Returns the delay before the next attempt. After the last attempt there is no delay, because the next receive
-    /// moves the message to the dead-letter queue.
+    /// Returns the delay before the next attempt. After the last attempt there is no delay, because the next time that
+    /// the queue is polled, the message moves to the dead-letter queue.
     fn retry_delay_seconds(&self, failure_count: u32) -> u32 {
         if self.queue.redrive_policy.as_ref().is_some_and(|policy| policy.receives_max == failure_count) {
             return 0;
@@ -279,7 +281,7 @@ impl<'c> Webhook<'c> {
     fn build_request(&self, message: &Message) -> Result<Request<client::Body>, OpError> {
         let node = self.sns.node;
         let mut request = Request::post(parse_allowed_uri(&node.settings.allowed_hosts(&WEBHOOK_HOSTS), self.url())?);
-        let body = render::content_for_consumer(node, &self.account_key, message)?.body;
+        let body = render::decrypt_and_format_message(node, &self.account_key, message)?.body;
         let (message_type, id, body) = match &message.topic_origin {
             Some(topic_origin) => ("Notification", topic_origin.sns_message_id, body),
             None => ("SubscriptionConfirmation", message.id, self.confirmation_body(message, &body)),

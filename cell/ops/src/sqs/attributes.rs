@@ -7,7 +7,7 @@ use crate::{
     context::run_blocking,
     queues::{
         access::{self, MessagingService, POLICY_ATTRIBUTE},
-        attributes::first_forbidden_character,
+        message_validation::first_forbidden_character,
     },
 };
 use bulkhead_cell_index::{
@@ -44,23 +44,23 @@ impl SqsOps<'_> {
         let view = self.node.linearizable_view(self.caller).await?;
         let queue = self.require_authorised_queue(&view, name)?;
         let is_requested = |name: &str| requested.iter().any(|requested| requested == name || requested == "All");
-        let mut result = settable_attributes(&queue);
-        let blocked_sources = result.remove(blocked_sources::ATTRIBUTE_NAME).unwrap_or_default();
-        result.extend(
+        let mut values = settable_attributes(&queue);
+        let blocked_sources = values.remove(blocked_sources::ATTRIBUTE_NAME).unwrap_or_default();
+        values.extend(
             requested
                 .iter()
                 .find(|name| *name == blocked_sources::ATTRIBUTE_NAME)
                 .map(|name| (name.clone(), blocked_sources)),
         );
 
-        result.extend(
+        values.extend(
             access::render_policy(&view, &queue.attributes)?.map(|policy| (POLICY_ATTRIBUTE.to_owned(), policy)),
         );
-        result.insert("QueueArn".into(), self.arn(name));
-        result.insert("CreatedTimestamp".into(), queue.created_at.unix_seconds().to_string());
-        result.insert("LastModifiedTimestamp".into(), queue.modified_at.unix_seconds().to_string());
+        values.insert("QueueArn".into(), self.arn(name));
+        values.insert("CreatedTimestamp".into(), queue.created_at.unix_seconds().to_string());
+        values.insert("LastModifiedTimestamp".into(), queue.modified_at.unix_seconds().to_string());
         for attribute in requested {
-            if !result.contains_key(attribute)
+            if !values.contains_key(attribute)
                 && !["All"]
                     .iter()
                     .chain(&COUNT_ATTRIBUTES)
@@ -68,7 +68,7 @@ impl SqsOps<'_> {
                     .chain(&TEXT_ATTRIBUTES)
                     .any(|attribute_name| attribute_name == attribute)
             {
-                result.insert(attribute.clone(), self.extension_attribute(&view, name, attribute)?.to_string());
+                values.insert(attribute.clone(), self.extension_attribute(&view, name, attribute)?.to_string());
             }
         }
 
@@ -78,11 +78,11 @@ impl SqsOps<'_> {
             let counts =
                 run_blocking(self.node, move || Ok(read::message_counts(view.reader(), queue_key, now)?)).await?;
             let counts = [counts.visible, counts.in_flight, counts.delayed].map(|count| count.to_string());
-            result.extend(COUNT_ATTRIBUTES.map(String::from).into_iter().zip(counts));
+            values.extend(COUNT_ATTRIBUTES.map(String::from).into_iter().zip(counts));
         }
 
-        result.retain(|name, _| is_requested(name));
-        Ok(result)
+        values.retain(|name, _| is_requested(name));
+        Ok(values)
     }
 
     /// Returns the value of a Bulkhead-specific attribute, which AWS does not have. Messages of the account that could
@@ -96,7 +96,7 @@ impl SqsOps<'_> {
             "BulkheadExpiredMessages" => activity(queue_name)?.expired_count,
             "BulkheadUndeliverableMessages" => activity("")?.dropped_count,
             "BulkheadAccountBytes" => queues::totals(account).get(reader)?.unwrap_or_default().bytes,
-            "BulkheadAccountQuotaBytes" => read::account_quota(reader, &self.node.capacity, account)?,
+            "BulkheadAccountQuotaBytes" => read::account_message_quota(reader, &self.node.capacity, account)?,
             _ => return Err(sqs_error("InvalidAttributeName", format!("Unknown attribute {attribute}."))),
         })
     }
@@ -142,11 +142,11 @@ impl SqsOps<'_> {
             _ if value.is_empty() => {}
             POLICY_ATTRIBUTE => value = access::policy_to_store(view, MessagingService::Sqs, &value)?,
             redrive::REDRIVE_POLICY_ATTRIBUTE => {
-                let (arn, receives_max) = redrive::parse_policy(&value)?;
+                let (arn, receives_max) = redrive::parse_redrive_policy(&value)?;
                 queue.redrive_policy =
                     Some(RedrivePolicy { dead_letter_queue: self.name_in_arn(&arn)?.to_owned(), receives_max });
             }
-            redrive::REDRIVE_ALLOW_POLICY_ATTRIBUTE => redrive::parse_allow_policy(&value)?
+            redrive::REDRIVE_ALLOW_POLICY_ATTRIBUTE => redrive::parse_redrive_allow_policy(&value)?
                 .iter()
                 .flatten()
                 .try_for_each(|arn| self.name_in_arn(arn).map(drop))?,

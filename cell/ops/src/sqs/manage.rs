@@ -8,14 +8,14 @@ use crate::{
     OpError,
     identities::{self, IdentityEdit, check_tags, merge_tags, remove_tags},
     queues::{
-        access::{self, AddPermissionParams, MessagingService, Resource},
-        attributes::{first_forbidden_character, invalid_parameter, is_valid_name},
+        access::{self, AddPermissionParams, MessagingResource, MessagingService},
+        message_validation::{first_forbidden_character, invalid_parameter, is_valid_queue_name_or_entry_id},
     },
 };
 use bulkhead_cell_index::{
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     queue::{Queue, QueueId, read},
-    restrictions::requests,
+    restrictions::request_restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::{queues::QUEUES_PER_ACCOUNT_MAX, sqs::NAME_BYTES_MAX};
@@ -41,7 +41,7 @@ impl SqsOps<'_> {
             return Err(fifo_unsupported("A name that ends with .fifo"));
         }
 
-        if !is_valid_name(name) {
+        if !is_valid_queue_name_or_entry_id(name) {
             return Err(invalid_parameter(format!(
                 "The queue name must be 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores."
             )));
@@ -72,7 +72,7 @@ impl SqsOps<'_> {
                 ));
             }
 
-            edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue: Some(queue) });
+            edit.changes.push(AccountConfigChange::Queue { name: name.to_owned(), queue: Some(queue) });
             Ok(())
         })
         .await
@@ -89,15 +89,20 @@ impl SqsOps<'_> {
         self.commit_edit(condition_values, |sqs, edit| {
             let queue = sqs.apply_change(edit, &sqs.require_authorised_queue(edit.view, name)?, change)?;
             let restrictions = queue.as_ref().map(|queue| restrictions_for_change(queue, change)).unwrap_or_default();
-            edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
-            edit.record_restrictions(restrictions)
+            edit.changes.push(AccountConfigChange::Queue { name: name.to_owned(), queue });
+            edit.record_restrictions_if_needed(restrictions)
         })
         .await
     }
 
     /// Returns the names of the queues with this prefix, in order.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, OpError> {
-        access::authorise(self.node, self.caller, self.action, Resource::named(MessagingService::Sqs, "*"))?;
+        access::authorise(
+            self.node,
+            self.caller,
+            self.action,
+            MessagingResource::from_name(MessagingService::Sqs, "*"),
+        )?;
         let queues = self.client_visible_queues(&self.node.linearizable_view(self.caller).await?)?;
         Ok(queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix)).collect())
     }
@@ -156,16 +161,22 @@ impl SqsOps<'_> {
 fn restrictions_for_change(queue: &Queue, change: &QueueChange) -> Vec<Restriction> {
     let resource = format!("queue {}", queue.name);
     match change {
-        QueueChange::Tag(tags) => requests::for_tags_set(&resource, tags),
-        QueueChange::Untag(keys) => requests::for_tags_removed(&resource, keys),
+        QueueChange::Tag(tags) => request_restrictions::for_tags_set(&resource, tags),
+        QueueChange::Untag(keys) => request_restrictions::for_tags_removed(&resource, keys),
         QueueChange::SetAttributes(attributes) => {
             let policy = queue.attributes.iter().find(|(name, _)| name == "Policy").map(|(_, text)| text.as_str());
             let dead_letter_queue = queue.redrive_policy.as_ref().map(|policy| policy.dead_letter_queue.as_str());
             let restrictions = attributes.iter().flat_map(|(name, value)| match name.as_str() {
-                "Policy" => requests::for_queue_policy_set(&resource, policy.unwrap_or_default()),
-                "RedrivePolicy" => requests::for_dead_letter_queue_set(resource.clone(), None, dead_letter_queue),
-                "MessageRetentionPeriod" => requests::for_value_set(&format!("{resource} retention"), value),
-                REDRIVE_ALLOW_POLICY_ATTRIBUTE if !value.is_empty() => requests::for_value_set(&resource, value),
+                "Policy" => request_restrictions::for_queue_policy_set(&resource, policy.unwrap_or_default()),
+                "RedrivePolicy" => {
+                    request_restrictions::for_dead_letter_queue_set(resource.clone(), None, dead_letter_queue)
+                }
+                "MessageRetentionPeriod" => {
+                    request_restrictions::for_value_set(&format!("{resource} retention"), value)
+                }
+                REDRIVE_ALLOW_POLICY_ATTRIBUTE if !value.is_empty() => {
+                    request_restrictions::for_value_set(&resource, value)
+                }
                 _ => Vec::new(),
             });
 

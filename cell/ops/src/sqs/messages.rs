@@ -1,7 +1,7 @@
 //! Sends, receives and deletes SQS messages. A request for a single message is handled as a batch with one entry, and
 //! each batch is committed as one command.
 
-use super::{SqsOps, receipt::ReceiptKey, sqs_error};
+use super::{SqsOps, receipt::ReceiptMacKey, sqs_error};
 use crate::{
     Caller, OpError,
     context::unexpected_response_error,
@@ -19,7 +19,8 @@ use bulkhead_model::RequestId;
 use bulkhead_policy::Key;
 use std::time::Duration;
 
-/// The entries of a batch, or their results in the same order. An entry that has failed keeps its error.
+/// The entries of a batch request, or their results in the same order. An entry that has already failed, for example
+/// during parsing, holds its error.
 pub type BatchEntries<T> = Vec<Result<T, OpError>>;
 
 pub struct ReceivedMessage {
@@ -90,12 +91,12 @@ impl SqsOps<'_> {
             ReceiveOptions { max_messages, visibility_seconds, wait_deadline: deadline },
         )
         .await?;
-        let receipt_key = ReceiptKey::new(&account_key, &queue);
+        let receipt_key = ReceiptMacKey::new(&account_key, &queue);
 
         let to_received_message = |(receipt, message)| {
             Ok(ReceivedMessage {
                 receipt_handle: receipt_key.encode_handle(receipt),
-                content: render::content_for_consumer(node, &account_key, &message)?,
+                content: render::decrypt_and_format_message(node, &account_key, &message)?,
                 message,
             })
         };
@@ -145,10 +146,10 @@ impl SqsOps<'_> {
         }
     }
 
-    async fn queue_and_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptKey), OpError> {
+    async fn queue_and_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptMacKey), OpError> {
         let queue = self.load_queue(name).await?;
         let receipt_key =
-            ReceiptKey::new(&self.node.get_or_create_account_key(self.caller, self.caller.account).await?, &queue);
+            ReceiptMacKey::new(&self.node.get_or_create_account_key(self.caller, self.caller.account).await?, &queue);
         Ok((queue, receipt_key))
     }
 }

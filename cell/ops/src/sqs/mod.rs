@@ -14,7 +14,7 @@ use crate::{
     Caller, NodeContext, OpError,
     queues::{
         access::{self, MessagingService},
-        attributes::is_valid_name,
+        message_validation::is_valid_queue_name_or_entry_id,
         require_queue_support,
     },
 };
@@ -68,10 +68,14 @@ impl<'r> SqsOps<'r> {
         access::authorise(self.node, self.caller, action, queue.into())
     }
 
-    /// Looks up a queue by name. Never returns one of Bulkhead's internal (hidden) queues, because their names are not
-    /// valid SQS names.
+    /// Looks up a queue by name. Never returns one of Bulkhead's internal queues, because their names are not valid SQS
+    /// names.
     fn find_queue(&self, view: &IndexView, name: &str) -> Result<Option<Queue>, OpError> {
-        Ok(if is_valid_name(name) { keys::queues::queue(self.caller.account, name).get(view.reader())? } else { None })
+        Ok(if is_valid_queue_name_or_entry_id(name) {
+            keys::queues::queue(self.caller.account, name).get(view.reader())?
+        } else {
+            None
+        })
     }
 
     fn client_visible_queues(&self, view: &IndexView) -> Result<Vec<Queue>, OpError> {
@@ -106,8 +110,8 @@ pub fn fifo_unsupported(feature: &str) -> OpError {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let _ = (redrive::parse_policy(&text), redrive::parse_allow_policy(&text));
-    let key = receipt::ReceiptKey([0; 32]);
+    let _ = (redrive::parse_redrive_policy(&text), redrive::parse_redrive_allow_policy(&text));
+    let key = receipt::ReceiptMacKey([0; 32]);
     if let Ok(receipt) = key.decode_handle(&text) {
         assert!(key.encode_handle(receipt).eq_ignore_ascii_case(&text));
     }

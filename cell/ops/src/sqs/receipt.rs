@@ -1,15 +1,16 @@
-//! Receipt handles: a [`Receipt`] followed by its MAC, in hex. The MAC's key depends only on the account's key and on
-//! the queue, so a handle is valid on every node and after a move.
+//! SQS receipt handles: a [`Receipt`] followed by its MAC, in hex. The MAC's key depends only on the account's key and
+//! on the queue, so a handle is valid on every node, and after the account has moved to another cell.
 
 use super::sqs_error;
 use crate::{OpError, encryption::UnwrappedAccountKey};
 use bulkhead_cell_index::queue::{MessageId, Queue, command::Receipt};
 
-pub struct ReceiptKey(pub [u8; 32]);
+pub struct ReceiptMacKey(pub [u8; 32]);
 
-impl ReceiptKey {
-    /// Derives the key from the queue's name and creation time. The queue's id is not used, because a purge changes it,
-    /// and a consumer must be able to delete a purged message without an error.
+impl ReceiptMacKey {
+    /// Derives the MAC key from the queue's name and creation time. The queue's id is not used, because PurgeQueue
+    /// changes it, and a consumer must be able to delete a message that PurgeQueue has removed without getting an
+    /// error.
     pub fn new(account_key: &UnwrappedAccountKey, queue: &Queue) -> Self {
         let queue_identity = [&queue.created_at.0.to_be_bytes(), queue.name.as_bytes()].concat();
         Self(account_key.secret.derive_bytes("authenticates receipt handles", &queue_identity))

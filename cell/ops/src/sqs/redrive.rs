@@ -7,7 +7,7 @@ use super::{
     attributes::{invalid_value, parse_number},
     sqs_error,
 };
-use crate::{OpError, context::unexpected_response_error, queues::attributes::invalid_parameter};
+use crate::{OpError, context::unexpected_response_error, queues::message_validation::invalid_parameter};
 use bulkhead_cell_index::{
     command::CommandResponse,
     keys::queues,
@@ -27,8 +27,9 @@ use serde_json::Value;
 pub const REDRIVE_POLICY_ATTRIBUTE: &str = "RedrivePolicy";
 pub const REDRIVE_ALLOW_POLICY_ATTRIBUTE: &str = "RedriveAllowPolicy";
 
-/// Returns the ARN of the dead-letter queue and `maxReceiveCount`, which clients write as a number or as a string.
-pub fn parse_policy(text: &str) -> Result<(String, u32), OpError> {
+/// Parses a `RedrivePolicy`. Returns the ARN of the dead-letter queue and `maxReceiveCount`, which clients write as a
+/// number or as a string.
+pub fn parse_redrive_policy(text: &str) -> Result<(String, u32), OpError> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields, rename_all = "camelCase")]
     struct Document {
@@ -41,8 +42,9 @@ pub fn parse_policy(text: &str) -> Result<(String, u32), OpError> {
     Ok((dead_letter_target_arn, parse_number("maxReceiveCount", count.trim_matches('"'), MAX_RECEIVE_COUNT_RANGE)?))
 }
 
-/// Returns the ARNs of the allowed source queues, or `None` if all are allowed.
-pub fn parse_allow_policy(text: &str) -> Result<Option<Vec<String>>, OpError> {
+/// Parses a `RedriveAllowPolicy`. Returns the ARNs of the queues that may use this queue as their dead-letter queue, or
+/// `None` if all may.
+pub fn parse_redrive_allow_policy(text: &str) -> Result<Option<Vec<String>>, OpError> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields, rename_all = "camelCase")]
     struct Document {
@@ -88,7 +90,7 @@ impl SqsOps<'_> {
         self.authorise("sqs:SendMessage", &dead_letter_queue)?;
         if let Some((_, text)) =
             dead_letter_queue.attributes.iter().find(|(name, _)| name == REDRIVE_ALLOW_POLICY_ATTRIBUTE)
-            && parse_allow_policy(text)?.is_some_and(|allowed| !allowed.contains(&self.arn(&source.name)))
+            && parse_redrive_allow_policy(text)?.is_some_and(|allowed| !allowed.contains(&self.arn(&source.name)))
         {
             return Err(reject("has a RedriveAllowPolicy that does not allow this source queue"));
         }

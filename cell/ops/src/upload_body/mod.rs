@@ -10,10 +10,10 @@
 use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
-    budget::{MemoryBudget, MemoryReservation},
     digests::{self, BodyHasher},
     encryption::blocks::{BlobCipher, ChunkPosition},
     md5_pool::Md5Pool,
+    memory_budget::{MemoryBudget, MemoryReservation},
 };
 use bulkhead_cell_index::{
     command::Rejection,
@@ -55,7 +55,7 @@ pub struct VerifiedBody {
 /// # Errors
 /// Fails if the body does not match its declared length or digests, if it is larger than [`PART_BYTES_MAX`], or if a
 /// chunk cannot be stored.
-pub async fn ingest<S, F>(
+pub async fn receive_and_store<S, F>(
     body: Body,
     chunking: ChunkingPolicy,
     cipher: Option<&BlobCipher>,
@@ -130,7 +130,7 @@ pub(super) fn check_size_limit(len: u64) -> Result<(), OpError> {
     if len > max { Err(Rejection::EntityTooLarge { len, max }.into()) } else { Ok(()) }
 }
 
-/// A chunk in both its plaintext and its stored form.
+/// A chunk in both its plaintext and its stored form, which is the ciphertext if the body is encrypted.
 #[derive(Default)]
 struct Chunk {
     plaintext: Bytes,

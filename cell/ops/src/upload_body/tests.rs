@@ -6,7 +6,7 @@ use crate::{
     error::DigestKind,
 };
 use bulkhead_cell_index::{
-    hasher::ChecksumHasher,
+    checksum_hasher::ChecksumHasher,
     record::{ChecksumAlgorithm, ChecksumKind},
 };
 use md5::Digest as _;
@@ -33,7 +33,7 @@ fn body(content: &Bytes, declared_len: Option<usize>) -> Body {
 }
 
 /// Stores a body and returns the result with the stored chunks, in order.
-async fn ingest_and_collect(body: Body, chunking: ChunkingPolicy) -> (Result<VerifiedBody, OpError>, Vec<Bytes>) {
+async fn store_and_collect_chunks(body: Body, chunking: ChunkingPolicy) -> (Result<VerifiedBody, OpError>, Vec<Bytes>) {
     let budget = MemoryBudget::new(64 << 20);
     let chunks = Mutex::new(vec![]);
     let store = |index: u32, chunk: Bytes| {
@@ -41,7 +41,7 @@ async fn ingest_and_collect(body: Body, chunking: ChunkingPolicy) -> (Result<Ver
         ready(Ok(()))
     };
 
-    let result = ingest(body, chunking, None, &budget, &Md5Pool::default(), store).await;
+    let result = receive_and_store(body, chunking, None, &budget, &Md5Pool::default(), store).await;
     let mut chunks = chunks.into_inner();
     chunks.sort_by_key(|(index, _)| *index);
     assert!(chunks.iter().zip(0..).all(|((index, _), expected)| *index == expected));
@@ -62,7 +62,7 @@ async fn body_is_inlined_or_split_at_chunk_boundaries() {
     ] {
         let content = patterned_bytes(len);
         for declared_len in [Some(len), None] {
-            let (result, chunks) = ingest_and_collect(body(&content, declared_len), CHUNKING).await;
+            let (result, chunks) = store_and_collect_chunks(body(&content, declared_len), CHUNKING).await;
             let verified_body = result.expect("the body is valid");
             assert_eq!(chunks.len(), chunks_expected, "{len} bytes");
             assert!(chunks.iter().rev().skip(1).all(|chunk| chunk.len() == CHUNK_BYTES));
@@ -76,8 +76,8 @@ async fn body_is_inlined_or_split_at_chunk_boundaries() {
 #[tokio::test]
 async fn body_is_stored_in_chunks_if_inlining_is_off_unless_empty() {
     let chunking = ChunkingPolicy { inline_bytes_max: None, ..CHUNKING };
-    assert_eq!(ingest_and_collect(body(&patterned_bytes(1), Some(1)), chunking).await.1, [patterned_bytes(1)]);
-    let (result, chunks) = ingest_and_collect(body(&patterned_bytes(0), Some(0)), chunking).await;
+    assert_eq!(store_and_collect_chunks(body(&patterned_bytes(1), Some(1)), chunking).await.1, [patterned_bytes(1)]);
+    let (result, chunks) = store_and_collect_chunks(body(&patterned_bytes(0), Some(0)), chunking).await;
     assert_eq!((result.expect("an empty part is accepted").len, chunks.len()), (0, 0));
 }
 
@@ -85,11 +85,11 @@ async fn body_is_stored_in_chunks_if_inlining_is_off_unless_empty() {
 async fn body_shorter_or_longer_than_declared_is_rejected() {
     for len in [10, INLINE_BYTES + 10, CHUNK_BYTES, 2 * CHUNK_BYTES] {
         let content = patterned_bytes(len);
-        let (short_result, _) = ingest_and_collect(body(&content, Some(len + 1)), CHUNKING).await;
+        let (short_result, _) = store_and_collect_chunks(body(&content, Some(len + 1)), CHUNKING).await;
         assert!(matches!(short_result, Err(OpError::IncompleteBody { .. })), "{len}: {short_result:?}");
-        let (long_result, _) = ingest_and_collect(body(&content, Some(len - 1)), CHUNKING).await;
+        let (long_result, _) = store_and_collect_chunks(body(&content, Some(len - 1)), CHUNKING).await;
         assert!(matches!(long_result, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long_result:?}");
-        let (long_result, _) = ingest_and_collect(body(&content, Some(0)), CHUNKING).await;
+        let (long_result, _) = store_and_collect_chunks(body(&content, Some(0)), CHUNKING).await;
         assert!(matches!(long_result, Err(OpError::BodyLongerThanDeclared { .. })), "{len}: {long_result:?}");
     }
 }
@@ -99,7 +99,7 @@ async fn oversized_body_is_rejected_without_reading() {
     let stream = stream::poll_fn(|_| panic!("the body must not be read"));
     let body =
         Body { stream: Box::pin(stream), len: Some(PART_BYTES_MAX + 1), declared_digests: DeclaredDigests::default() };
-    let (result, _) = ingest_and_collect(body, CHUNKING).await;
+    let (result, _) = store_and_collect_chunks(body, CHUNKING).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::EntityTooLarge { .. }))));
 }
 
@@ -107,7 +107,10 @@ async fn oversized_body_is_rejected_without_reading() {
 async fn body_stream_error_is_propagated() {
     let frames = [Ok(patterned_bytes(CHUNK_BYTES)), Err(BodyError::SignatureMismatch)];
     let body = Body { stream: Box::pin(stream::iter(frames)), len: None, declared_digests: DeclaredDigests::default() };
-    assert!(matches!(ingest_and_collect(body, CHUNKING).await.0, Err(OpError::Body(BodyError::SignatureMismatch))));
+    assert!(matches!(
+        store_and_collect_chunks(body, CHUNKING).await.0,
+        Err(OpError::Body(BodyError::SignatureMismatch))
+    ));
 }
 
 #[tokio::test]
@@ -123,7 +126,7 @@ async fn checksum_covers_all_chunks_with_or_without_sha256() {
                 sha256,
                 checksum: Some(DeclaredChecksum::without_expected_value(algorithm)),
             };
-            let verified_body = ingest_and_collect(Body { declared_digests, ..body(&content, None) }, chunking)
+            let verified_body = store_and_collect_chunks(Body { declared_digests, ..body(&content, None) }, chunking)
                 .await
                 .0
                 .expect("the body is valid");
@@ -153,23 +156,25 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
         trailer(Some(expected_checksum.value.clone())),
         ExpectedChecksum::Undeclared,
     ] {
-        let (result, _) = ingest_and_collect(body_with(digests_with_checksum(value)), CHUNKING).await;
+        let (result, _) = store_and_collect_chunks(body_with(digests_with_checksum(value)), CHUNKING).await;
         assert_eq!(result.expect("the checksum matches").checksum, Some(expected_checksum.clone()));
     }
 
     for value in [ExpectedChecksum::Header(vec![0; 8]), trailer(Some(vec![0; 8]))] {
-        let (result, _) = ingest_and_collect(body_with(digests_with_checksum(value)), CHUNKING).await;
+        let (result, _) = store_and_collect_chunks(body_with(digests_with_checksum(value)), CHUNKING).await;
         assert!(matches!(result, Err(OpError::BadDigest(DigestKind::Checksum(_)))), "{result:?}");
     }
 
-    let (result, _) = ingest_and_collect(body_with(digests_with_checksum(trailer(None))), CHUNKING).await;
+    let (result, _) = store_and_collect_chunks(body_with(digests_with_checksum(trailer(None))), CHUNKING).await;
     assert!(matches!(result, Err(OpError::Body(BodyError::Malformed(_)))), "{result:?}");
-    let (result, _) =
-        ingest_and_collect(body_with(DeclaredDigests { md5: Some([0; 16]), ..DeclaredDigests::default() }), CHUNKING)
-            .await;
+    let (result, _) = store_and_collect_chunks(
+        body_with(DeclaredDigests { md5: Some([0; 16]), ..DeclaredDigests::default() }),
+        CHUNKING,
+    )
+    .await;
     assert!(matches!(result, Err(OpError::BadDigest(DigestKind::ContentMd5))), "{result:?}");
 
-    let (result, _) = ingest_and_collect(
+    let (result, _) = store_and_collect_chunks(
         body_with(DeclaredDigests { sha256: Some([0; 32]), ..DeclaredDigests::default() }),
         CHUNKING,
     )
@@ -182,14 +187,20 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
 async fn chunk_store_failure_fails_the_upload() {
     let budget = MemoryBudget::new(64 << 20);
     let store = |index, _| ready(if index == 1 { Err(OpError::NotExecuted("no replica".into())) } else { Ok(()) });
-    let result =
-        ingest(body(&patterned_bytes(3 * CHUNK_BYTES), None), CHUNKING, None, &budget, &Md5Pool::default(), store)
-            .await;
+    let result = receive_and_store(
+        body(&patterned_bytes(3 * CHUNK_BYTES), None),
+        CHUNKING,
+        None,
+        &budget,
+        &Md5Pool::default(),
+        store,
+    )
+    .await;
     assert!(matches!(result, Err(OpError::NotExecuted(_))));
 }
 
-/// Uses chunks of 64 KiB, so that many fit the budget. `store` takes long enough for the body to be read ahead as far
-/// as possible.
+/// Uses chunks of 64 KiB, so that many fit in the memory budget. Storing a chunk is made slow, so that the body is read
+/// ahead as far as possible.
 #[tokio::test]
 async fn chunks_in_memory_are_bounded() {
     let chunk_bytes = 64 << 10;
@@ -218,7 +229,7 @@ async fn chunks_in_memory_are_bounded() {
     };
 
     let content = patterned_bytes(total_bytes as usize);
-    ingest(body(&content, None), chunking, None, &budget, &Md5Pool::default(), store).await.expect("stored");
+    receive_and_store(body(&content, None), chunking, None, &budget, &Md5Pool::default(), store).await.expect("stored");
     let peak_stores = peak_stores.into_inner();
     let chunks_in_memory = peak_bytes_reserved.into_inner() / chunk_bytes as usize;
     assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak_stores), "{peak_stores} chunks were being stored at once");
@@ -230,10 +241,15 @@ async fn chunks_in_memory_are_bounded() {
 
 #[tokio::test]
 async fn small_body_reserves_only_its_own_size() {
-    let budget = MemoryBudget::without_reserve(10);
-    let result = ingest(body(&patterned_bytes(10), Some(10)), CHUNKING, None, &budget, &Md5Pool::default(), |_, _| {
-        ready(Ok(()))
-    })
+    let budget = MemoryBudget::without_small_body_reserve(10);
+    let result = receive_and_store(
+        body(&patterned_bytes(10), Some(10)),
+        CHUNKING,
+        None,
+        &budget,
+        &Md5Pool::default(),
+        |_, _| ready(Ok(())),
+    )
     .await;
     assert_eq!(result.expect("the body fits in the budget").len, 10);
 }

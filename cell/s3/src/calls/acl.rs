@@ -1,10 +1,10 @@
 //! Access control lists: canned ACLs, grants in headers, and XML documents.
 //!
 //! The bucket's owner always has full control, so only the grants to others are stored. As in S3, an ACL without such
-//! grants is accepted in every bucket. The operations layer rejects any other ACL if the bucket has ACLs disabled.
+//! grants is accepted in every bucket. [`bulkhead_cell_ops`] rejects any other ACL if the bucket has ACLs disabled.
 
 use super::{
-    read::object_metadata,
+    object_reads::object_metadata,
     shared::{bucket_settings, change_bucket, change_object, parse_version_id, write_owner},
 };
 use crate::{
@@ -62,8 +62,8 @@ pub async fn put_object_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 /// Whether the account may have unsent writes, which a cell acknowledged but had not copied to the standby before a
-/// failover. If so, a private ACL must be recorded even if it changes nothing, because it overrides the grants in those
-/// writes.
+/// failover. If so, a private ACL (one without grants) must be recorded even if it changes nothing, because it
+/// overrides the grants in those writes.
 fn may_have_unsent_writes(cx: &RequestContext, owner: AccountId) -> Result<bool, OpError> {
     Ok(restrictions::may_have_unsent_writes(cx.node().index.local_view().reader(), owner)?)
 }

@@ -58,8 +58,8 @@ pub(super) fn write(encryption: &BucketEncryption) -> String {
     })
 }
 
-/// Parses the configuration. A rule that specifies only the default encryption, or only the blocked encryption types,
-/// leaves the other setting unchanged.
+/// Parses the XML configuration. A rule that specifies only the default encryption, or only the blocked encryption
+/// types, leaves the other setting unchanged.
 pub(super) fn read(document: &[u8]) -> Result<BucketChange, Error> {
     let configuration = Element::parse(document, ROOT_ELEMENT)?;
     configuration.reject_unknown_children(&["Rule"])?;

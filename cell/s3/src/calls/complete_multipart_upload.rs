@@ -34,7 +34,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         condition: parse_write_condition(head)?,
         checksum: checksum_header(head)?,
         checksum_kind: parse_checksum_type_header(head)?,
-        expected_len: head.parse_header("x-amz-mp-object-size")?,
+        declared_len: head.parse_header("x-amz-mp-object-size")?,
         encryption: encryption::parse_requested_encryption(head)?,
     };
 

@@ -49,7 +49,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         metadata_directive: if replaces_metadata { MetadataDirective::Replace } else { MetadataDirective::Copy },
         headers: content_headers(head)?,
         has_storage_class: head.headers.contains_key("x-amz-storage-class"),
-        checksum: parse_checksum_algorithm_header(head, "x-amz-checksum-algorithm")?,
+        checksum_algorithm: parse_checksum_algorithm_header(head, "x-amz-checksum-algorithm")?,
         condition: parse_write_condition(head)?,
         tags: if replaces_tags { Some(tags::from_header(head)?) } else { None },
         locks_and_acl: attributes_without_tags(cx)?,
@@ -81,7 +81,8 @@ fn copy_result_reply(etag: &Etag, modified_at: Timestamp, checksum: Option<&Chec
     }))
 }
 
-/// Stores an object that the router has fetched from another cell.
+/// Handles the destination side of a copy between cells. The router has fetched the source object from its cell, and
+/// sends it as the body of this request.
 async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Reply, Error> {
     let mut body = cross_cell_copy::source_body(cx, len)?;
     let head = &cx.head;
@@ -116,7 +117,8 @@ async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Rep
     ))
 }
 
-/// Returns the version id that the source cell reported for a copy between cells.
+/// Returns the version id that the source cell reported for a copy between cells. `source_head` holds the headers of
+/// that cell's response.
 pub fn parse_source_version(source_head: &RequestHead) -> Result<Option<ClientVersionId>, Error> {
     parse_version_id(source_head.header_text("x-amz-version-id")?)
 }

@@ -1,4 +1,4 @@
-//! The CORS rules of a bucket.
+//! Reads, sets and deletes the CORS rules of a bucket.
 
 use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
@@ -104,7 +104,7 @@ fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
     Ok(parsed_rule)
 }
 
-/// Writes the rules in the form in which the client sent them.
+/// Formats the rules as XML, in the form in which the client sent them.
 pub fn write(rules: &[CorsRule]) -> String {
     XmlWriter::document("CORSConfiguration", |xml| {
         for rule in rules {

@@ -21,11 +21,11 @@ pub async fn get_acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketAccelerateConfiguration.
 pub async fn put_acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
-    check_acceleration(&cx.buffered_body)?;
+    require_acceleration_suspended(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketAccelerateConfiguration, BucketChange::SuspendAcceleration).await
 }
 
-pub(super) fn check_acceleration(document: &[u8]) -> Result<(), Error> {
+pub(super) fn require_acceleration_suspended(document: &[u8]) -> Result<(), Error> {
     require_default_value(&Element::parse(document, "AccelerateConfiguration")?, "Status", "Suspended", "Enabled")
 }
 
@@ -46,12 +46,12 @@ pub async fn get_request_payment(cx: &mut RequestContext) -> Result<Reply, Error
 /// PutBucketRequestPayment: validates the request and checks the caller's permission. Nothing is stored, because only
 /// the default is accepted.
 pub async fn put_request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
-    check_payer(&cx.buffered_body)?;
+    require_bucket_owner_pays(&cx.buffered_body)?;
     bucket_settings(cx, Call::PutBucketRequestPayment).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
-pub(super) fn check_payer(document: &[u8]) -> Result<(), Error> {
+pub(super) fn require_bucket_owner_pays(document: &[u8]) -> Result<(), Error> {
     require_default_value(
         &Element::parse(document, "RequestPaymentConfiguration")?,
         "Payer",

@@ -2,9 +2,9 @@
 
 use super::{
     acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, deduplication, delete_objects,
-    fixed_settings, lifecycle, listen, locks, logging, notifications, parse_copy_source_header, public_access,
-    read::parse_range,
-    replication,
+    fixed_settings, lifecycle, listen, locks, logging, notifications,
+    object_reads::parse_range,
+    parse_copy_source_header, public_access, replication,
     shared::{decode_continuation_token, encode_continuation_token},
     tags, versioning, website,
 };
@@ -27,15 +27,17 @@ use std::fmt::Debug;
 const NOW: Timestamp = Timestamp(1_750_000_000_000);
 
 /// Parses the input as each kind of XML document.
-pub fn documents(input: &[u8]) {
-    assert_round_trip(input, replication::read, replication::write);
-    assert_round_trip(input, notifications::read, notifications::write);
-    assert_round_trip(input, website::read, website::write);
-    assert_round_trip(input, logging::read, |logging| logging::write(logging.as_ref()));
+pub fn fuzz_xml_documents(input: &[u8]) {
+    assert_round_trip(input, replication::parse_configuration, replication::write_configuration);
+    assert_round_trip(input, notifications::parse_configuration, notifications::write_configuration);
+    assert_round_trip(input, website::parse_configuration, website::write_configuration);
+    assert_round_trip(input, logging::parse_configuration, |logging| logging::write_configuration(logging.as_ref()));
     assert_round_trip(input, parse_bucket_encryption, bucket_encryption::write);
     assert_round_trip(input, deduplication::read, |enabled| deduplication::write(*enabled));
     assert_round_trip(input, cors::read, |rules| cors::write(rules));
-    assert_round_trip(input, public_access::read, |public_access_block| public_access::write(*public_access_block));
+    assert_round_trip(input, public_access::parse_configuration, |public_access_block| {
+        public_access::write_configuration(*public_access_block)
+    });
     assert_round_trip(input, locks::parse_configuration, |default_retention| {
         locks::write_configuration(*default_retention)
     });
@@ -51,7 +53,7 @@ pub fn documents(input: &[u8]) {
         };
         let filter_input = FilterInput { key: "logs/a", len: 5, tags: &[] };
         let _ = (
-            lifecycle.expiry(&filter_input, NOW, DayLength::default()),
+            lifecycle.current_version_expiry(&filter_input, NOW, DayLength::default()),
             lifecycle.delete_marker_expiry("a", NOW, DayLength::default()),
         );
         let _ = lifecycle.noncurrent_expiry(&filter_input, Some(3), NOW, DayLength::default());
@@ -67,7 +69,7 @@ pub fn documents(input: &[u8]) {
     }
 
     let _ = (locks::parse_legal_hold(input), versioning::parse_enabled(input));
-    let _ = (fixed_settings::check_acceleration(input), fixed_settings::check_payer(input));
+    let _ = (fixed_settings::require_acceleration_suspended(input), fixed_settings::require_bucket_owner_pays(input));
     let _ = acl::grants_from_document(input, AccountId::new(AccountId::FIRST).expect("in range"));
     if let Ok(delete_element) = Element::parse(input, "Delete") {
         delete_element.children_named("Object").for_each(|object| drop(delete_objects::parse_object(object)));
@@ -107,9 +109,9 @@ fn write_tags(tags: &Tags) -> String {
     XmlWriter::document("Tagging", |xml| xml.parent_element("TagSet", |xml| tags::write(xml, tags)))
 }
 
-/// Parses the input as a date, a range, an id, a token, an encryption context, a copy source and a
-/// ListenBucketNotification query.
-pub fn header_values(input: &[u8]) {
+/// Parses the input as a date, a range, an ETag, a version id, an upload id, a continuation token, an encryption
+/// context, a copy source and a ListenBucketNotification query.
+pub fn fuzz_header_and_query_values(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     if let Some(time) = parse_amz_date(text) {
         assert_eq!(parse_amz_date(&amz_date(time)), Some(time));

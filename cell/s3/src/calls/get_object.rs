@@ -1,6 +1,6 @@
 //! Handles the S3 GetObject call.
 
-use super::read::{ReadResult, parse_read_request};
+use super::object_reads::{ReadResult, parse_read_request};
 use crate::{
     context::RequestContext,
     error::Error,

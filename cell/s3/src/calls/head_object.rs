@@ -1,6 +1,6 @@
 //! Handles the S3 HeadObject call.
 
-use super::read::{ReadResult, empty_content, parse_read_request};
+use super::object_reads::{ReadResult, empty_content, parse_read_request};
 use crate::{context::RequestContext, error::Error, reply::Reply};
 use bulkhead_cell_ops::head_object;
 

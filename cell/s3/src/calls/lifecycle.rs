@@ -1,4 +1,4 @@
-//! The lifecycle rules of a bucket.
+//! Reads, sets and deletes the lifecycle rules of a bucket.
 
 use super::{
     shared::{bucket_settings, change_bucket, with_no_content_status},
@@ -22,7 +22,8 @@ use bulkhead_model::{Timestamp, headers};
 use bulkhead_s3::Call;
 use http::HeaderName;
 
-/// GetBucketLifecycleConfiguration.
+/// GetBucketLifecycleConfiguration. A Bulkhead-specific header has one digit for each rule, which is 1 if the rule is
+/// paused: it deletes nothing until an operator confirms it after a restore, rewind or failover.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let lifecycle = bucket_settings(cx, Call::GetBucketLifecycleConfiguration).await?.lifecycle;
     let lifecycle = lifecycle.ok_or(Code::NoSuchLifecycleConfiguration)?;
@@ -32,7 +33,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
         .map(|rule| if lifecycle.paused_rule_ids.contains(&rule.id) { '1' } else { '0' })
         .collect();
     Ok(Reply::xml(write(&lifecycle.rules))
-        .with_header(MINIMUM_SIZE_HEADER, min_size_header_value(lifecycle.transition_min_size))
+        .with_header(TRANSITION_MIN_SIZE_HEADER, min_size_header_value(lifecycle.transition_min_size))
         .with_header(PAUSED_RULES_HEADER, paused_flags))
 }
 
@@ -40,9 +41,10 @@ const PAUSED_RULES_HEADER: HeaderName = HeaderName::from_static(headers::PAUSED_
 
 /// The header that selects the default minimum object size for transitions. The value must be stored and returned,
 /// because Terraform polls until it reads back the value that it sent.
-pub const MINIMUM_SIZE_HEADER: HeaderName = HeaderName::from_static("x-amz-transition-default-minimum-object-size");
+pub const TRANSITION_MIN_SIZE_HEADER: HeaderName =
+    HeaderName::from_static("x-amz-transition-default-minimum-object-size");
 
-/// Returns the value of [`MINIMUM_SIZE_HEADER`] that represents `minimum`.
+/// Returns the value of [`TRANSITION_MIN_SIZE_HEADER`] that represents `minimum`.
 pub fn min_size_header_value(minimum: TransitionMinSize) -> &'static str {
     match minimum {
         TransitionMinSize::AllClasses128K => "all_storage_classes_128K",
@@ -58,15 +60,16 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
         Some(text) => {
             let choices = [TransitionMinSize::AllClasses128K, TransitionMinSize::VariesByClass];
             let minimum = choices.into_iter().find(|minimum| min_size_header_value(*minimum) == text);
-            minimum
-                .ok_or_else(|| Error::new(Code::InvalidArgument, format!("{MINIMUM_SIZE_HEADER} is invalid: {text}")))?
+            minimum.ok_or_else(|| {
+                Error::new(Code::InvalidArgument, format!("{TRANSITION_MIN_SIZE_HEADER} is invalid: {text}"))
+            })?
         }
     };
 
     let change = BucketChange::Lifecycle { rules, transition_min_size };
     Ok(change_bucket(cx, Call::PutBucketLifecycleConfiguration, change)
         .await?
-        .with_header(MINIMUM_SIZE_HEADER, min_size_header_value(transition_min_size)))
+        .with_header(TRANSITION_MIN_SIZE_HEADER, min_size_header_value(transition_min_size)))
 }
 
 /// DeleteBucketLifecycle.
@@ -107,7 +110,7 @@ fn invalid_argument(message: &'static str) -> Error {
     Error::new(Code::InvalidArgument, message)
 }
 
-fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
+fn parse_rule(rule: &Element, rule_number: usize) -> Result<LifecycleRule, Error> {
     rule.reject_unknown_children(&[
         "ID",
         "Prefix",
@@ -120,7 +123,8 @@ fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
         transitions::NONCURRENT_TRANSITION_ELEMENT,
     ])?;
 
-    let id = rule.child_text("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
+    let id =
+        rule.child_text("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{rule_number}"), str::to_owned);
     if id.chars().count() > RULE_ID_CHARACTERS_MAX {
         return Err(invalid_argument("ID length should not exceed allowed limit of 255"));
     }
@@ -148,7 +152,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
             ),
             None => None,
         },
-        transitions: transitions::read(rule)?,
+        transitions: transitions::parse(rule)?,
     };
 
     let has_delete_action = parsed_rule.expiration.is_some()
@@ -264,7 +268,7 @@ pub(super) fn parse_filter(rule: &Element) -> Result<ObjectFilter, Error> {
     })
 }
 
-/// Writes the rules in the form in which the client sent them.
+/// Formats the rules as XML, in the form in which the client sent them.
 pub fn write(rules: &[LifecycleRule]) -> String {
     XmlWriter::document("LifecycleConfiguration", |xml| {
         rules.iter().for_each(|rule| xml.parent_element("Rule", |xml| write_rule(xml, rule)))

@@ -29,11 +29,11 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(Reply::xml(XmlWriter::document("ListDeletedObjectsResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
-        if let Some(undo_window) = listing.readable_period {
+        if let Some(readable_period) = listing.readable_period {
             xml.parent_element("Window", |xml| {
-                xml.value("Days", undo_window.days);
-                xml.text("Earliest", &xml_date_with_millis(undo_window.earliest));
-                xml.text("Latest", &xml_date_with_millis(undo_window.latest));
+                xml.value("Days", readable_period.days);
+                xml.text("Earliest", &xml_date_with_millis(readable_period.earliest));
+                xml.text("Latest", &xml_date_with_millis(readable_period.latest));
             });
         }
 
@@ -52,6 +52,6 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
             });
         }
 
-        list_parameters.write_common_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.common_prefixes);
     })))
 }

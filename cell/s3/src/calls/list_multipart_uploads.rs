@@ -20,9 +20,9 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let start_after = match (key_marker, upload_id_marker) {
         ("", _) => None,
         (key, "") => Some((key.to_owned(), None)),
-        (key, upload) => {
+        (key, upload_id_text) => {
             let invalid = |_| Error::new(Code::InvalidArgument, "Invalid uploadId marker");
-            Some((key.to_owned(), Some(upload_id::parse(upload).map_err(invalid)?)))
+            Some((key.to_owned(), Some(upload_id::parse(upload_id_text).map_err(invalid)?)))
         }
     };
 
@@ -61,6 +61,6 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
             });
         }
 
-        list_parameters.write_common_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.common_prefixes);
     })))
 }

@@ -9,9 +9,9 @@ use crate::{context::RequestContext, error::Error, reply::Reply, xml::XmlWriter}
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
     let list_parameters = ListParameters::from_query(query, "max-keys")?;
-    let request_token = query.get("continuation-token");
+    let continuation_token = query.get("continuation-token");
     let start_after = query.get("start-after");
-    let after = match request_token {
+    let after = match continuation_token {
         // An empty token requests the first page.
         None | Some("") => start_after.map(str::to_owned),
         Some(token) => Some(decode_continuation_token(token)?),
@@ -23,7 +23,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(Reply::xml(XmlWriter::document("ListBucketResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
-        xml.optional_text("ContinuationToken", request_token);
+        xml.optional_text("ContinuationToken", continuation_token);
         xml.optional_text(
             "NextContinuationToken",
             listing.next_marker.as_deref().map(encode_continuation_token).as_deref(),

@@ -21,7 +21,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_cell_ops::{
     Requester,
-    notifications::listener::{Cursor, Listener},
+    notifications::listener::{EventListener, QueueCursor},
 };
 use bulkhead_s3::Query;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ const MINIO_ONLY_EVENT_PREFIXES: &[&str] =
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (filter, ping_interval) = parse_query(&cx.head.query)?;
     let signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
-    let listener = Listener::open(cx.node(), &cx.caller()?, cx.bucket(), filter).await?;
+    let listener = EventListener::open(cx.node(), &cx.caller()?, cx.bucket(), filter).await?;
     let (line_sender, mut line_receiver) = mpsc::channel(1);
     let (error_sender, error_receiver) = oneshot::channel::<Error>();
     let client = EventStreamClient {
@@ -56,8 +56,9 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let drain_token = tasks.drain_token();
     let stop_token = tasks.stop_token();
 
-    // Serve the listener in a separate task. The listener's lease (its registration, which expires) must be renewed
-    // even while the client is not reading, and the connection does not poll the body during that time.
+    // Serve the listener (this request's subscription to the bucket's events) in a separate task. The subscription has
+    // a lease that must be renewed even while the client is not reading, and the connection does not poll the body
+    // during that time.
     tasks.spawn("listener", async move {
         let serve = async move {
             let outcome = tokio::select! {
@@ -125,9 +126,9 @@ struct EventStreamClient {
 
 impl EventStreamClient {
     /// Sends events as fast as the client reads them, until it disconnects.
-    async fn forward_events(&self, listener: &Listener) -> Result<(), Error> {
-        let clock = &self.api.cell.env.clock;
-        let mut cursor = Cursor::default();
+    async fn forward_events(&self, listener: &EventListener) -> Result<(), Error> {
+        let clock = &self.api.node.env.clock;
+        let mut cursor = QueueCursor::default();
         let mut next_ping_at = clock.now();
         while let Ok(permit) = self.line_sender.reserve().await {
             let (lines, batch) = listener.read(self.requester().await?, &mut cursor)?;
@@ -149,9 +150,9 @@ impl EventStreamClient {
     /// Returns the signer of the request with its current policies. Fails if its credentials or its presigned URL are
     /// no longer valid.
     async fn requester(&self) -> Result<Requester, Error> {
-        let S3Api { cell, access_keys, policy_cache, .. } = &*self.api;
-        let wall_time = cell.env.clock.wall_time();
-        let now = cell.env.clock.now();
+        let S3Api { node, access_keys, policy_cache, .. } = &*self.api;
+        let wall_time = node.env.clock.wall_time();
+        let now = node.env.clock.now();
         if !self.head.headers.contains_key(header::AUTHORIZATION) {
             self.signature.check_time(wall_time)?;
         }
@@ -162,10 +163,10 @@ impl EventStreamClient {
             account: None,
         };
 
-        let (signer, _) = access_keys.find(credentials, wall_time, now, now + REQUEST_TIMEOUT).await?;
+        let (signer, _) = access_keys.look_up_credentials(credentials, wall_time, now, now + REQUEST_TIMEOUT).await?;
         let head = Arc::clone(&self.head);
         let web_identity = signer.web_identity.clone();
-        let region = Arc::clone(&cell.region);
+        let region = Arc::clone(&node.region);
         let condition_values = Box::new(RequestConditionValues {
             head,
             xml_body: Bytes::new(),

@@ -1,7 +1,8 @@
-//! Parses and writes the headers and documents for retention, legal holds and bucket Object Lock.
+//! Handles the Object Lock calls, and parses and writes their headers and documents: retention, legal holds and the
+//! bucket's configuration.
 
 use super::{
-    read::object_lock_attributes,
+    object_reads::object_lock_attributes,
     shared::{bucket_settings, change_bucket, change_object},
 };
 use crate::{

@@ -8,23 +8,23 @@ use crate::{
     xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
+    access_logging::{LogKeyFormat, LoggingConfig},
     command::BucketChange,
-    logging::{LogKeyFormat, LoggingConfig},
 };
 use bulkhead_cell_limits::journals::LOG_PREFIX_BYTES_MAX;
 use bulkhead_s3::Call;
 
 /// GetBucketLogging.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
-    Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
+    Ok(Reply::xml(write_configuration(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
 }
 
 /// PutBucketLogging. An empty `<BucketLoggingStatus>` element disables logging.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.buffered_body)?)).await
+    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(parse_configuration(&cx.buffered_body)?)).await
 }
 
-pub(super) fn read(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
+pub(super) fn parse_configuration(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
     let logging_status = Element::parse(document, "BucketLoggingStatus")?;
     logging_status.reject_unknown_children(&["LoggingEnabled"])?;
     let Some(logging_element) = single_child(&logging_status, "LoggingEnabled")? else { return Ok(None) };
@@ -77,7 +77,7 @@ fn parse_key_format(format: &Element) -> Result<LogKeyFormat, Error> {
     }
 }
 
-pub(super) fn write(logging: Option<&LoggingConfig>) -> String {
+pub(super) fn write_configuration(logging: Option<&LoggingConfig>) -> String {
     XmlWriter::document("BucketLoggingStatus", |xml| {
         let Some(LoggingConfig { target_bucket, prefix, key_format }) = logging else { return };
         xml.parent_element("LoggingEnabled", |xml| {
@@ -113,7 +113,7 @@ mod tests {
         ] {
             let logging_xml = format!("<LoggingEnabled><TargetBucket>t</TargetBucket>{extra_xml}</LoggingEnabled>");
             let document = format!("<BucketLoggingStatus>{logging_xml}</BucketLoggingStatus>");
-            assert_eq!(read(document.as_bytes()).expect_err(extra_xml).code, code, "{extra_xml}");
+            assert_eq!(parse_configuration(document.as_bytes()).expect_err(extra_xml).code, code, "{extra_xml}");
         }
     }
 }

@@ -39,12 +39,12 @@ pub mod locks;
 mod logging;
 mod not_implemented;
 mod notifications;
+mod object_reads;
 mod ownership_controls;
 mod policy;
 mod post_object;
 mod public_access;
 mod put_object;
-mod read;
 mod replication;
 mod resource_tags;
 mod restore_object;
@@ -58,7 +58,7 @@ mod website;
 pub mod website_page;
 
 pub use copy_object::parse_copy_source_header;
-pub use read::head_object_for_call;
+pub use object_reads::head_object_for_call;
 
 use super::{context::RequestContext, error::Error, kms, query, reply::Reply, sns, sqs};
 use bulkhead_s3::Call;
@@ -66,7 +66,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 macro_rules! dispatcher {
     ($($call:ident: $method:ident $resource_kind:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$handler:ident;)+) => {
-        /// Dispatches a call to its handler in the call table.
+        /// Dispatches a call to the handler that the call table lists for it.
         pub fn dispatch(call: Call, cx: &mut RequestContext) -> BoxFuture<'_, Result<Reply, Error>> {
             match call { $(Call::$call => $file::$handler(cx).boxed()),+ }
         }

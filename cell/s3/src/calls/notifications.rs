@@ -38,7 +38,9 @@ const NEVER_SENT_EVENTS: &[&str] = &[
 
 /// GetBucketNotificationConfiguration.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
-    Ok(Reply::xml(write(&bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications)))
+    Ok(Reply::xml(write_configuration(
+        &bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications,
+    )))
 }
 
 /// PutBucketNotificationConfiguration. An empty configuration removes all rules.
@@ -46,11 +48,11 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     let skip_validation =
         cx.head.header_text(SKIP_VALIDATION_HEADER)?.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
     let sends_test_event = !skip_validation.map_err(|_| head::invalid_header(SKIP_VALIDATION_HEADER))?;
-    let change = BucketChange::Notifications { rules: read(&cx.buffered_body)?, sends_test_event };
+    let change = BucketChange::Notifications { rules: parse_configuration(&cx.buffered_body)?, sends_test_event };
     change_bucket(cx, Call::PutBucketNotificationConfiguration, change).await
 }
 
-pub(super) fn read(document: &[u8]) -> Result<NotificationRules, Error> {
+pub(super) fn parse_configuration(document: &[u8]) -> Result<NotificationRules, Error> {
     let configuration = Element::parse(document, "NotificationConfiguration")?;
     if configuration.children.len() > RULES_MAX {
         return Err(invalid_argument(format!("A bucket can have at most {RULES_MAX} notification rules.")));
@@ -201,7 +203,7 @@ fn not_implemented(service: &str) -> Error {
     Error::new(Code::NotImplemented, format!("Notifications to {service} are not implemented. Use a queue or a topic."))
 }
 
-pub(super) fn write(rules: &NotificationRules) -> String {
+pub(super) fn write_configuration(rules: &NotificationRules) -> String {
     XmlWriter::document("NotificationConfiguration", |xml| {
         for NotificationRule { id, destination, original_rule, .. } in &rules.0 {
             let destination_element_name = match destination {
@@ -232,8 +234,9 @@ fn write_filter_rules(xml: &mut XmlWriter, rules: &Tags) {
     }
 }
 
-/// Derives an id for a rule that has none. The hashed text, including the former type name `StatedRule`, must never
-/// change, so that storing the same rule again gives the same id.
+/// Derives an id for a rule that has none, by hashing a text form of the rule. That text must never change, so that
+/// storing the same rule again gives the same id. It therefore still starts with `StatedRule`, the former name of
+/// [`OriginalRule`].
 fn generated_id(OriginalRule { arn, events, filter }: &OriginalRule) -> String {
     let text = format!("StatedRule {{ arn: {arn:?}, events: {events:?}, filter: {filter:?} }}");
     hex::encode(&Sha256::digest(text)[..16])

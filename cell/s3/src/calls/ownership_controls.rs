@@ -43,8 +43,8 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     }
 
     let change = match ownership {
-        // `OwnershipControls(true)` disables ACLs. It is used instead of the equivalent, newer `Ownership` variant,
-        // which nodes that run older builds cannot decode.
+        // `OwnershipControls(true)` disables ACLs. `BucketChange::Ownership` could express the same change, but nodes
+        // that run older builds cannot decode it.
         ObjectOwnership::BucketOwnerEnforced => BucketChange::OwnershipControls(true),
         ownership @ ObjectOwnership::BucketOwnerPreferred => BucketChange::Ownership(ownership),
     };

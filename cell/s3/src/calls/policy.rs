@@ -45,14 +45,14 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
             other => other.into(),
         })?;
 
-    // Accept the log delivery principal only after all nodes have been upgraded. An older node could not parse the
-    // policy, and would reject every request to the bucket.
+    // Accept a policy that names the log delivery service as a principal only after all nodes have been upgraded. An
+    // older node could not parse the policy, and would reject every request to the bucket.
     if policy.uses_log_delivery() && cx.node().index.replica().format_version() < ACCESS_LOGGING_MIN_FORMAT {
         let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }
 
-    policies::check_supported_by_format(&policy, cx.node().index.replica().format_version())?;
+    policies::check_supported_by_data_format(&policy, cx.node().index.replica().format_version())?;
     if policy.is_public() && access.public_access_block.is_some_and(|block| block.block_public_policy) {
         let message = "Public policies are blocked by the bucket's BlockPublicPolicy setting. Use PutPublicAccessBlock \
             to change the setting.";

@@ -30,7 +30,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let file_constraints =
         cx.form.as_ref().ok_or_else(missing_form_error)?.check_policy(&cx.bucket(), cx.node().env.clock.wall_time())?;
     let body_declaration = BodyDeclaration::from_headers(&cx.head)?.with_default_checksum();
-    let mut body = object_body(cx.body.take(), cx.meter()?, body_declaration, None)?;
+    let mut body = object_body(cx.body.take(), cx.traffic_meter()?, body_declaration, None)?;
     body.stream = enforce_size_range(body.stream, file_constraints.allowed_size_range);
 
     let headers = content_headers(&cx.head)?;
@@ -68,7 +68,7 @@ fn success_reply(cx: &RequestContext, etag: &str) -> Reply {
         return Reply::empty(StatusCode::SEE_OTHER).with_header(header::LOCATION, url);
     }
 
-    let location = location(&cx.head);
+    let location = object_url(&cx.head);
     let reply = match field("success_action_status") {
         Some("200") => Reply::empty(StatusCode::OK),
         Some("201") => {
@@ -88,7 +88,7 @@ fn success_reply(cx: &RequestContext, etag: &str) -> Reply {
 }
 
 /// Returns the object's URL, using the host name from the request.
-fn location(head: &RequestHead) -> String {
+fn object_url(head: &RequestHead) -> String {
     let scheme = if head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let bucket = head.address.bucket.as_deref().filter(|_| !head.bucket_is_in_host);
@@ -97,8 +97,8 @@ fn location(head: &RequestHead) -> String {
     format!("{scheme}://{host}/{path}")
 }
 
-/// Wraps the body so that it fails if the file is smaller or larger than the policy allows. The file's length is not
-/// known until it has been read.
+/// Wraps the body so that it fails if the file is smaller or larger than the form's POST policy allows. The file's
+/// length is not known until it has been read.
 fn enforce_size_range(body: BodyStream, allowed_size_range: RangeInclusive<u64>) -> BodyStream {
     Box::pin(stream::unfold(Some((body, 0)), move |state| {
         let allowed_size_range = allowed_size_range.clone();

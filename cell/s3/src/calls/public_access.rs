@@ -13,16 +13,16 @@ use bulkhead_s3::Call;
 /// GetPublicAccessBlock.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let block = bucket_settings(cx, Call::GetPublicAccessBlock).await?.access.public_access_block;
-    Ok(Reply::xml(write(block.ok_or(Code::NoSuchPublicAccessBlockConfiguration)?)))
+    Ok(Reply::xml(write_configuration(block.ok_or(Code::NoSuchPublicAccessBlockConfiguration)?)))
 }
 
 /// PutPublicAccessBlock.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let block = read(&cx.buffered_body)?;
+    let block = parse_configuration(&cx.buffered_body)?;
     change_bucket(cx, Call::PutPublicAccessBlock, BucketChange::PublicAccessBlock(Some(block))).await
 }
 
-/// DeletePublicAccessBlock: removes all of the bucket's blocks on public access.
+/// DeletePublicAccessBlock: removes the bucket's Block Public Access settings.
 pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
     with_no_content_status(
         change_bucket(cx, Call::DeletePublicAccessBlock, BucketChange::PublicAccessBlock(None)).await,
@@ -32,7 +32,7 @@ pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
 const SETTING_NAMES: [&str; 4] = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"];
 
 /// Parses `<PublicAccessBlockConfiguration>`. Omitted settings default to false.
-pub fn read(document: &[u8]) -> Result<PublicAccessBlock, Error> {
+pub fn parse_configuration(document: &[u8]) -> Result<PublicAccessBlock, Error> {
     let configuration = Element::parse(document, "PublicAccessBlockConfiguration")?;
     configuration.reject_unknown_children(&SETTING_NAMES)?;
     let [block_public_acls, ignore_public_acls, block_public_policy, restrict_public_buckets] =
@@ -51,7 +51,7 @@ pub fn read(document: &[u8]) -> Result<PublicAccessBlock, Error> {
     })
 }
 
-pub fn write(block: PublicAccessBlock) -> String {
+pub fn write_configuration(block: PublicAccessBlock) -> String {
     let values =
         [block.block_public_acls, block.ignore_public_acls, block.block_public_policy, block.restrict_public_buckets];
     XmlWriter::document("PublicAccessBlockConfiguration", |xml| {
@@ -67,7 +67,7 @@ mod tests {
     fn public_access_block_round_trips() {
         let document = "<PublicAccessBlockConfiguration><BlockPublicAcls>TRUE</BlockPublicAcls>\
                         <RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>";
-        let block = read(document.as_bytes()).expect("valid");
+        let block = parse_configuration(document.as_bytes()).expect("valid");
         assert_eq!(
             block,
             PublicAccessBlock {
@@ -78,10 +78,13 @@ mod tests {
             }
         );
 
-        assert_eq!(read(write(block).as_bytes()).expect("the written document is valid"), block);
+        assert_eq!(
+            parse_configuration(write_configuration(block).as_bytes()).expect("the written document is valid"),
+            block
+        );
         for invalid_xml in ["<BlockPublicAcls>1</BlockPublicAcls>", "<BlockAll>true</BlockAll>"] {
             let document = format!("<PublicAccessBlockConfiguration>{invalid_xml}</PublicAccessBlockConfiguration>");
-            assert!(read(document.as_bytes()).is_err(), "{invalid_xml}");
+            assert!(parse_configuration(document.as_bytes()).is_err(), "{invalid_xml}");
         }
     }
 }

@@ -29,12 +29,17 @@ const BUCKET_ARN_PREFIX: &str = "arn:aws:s3:::";
 /// GetBucketReplication.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let replication = bucket_settings(cx, Call::GetBucketReplication).await?.replication;
-    Ok(Reply::xml(write(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
+    Ok(Reply::xml(write_configuration(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
 }
 
 /// PutBucketReplication: replaces all rules. The new rules apply to versions that are written from now on.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.buffered_body)?))).await
+    change_bucket(
+        cx,
+        Call::PutBucketReplication,
+        BucketChange::Replication(Some(parse_configuration(&cx.buffered_body)?)),
+    )
+    .await
 }
 
 /// DeleteBucketReplication.
@@ -42,7 +47,7 @@ pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
     with_no_content_status(change_bucket(cx, Call::DeleteBucketReplication, BucketChange::Replication(None)).await)
 }
 
-pub(super) fn read(document: &[u8]) -> Result<ReplicationConfig, Error> {
+pub(super) fn parse_configuration(document: &[u8]) -> Result<ReplicationConfig, Error> {
     if document.len() > LIFECYCLE_BYTES_MAX {
         return Err(Code::MaxMessageLengthExceeded.into());
     }
@@ -135,7 +140,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
     criteria.map_or(Ok(()), |criteria| {
         criteria.reject_unknown_children(&["SseKmsEncryptedObjects", "ReplicaModifications"])
     })?;
-    let parse_disabled_only_option = |parent, name| match is_child_enabled(parent, name)? {
+    let is_explicitly_disabled = |parent, name| match is_child_enabled(parent, name)? {
         Some(true) => Err(not_implemented(name)),
         setting => Ok(setting.is_some()),
     };
@@ -158,8 +163,8 @@ fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
         replicates_delete_markers: is_child_enabled(Some(rule), DELETE_MARKER_REPLICATION)?,
         replicates_kms_objects: is_child_enabled(criteria, "SseKmsEncryptedObjects")?,
         explicitly_disabled_options: (
-            parse_disabled_only_option(criteria, "ReplicaModifications")?,
-            parse_disabled_only_option(Some(rule), EXISTING_OBJECT_REPLICATION)?,
+            is_explicitly_disabled(criteria, "ReplicaModifications")?,
+            is_explicitly_disabled(Some(rule), EXISTING_OBJECT_REPLICATION)?,
         ),
         destination: parse_destination(
             rule.children_named("Destination").next().ok_or_else(|| malformed_xml("a Rule needs a Destination"))?,
@@ -226,7 +231,7 @@ fn parse_destination(destination: &Element) -> Result<ReplicationDestination, Er
 }
 
 /// Writes the configuration in the form in which the client sent it.
-pub(super) fn write(replication: &ReplicationConfig) -> String {
+pub(super) fn write_configuration(replication: &ReplicationConfig) -> String {
     XmlWriter::document("ReplicationConfiguration", |xml| {
         xml.text("Role", &replication.role_arn);
         replication.rules.iter().for_each(|rule| xml.parent_element("Rule", |xml| write_rule(xml, rule)));
@@ -286,7 +291,9 @@ mod tests {
             )
         };
         let rules_xml: String = rules.iter().map(rule_xml).collect();
-        read(format!("<ReplicationConfiguration><Role>r</Role>{rules_xml}</ReplicationConfiguration>").as_bytes())
+        parse_configuration(
+            format!("<ReplicationConfiguration><Role>r</Role>{rules_xml}</ReplicationConfiguration>").as_bytes(),
+        )
     }
 
     #[test]
@@ -297,7 +304,10 @@ mod tests {
         let tagged_rule = format!("<Priority>2</Priority>{TAG_FILTER}{DELETE_MARKERS_DISABLED}");
         let configuration =
             parse_rules(&[(&catch_all_rule, "one"), (&logs_rule, "one"), (&tagged_rule, "two")]).expect("valid");
-        assert_eq!(read(write(&configuration).as_bytes()).ok().as_ref(), Some(&configuration));
+        assert_eq!(
+            parse_configuration(write_configuration(&configuration).as_bytes()).ok().as_ref(),
+            Some(&configuration)
+        );
 
         let destinations_for = |candidate| {
             configuration
@@ -308,9 +318,9 @@ mod tests {
                 .join(" ")
         };
 
-        let object = |tags, has_named_key| ReplicationCandidate::Object {
+        let object = |tags, uses_kms_key| ReplicationCandidate::Object {
             filter_input: FilterInput { key: "logs/a", len: 1, tags },
-            uses_kms_key: has_named_key,
+            uses_kms_key,
         };
 
         let tags = [("k".to_owned(), "v".to_owned())];

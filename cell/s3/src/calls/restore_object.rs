@@ -16,7 +16,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     change_object(cx, Call::RestoreObject, ObjectChange::RestoreObject).await
 }
 
-/// Validates the optional `<RestoreRequest>`. Its days and tier have no effect.
+/// Validates the optional `<RestoreRequest>`. Its `Days` and `Tier` elements have no effect.
 pub(super) fn validate_request(document: &[u8]) -> Result<(), Error> {
     if document.is_empty() {
         return Ok(());

@@ -28,8 +28,8 @@ use std::borrow::Cow;
 /// The region of a bucket that was created without a location constraint.
 pub const DEFAULT_REGION: &str = "us-east-1";
 
-/// Fails unless the bucket exists and the caller may make the call. It is used by calls that return a fixed value for a
-/// setting that Bulkhead does not store.
+/// Fails unless the bucket exists and the caller is authorized for the request's call. It is used by calls that return
+/// a fixed value for a setting that Bulkhead does not store.
 pub async fn require_bucket(cx: &RequestContext) -> Result<head_bucket::Response, Error> {
     let request = head_bucket::Request { call: cx.call()?, bucket: cx.bucket() };
     Ok(head_bucket::run(cx.node(), &cx.caller()?, request).await?)
@@ -250,8 +250,8 @@ pub fn parse_page_size(query: &Query, name: &str) -> Result<usize, Error> {
 }
 
 /// Encodes the last bucket name or key of a page as an opaque continuation token.
-pub fn encode_continuation_token(last_name: &str) -> String {
-    URL_SAFE_NO_PAD.encode(last_name)
+pub fn encode_continuation_token(last_listed_name: &str) -> String {
+    URL_SAFE_NO_PAD.encode(last_listed_name)
 }
 
 /// Decodes a continuation token.

@@ -2,7 +2,7 @@
 //! limits on them.
 
 use super::{
-    read::object_metadata,
+    object_reads::object_metadata,
     shared::{bucket_settings, change_bucket, change_object, with_no_content_status},
 };
 use crate::{

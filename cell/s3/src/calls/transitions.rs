@@ -16,7 +16,7 @@ pub const TRANSITION_ELEMENT: &str = "Transition";
 pub const NONCURRENT_TRANSITION_ELEMENT: &str = "NoncurrentVersionTransition";
 
 /// Reads the transitions of a `<Rule>`. Each class can occur once for current and once for noncurrent versions.
-pub fn read(rule: &Element) -> Result<Vec<Transition>, Error> {
+pub fn parse(rule: &Element) -> Result<Vec<Transition>, Error> {
     let mut transitions = Vec::<Transition>::new();
     for action in rule.children_named(TRANSITION_ELEMENT).chain(rule.children_named(NONCURRENT_TRANSITION_ELEMENT)) {
         let is_for_current_version = action.name == TRANSITION_ELEMENT;

@@ -34,11 +34,11 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         encryption: encryption::parse_requested_encryption(&cx.head)?,
     };
 
-    let cell = cx.node().clone();
+    let node = cx.node().clone();
     let caller = cx.caller()?;
     let head = cx.head.clone();
     let copy_future = async move {
-        let (response, source_version_id) = upload_part_copy::run(&cell, &caller, request).await?;
+        let (response, source_version_id) = upload_part_copy::run(&node, &caller, request).await?;
         Ok(with_source_version(copy_part_reply(&response, &head), source_version_id))
     };
     keepalive::respond_with_keepalive(copy_future).await

@@ -19,12 +19,12 @@ use http::HeaderValue;
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let website = bucket_settings(cx, Call::GetBucketWebsite).await?.website;
     let website = website.ok_or(Code::NoSuchWebsiteConfiguration)?;
-    Ok(Reply::xml(write(&website)))
+    Ok(Reply::xml(write_configuration(&website)))
 }
 
 /// PutBucketWebsite: replaces the configuration.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let website = read(&cx.buffered_body)?;
+    let website = parse_configuration(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketWebsite, BucketChange::Website(Some(website))).await
 }
 
@@ -34,7 +34,7 @@ pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 /// Reads `<WebsiteConfiguration>`.
-pub fn read(document: &[u8]) -> Result<WebsiteConfig, Error> {
+pub fn parse_configuration(document: &[u8]) -> Result<WebsiteConfig, Error> {
     if document.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
@@ -191,7 +191,7 @@ fn invalid_request(message: &str) -> Error {
 }
 
 /// Writes the configuration in the form in which the client sent it.
-pub fn write(website: &WebsiteConfig) -> String {
+pub fn write_configuration(website: &WebsiteConfig) -> String {
     XmlWriter::document("WebsiteConfiguration", |xml| match website {
         WebsiteConfig::RedirectAll { host, protocol } => xml.parent_element("RedirectAllRequestsTo", |xml| {
             xml.text("HostName", host);
@@ -265,7 +265,7 @@ mod tests {
             format!("{INDEX_DOCUMENT_XML}{}", rule("", "<ReplaceKeyPrefixWith></ReplaceKeyPrefixWith>")),
             "<RedirectAllRequestsTo><HostName>a.example:8080</HostName></RedirectAllRequestsTo>".to_owned(),
         ] {
-            let xml = write(&read(document(&content).as_bytes()).expect("valid"));
+            let xml = write_configuration(&parse_configuration(document(&content).as_bytes()).expect("valid"));
             assert!(xml.contains(&content), "{content}\n{xml}");
         }
     }
@@ -294,7 +294,7 @@ mod tests {
                 Code::InvalidRequest,
             ),
         ] {
-            assert_eq!(read(document(&content).as_bytes()).expect_err(&content).code, code, "{content}");
+            assert_eq!(parse_configuration(document(&content).as_bytes()).expect_err(&content).code, code, "{content}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Serves an object as a page of a website.
 
-use super::read::{ReadResult, empty_content, parse_read_request};
+use super::object_reads::{ReadResult, empty_content, parse_read_request};
 use crate::{
     context::RequestContext,
     error::Error,
@@ -25,13 +25,13 @@ pub async fn serve_object(cx: &RequestContext, key: String, chosen_by: PageChose
         PageChosenBy::WebsiteConfig => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
     };
 
-    let cell = cx.node();
+    let node = cx.node();
     let caller = cx.caller()?;
     let read_result = if cx.head.method == Method::HEAD {
-        let head_object::Response { metadata, range, len, .. } = head_object::run(cell, &caller, request).await?;
+        let head_object::Response { metadata, range, len, .. } = head_object::run(node, &caller, request).await?;
         ReadResult { metadata, range, len, content: empty_content() }
     } else {
-        let get_object::Response { metadata, range, len, body } = get_object::run(cell, &caller, request).await?;
+        let get_object::Response { metadata, range, len, body } = get_object::run(node, &caller, request).await?;
         ReadResult { metadata, range, len, content: ReplyContent::Stream(body) }
     };
 

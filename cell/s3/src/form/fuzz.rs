@@ -1,6 +1,6 @@
 //! Fuzz targets for HTML form uploads (PostObject) and their POST policies.
 
-use super::{Form, field_to_header, parts};
+use super::{PostForm, field_to_header, parts};
 use crate::signature::RequestSignature;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_model::Timestamp;
@@ -18,7 +18,7 @@ pub fn forms(input: &[u8]) {
         assert!(file.to_bytes().len() < input.len());
     }
     parts.fields.iter().for_each(|(name, value)| drop(field_to_header(name, value)));
-    let form = Form { fields: parts.fields };
+    let form = PostForm { fields: parts.fields };
     let _ =
         (form.check_policy("photos", NOW), form.get("policy").map(|policy| RequestSignature::from_form(&form, policy)));
 }
@@ -31,7 +31,7 @@ pub fn form_policies(input: &[u8]) {
     };
     let fields = fields.lines().filter_map(|line| line.split_once('='));
     let fields = fields.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
-    let mut form = Form { fields: fields.chain([("policy".to_owned(), BASE64.encode(policy))]).collect() };
+    let mut form = PostForm { fields: fields.chain([("policy".to_owned(), BASE64.encode(policy))]).collect() };
     if form.get("policy") != Some(&BASE64.encode(policy)) || form.check_policy("photos", NOW).is_err() {
         return;
     }

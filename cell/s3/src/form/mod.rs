@@ -23,12 +23,12 @@ use std::sync::Arc;
 
 /// The fields of a form whose file has not been read yet.
 #[derive(Debug, Default)]
-pub struct Form {
+pub struct PostForm {
     /// The fields in request order, with names in lower case.
     fields: Vec<(String, String)>,
 }
 
-impl Form {
+impl PostForm {
     /// Returns the algorithm with which the policy was signed, or `None` if the form has no policy.
     pub fn signature_algorithm(&self) -> Option<&'static str> {
         self.get("policy").map(|_| if self.get("x-amz-algorithm").is_some() { "AWS4-HMAC-SHA256" } else { "AWS" })
@@ -106,7 +106,7 @@ pub async fn read(cx: &mut RequestContext) -> Result<Option<RequestSignature>, E
 
     cx.body = Some(file);
     substitute_file_name(&mut fields, &file_name)?;
-    let form = Form { fields };
+    let form = PostForm { fields };
     let names = form.fields.iter().map(|(name, _)| name).enumerate();
     if let Some((_, name)) =
         names.clone().find(|(index, name)| names.clone().take(*index).any(|(_, other)| other == *name))

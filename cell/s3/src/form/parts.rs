@@ -34,9 +34,9 @@ pub struct FormParts {
 /// Fails if there is no file, or if the fields before it are too many or too large.
 pub fn read(body: IncomingBody, boundary: String) -> BoxFuture<'static, Result<FormParts, Error>> {
     async move {
-        let frames = LimitedFrames::new(body);
+        let frames = FormBodyStream::new(body);
         let has_reached_file = Arc::new(AtomicBool::new(false));
-        let frames = LimitedFrames { has_reached_file: Arc::clone(&has_reached_file), ..frames };
+        let frames = FormBodyStream { has_reached_file: Arc::clone(&has_reached_file), ..frames };
         let mut multipart = Multipart::new(frames, boundary);
         let mut fields = Vec::new();
 
@@ -80,14 +80,14 @@ fn file_body(field: Field<'static>) -> IncomingBody {
 
 /// Feeds the body to the multipart parser. It yields one frame per poll, because the parser would otherwise buffer
 /// everything that the client sends. At most [`FORM_BYTES_MAX`] bytes may precede the file.
-struct LimitedFrames {
+struct FormBodyStream {
     frames: Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>,
     has_just_yielded: bool,
     bytes_yielded: usize,
     has_reached_file: Arc<AtomicBool>,
 }
 
-impl LimitedFrames {
+impl FormBodyStream {
     fn new(body: IncomingBody) -> Self {
         let frames = stream::unfold(body, async |mut body| {
             let frame = body.frame().await?;
@@ -97,7 +97,7 @@ impl LimitedFrames {
     }
 }
 
-impl Stream for LimitedFrames {
+impl Stream for FormBodyStream {
     type Item = Result<Bytes, BoxError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

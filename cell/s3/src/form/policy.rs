@@ -1,6 +1,6 @@
 //! The POST policy of a form: its expiry time and the allowed values of each field.
 
-use super::Form;
+use super::PostForm;
 use crate::error::{Code, Error};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::date::parse_xml_date;
@@ -31,7 +31,7 @@ enum ValueMatcher<'p> {
     StartsWith(&'p str),
 }
 
-impl Form {
+impl PostForm {
     /// Checks the fields against the policy. A form without a policy passes this check. Such a request is anonymous, so
     /// the bucket must allow anonymous uploads.
     ///
@@ -72,8 +72,8 @@ impl Form {
             let value = if name == "bucket" { bucket } else { self.get(&name).unwrap_or_default() };
             let is_satisfied = match matcher {
                 ValueMatcher::Equals(expected) => value == expected,
-                // A browser may use any entry of a comma-separated list as the file's type, so each entry must be
-                // allowed.
+                // A browser may use any entry of a comma-separated `Content-Type` as the file's media type, so each
+                // entry must be allowed.
                 ValueMatcher::StartsWith(expected) if name == "content-type" => {
                     value.split(',').all(|content_type| content_type.trim_start().starts_with(expected))
                 }
@@ -133,7 +133,7 @@ mod tests {
         let policy = ("policy".to_owned(), BASE64.encode(policy));
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let now = parse_xml_date("2029-12-31T00:00:00Z").expect("a date");
-        Form { fields: fields.chain([policy]).collect() }.check_policy("photos", now)
+        PostForm { fields: fields.chain([policy]).collect() }.check_policy("photos", now)
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
         let form = |expiration: &str| {
             let policy = format!(r#"{{"expiration": "{expiration}", "conditions": [{{"bucket": "b"}}]}}"#);
             let policy = BASE64.encode(policy);
-            Form { fields: vec![("policy".into(), policy)] }
+            PostForm { fields: vec![("policy".into(), policy)] }
         };
         let now = parse_xml_date("2030-01-01T00:00:00Z").expect("a date");
         assert!(form("2030-01-01T00:00:01Z").check_policy("b", now).is_ok());

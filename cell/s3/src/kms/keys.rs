@@ -13,7 +13,7 @@ const KEY_SPEC: &str = "SYMMETRIC_DEFAULT";
 const KEY_USAGE: &str = "ENCRYPT_DECRYPT";
 const KEY_ORIGIN: &str = "AWS_KMS";
 
-pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+pub fn create(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
     for (name, value, allowed) in [
         ("KeySpec", request.key_spec.as_deref(), KEY_SPEC),
         ("CustomerMasterKeySpec", request.customer_master_key_spec.as_deref(), KEY_SPEC),
@@ -26,42 +26,45 @@ pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
         }
     }
 
-    let key = keys.create(CreateKeyOptions {
+    let key = editor.create(CreateKeyOptions {
         description: request.description.as_deref().unwrap_or_default(),
         policy: request.policy.as_deref(),
         bypasses_lockout_check: request.bypasses_lockout_check(),
         tags: request.tags().unwrap_or_default(),
     })?;
 
-    Ok(key_metadata_response(keys, &key))
+    Ok(key_metadata_response(editor, &key))
 }
 
-pub fn describe(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    Ok(key_metadata_response(keys, &keys.key_by_id_or_alias(request.required_key_id()?)?))
+pub fn describe(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    Ok(key_metadata_response(editor, &editor.key_by_id_or_alias(request.required_key_id()?)?))
 }
 
-pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let entries =
-        keys.ids()?.into_iter().map(|id| (id.to_string(), json!({ "KeyId": id.to_string(), "KeyArn": keys.arn(id) })));
+pub fn list(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let entries = editor
+        .key_ids()?
+        .into_iter()
+        .map(|id| (id.to_string(), json!({ "KeyId": id.to_string(), "KeyArn": editor.arn(id) })));
     request.paginate("Keys", entries.collect())
 }
 
-pub fn update_description(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_description(request.required_key_id()?, required("Description", request.description.as_deref())?)
+pub fn update_description(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor
+        .set_description(request.required_key_id()?, required("Description", request.description.as_deref())?)
         .map(empty_result)
 }
 
-pub fn enable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_enabled(request.required_key_id()?, true).map(empty_result)
+pub fn enable(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.set_enabled(request.required_key_id()?, true).map(empty_result)
 }
 
-pub fn disable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_enabled(request.required_key_id()?, false).map(empty_result)
+pub fn disable(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.set_enabled(request.required_key_id()?, false).map(empty_result)
 }
 
-pub fn schedule_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.schedule_deletion(request.required_key_id()?, request.pending_window_in_days)?;
-    let mut response = json!({ "KeyId": keys.arn(key.id), "KeyState": state_name(key.state) });
+pub fn schedule_deletion(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let key = editor.schedule_deletion(request.required_key_id()?, request.pending_window_in_days)?;
+    let mut response = json!({ "KeyId": editor.arn(key.id), "KeyState": state_name(key.state) });
     if let KeyState::PendingDeletion(deletion) = key.state {
         response["DeletionDate"] = json_timestamp(deletion.waiting_period_ends_at);
         response["PendingWindowInDays"] = deletion.waiting_period_days.into();
@@ -69,21 +72,21 @@ pub fn schedule_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> Act
     Ok(response)
 }
 
-pub fn cancel_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.cancel_deletion(request.required_key_id()?)?;
-    Ok(json!({ "KeyId": keys.arn(key.id) }))
+pub fn cancel_deletion(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let key = editor.cancel_deletion(request.required_key_id()?)?;
+    Ok(json!({ "KeyId": editor.arn(key.id) }))
 }
 
-fn key_metadata_response(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
+fn key_metadata_response(editor: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
     let mut metadata = json!({
-        "AWSAccountId": keys.account().to_string(),
+        "AWSAccountId": editor.account().to_string(),
         "KeyId": key.id.to_string(),
-        "Arn": keys.arn(key.id),
+        "Arn": editor.arn(key.id),
         "CreationDate": json_timestamp(key.created_at),
         "Description": key.description,
         "Enabled": key.state == KeyState::Enabled,
         "KeyState": state_name(key.state),
-        "KeyManager": if keys.is_aws_managed(key.id) { "AWS" } else { "CUSTOMER" },
+        "KeyManager": if editor.is_aws_managed(key.id) { "AWS" } else { "CUSTOMER" },
         "KeySpec": KEY_SPEC,
         "CustomerMasterKeySpec": KEY_SPEC,
         "EncryptionAlgorithms": [KEY_SPEC],

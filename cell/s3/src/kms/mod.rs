@@ -3,7 +3,7 @@
 //! The table of actions is in [`bulkhead_s3::kms`]. Requests are signed for the service `kms` and apply to the signer's
 //! own account. The other files translate between JSON and [`bulkhead_cell_ops::kms`].
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 mod aliases;
 mod keys;
@@ -33,7 +33,7 @@ type ActionResult = Result<Value, OpError>;
 
 struct Action {
     name: &'static str,
-    /// The action's name in policies.
+    /// The action's name in IAM and key policies, such as `kms:CreateKey`.
     permission: &'static str,
     parameters: &'static [&'static str],
     run: fn(&Request, &mut KeyEditor<'_, '_>) -> ActionResult,
@@ -61,7 +61,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         ConditionValueList::default().with_tags(TagOwner::Request, &request.tags().unwrap_or_default());
     let caller =
         cx.caller()?.with_condition_values(request_tag_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
-    let result = edit_keys(cx.node(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
+    let result = edit_keys(cx.node(), &caller, action.permission, |editor| (action.run)(&request, editor)).await?;
     cx.affected_resources = action.affected_resources(&request, result["KeyMetadata"]["KeyId"].as_str());
     Ok(json_reply(StatusCode::OK, &result, &cx.request_id.to_string()))
 }
@@ -105,8 +105,8 @@ impl Action {
         })
     }
 
-    /// Describes the key or alias that the request changes, for the node's change journal. `created_key_id` is the id
-    /// of a newly created key.
+    /// Describes the key or alias that the request changes, for the node's audit journal. `created_key_id` is the id of
+    /// a newly created key.
     fn affected_resources(&self, request: &Request, created_key_id: Option<&str>) -> AffectedResources {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
             return AffectedResources::RequestAddress;
@@ -119,7 +119,7 @@ impl Action {
         ];
 
         let names: Vec<_> = names.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect();
-        AffectedResources::IdentitiesOrKeys {
+        AffectedResources::NamedResources {
             action: self.name.into(),
             resource_names: names.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
         }
@@ -139,7 +139,7 @@ fn json_timestamp(time: Timestamp) -> Value {
 /// Fuzz target. The first line of the input is the name of an action, and the rest is the request body.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    use bulkhead_cell_ops::kms::name::{KeyReference, check_alias};
+    use bulkhead_cell_ops::kms::key_reference::{KeyReference, check_alias};
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
     let Ok(action) = Action::find(&String::from_utf8_lossy(parts.next().unwrap_or_default())) else { return };
     let Ok(request) = Request::parse(action, parts.next().unwrap_or_default()) else { return };

@@ -84,16 +84,18 @@ impl Request {
         self.bypass_policy_lockout_safety_check == Some(true)
     }
 
-    /// Returns the requested page of `entries` as a list named `field`. Entries are sorted by name, and the marker is
-    /// the page's last name in hex.
+    /// Returns the requested page of `entries` as a JSON list named `field`. Entries are sorted by name. The marker for
+    /// the next page is the hex-encoded name of this page's last entry.
     pub fn paginate(&self, field: &str, mut entries: BTreeMap<String, Value>) -> ActionResult {
         let limit =
             self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| require_in_range("Limit", limit, PAGE_ENTRIES_RANGE))?
                 as usize;
         if let Some(marker) = &self.marker {
-            let last_name =
-                hex::decode(marker).ok().filter(|last_name| !last_name.is_empty()).ok_or(KmsError::InvalidMarker)?;
-            entries.retain(|name, _| name.as_bytes() > last_name.as_slice());
+            let last_listed_name = hex::decode(marker)
+                .ok()
+                .filter(|last_listed_name| !last_listed_name.is_empty())
+                .ok_or(KmsError::InvalidMarker)?;
+            entries.retain(|name, _| name.as_bytes() > last_listed_name.as_slice());
         }
 
         let next_marker = entries.keys().nth(limit - 1).filter(|_| entries.len() > limit).map(hex::encode);
@@ -119,7 +121,7 @@ mod tests {
     fn every_parameter_in_action_table_is_parsed() {
         for action in ACTIONS {
             for parameter in action.parameters {
-                // No parameter accepts an object, so parsing fails if the parameter is actually deserialized.
+                // No parameter accepts a JSON object, so parsing fails if `Request` has a field for the parameter.
                 let error =
                     Request::parse(action, json!({ *parameter: {} }).to_string().as_bytes()).expect_err(parameter);
                 assert_eq!(error.code, Code::SerializationException, "{parameter}");

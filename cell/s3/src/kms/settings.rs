@@ -11,62 +11,63 @@ use serde_json::json;
 /// The name of a key's only policy.
 const POLICY_NAME: &str = "default";
 
-pub fn enable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.enable_rotation(request.required_key_id()?, request.rotation_period_in_days).map(empty_result)
+pub fn enable_rotation(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.enable_rotation(request.required_key_id()?, request.rotation_period_in_days).map(empty_result)
 }
 
-pub fn disable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.disable_rotation(request.required_key_id()?).map(empty_result)
+pub fn disable_rotation(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.disable_rotation(request.required_key_id()?).map(empty_result)
 }
 
 /// GetKeyRotationStatus. For a key that is pending deletion, rotation is reported as disabled, although the setting is
 /// kept.
-pub fn rotation_status(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.key(request.required_key_id()?)?;
+pub fn rotation_status(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let key = editor.key(request.required_key_id()?)?;
     let rotation = key.rotation.filter(|_| !matches!(key.state, KeyState::PendingDeletion(_)));
-    let mut response = json!({ "KeyId": keys.arn(key.id), "KeyRotationEnabled": rotation.is_some() });
+    let mut response = json!({ "KeyId": editor.arn(key.id), "KeyRotationEnabled": rotation.is_some() });
     if let Some(rotation) = rotation {
         response["RotationPeriodInDays"] = rotation.period_days.into();
-        response["NextRotationDate"] = json_timestamp(rotation.next_due_at(keys.day_length));
+        response["NextRotationDate"] = json_timestamp(rotation.next_due_at(editor.day_length));
     }
     Ok(response)
 }
 
-pub fn rotate(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.rotate(request.required_key_id()?)?;
-    Ok(json!({ "KeyId": keys.arn(key.id) }))
+pub fn rotate(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let key = editor.rotate(request.required_key_id()?)?;
+    Ok(json!({ "KeyId": editor.arn(key.id) }))
 }
 
-pub fn get_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+pub fn get_policy(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
-    Ok(json!({ "Policy": keys.policy(request.required_key_id()?)?, "PolicyName": POLICY_NAME }))
+    Ok(json!({ "Policy": editor.policy(request.required_key_id()?)?, "PolicyName": POLICY_NAME }))
 }
 
-pub fn put_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
+pub fn put_policy(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
-    keys.put_policy(
-        request.required_key_id()?,
-        required("Policy", request.policy.as_deref())?,
-        request.bypasses_lockout_check(),
-    )
-    .map(empty_result)
+    editor
+        .put_policy(
+            request.required_key_id()?,
+            required("Policy", request.policy.as_deref())?,
+            request.bypasses_lockout_check(),
+        )
+        .map(empty_result)
 }
 
-pub fn list_policies(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.key(request.required_key_id()?)?;
+pub fn list_policies(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.key(request.required_key_id()?)?;
     request.paginate("PolicyNames", [(POLICY_NAME.into(), POLICY_NAME.into())].into())
 }
 
-pub fn tag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.tag(request.required_key_id()?, required("Tags", request.tags())?).map(empty_result)
+pub fn tag(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.tag(request.required_key_id()?, required("Tags", request.tags())?).map(empty_result)
 }
 
-pub fn untag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.untag(request.required_key_id()?, required("TagKeys", request.tag_keys.as_deref())?).map(empty_result)
+pub fn untag(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    editor.untag(request.required_key_id()?, required("TagKeys", request.tag_keys.as_deref())?).map(empty_result)
 }
 
-pub fn list_tags(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let tags = keys.key(request.required_key_id()?)?.tags.into_iter();
+pub fn list_tags(request: &Request, editor: &mut KeyEditor<'_, '_>) -> ActionResult {
+    let tags = editor.key(request.required_key_id()?)?.tags.into_iter();
     request
         .paginate("Tags", tags.map(|(key, value)| (key.clone(), json!({ "TagKey": key, "TagValue": value }))).collect())
 }

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     restrictions::LOST_NEW_NAME_TAG,
 };
 use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::IdentityEdit};
-use bulkhead_policy::Identity as Signer;
+use bulkhead_policy::Identity as CallerIdentity;
 
 /// The XML result of an action. `None` means that the action returns nothing, which differs from an empty result.
 pub type ActionResult = Result<Option<String>, OpError>;
@@ -35,7 +35,7 @@ pub enum ResourceKind {
     /// The user who owns the access key in the request.
     Key,
     Policy,
-    /// An identity provider.
+    /// An OpenID Connect identity provider.
     Provider,
     /// A federated user for whom the caller requests credentials.
     FederatedUser,
@@ -95,7 +95,7 @@ impl Action {
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] if the caller may not perform the action.
     pub fn authorise(&self, caller: &Caller, form: &Form, edit: &IdentityEdit<'_>) -> Result<(), OpError> {
-        if matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Federated { .. }))
+        if matches!(form.caller(), bulkhead_policy::Caller::Authenticated(CallerIdentity::Federated { .. }))
             && self.resource_kind != ResourceKind::Caller
         {
             let message =
@@ -103,7 +103,8 @@ impl Action {
             return Err(OpError::AccessDenied(Some(message.into())));
         }
 
-        let is_role_session = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
+        let is_role_session =
+            matches!(form.caller(), bulkhead_policy::Caller::Authenticated(CallerIdentity::Session { .. }));
         if self.service() == "iam" && !form.has_access_key_permissions() && !is_role_session {
             // Otherwise anyone who obtains temporary credentials could create permanent ones.
             let message = "Credentials from GetSessionToken cannot call IAM.";
@@ -166,8 +167,8 @@ fn identity_arns(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Re
     }
 
     let new_arns = new_names.into_iter().map(|new_name| arn(new_path.unwrap_or(path), new_name));
-    let reverted_name = identity.as_ref().and_then(|identity| name_reverted_by_recovery(&identity.tags));
-    Ok([arn(path, name)].into_iter().chain(new_arns).chain(reverted_name.map(|name| arn(path, name))).collect())
+    let newer_name = identity.as_ref().and_then(|identity| name_from_undone_rename(&identity.tags));
+    Ok([arn(path, name)].into_iter().chain(new_arns).chain(newer_name.map(|name| arn(path, name))).collect())
 }
 
 /// Returns the ARN for all users, groups or roles below the requested path, as in `arn:aws:iam::123456789012:user/`.
@@ -181,15 +182,15 @@ fn access_key_owner_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<Str
     let Ok((owner, _)) = edit.key_owner_and_last_use(form.required("AccessKeyId")?) else {
         return Ok(vec![path_prefix_arn(form, edit, User)]);
     };
-    let Some(user) = owner else { return Ok(vec![Signer::Root(edit.account).arn()]) };
+    let Some(user) = owner else { return Ok(vec![CallerIdentity::Root(edit.account).arn()]) };
     let user = edit.identity(User, &user)?;
-    let names = [user.name.as_str()].into_iter().chain(name_reverted_by_recovery(&user.tags));
+    let names = [user.name.as_str()].into_iter().chain(name_from_undone_rename(&user.tags));
     Ok(names.map(|name| write::arn(edit.account, write::arn_resource_type(User), &user.path, name)).collect())
 }
 
-/// If a recovery undid the renaming of a user or group, returns the newer name, which the recovery stores in a tag.
+/// If a restore or failover undid the renaming of a user or group, returns the newer name, which is kept in a tag.
 /// Managing the identity requires permission for that name too.
-fn name_reverted_by_recovery(tags: &[(String, String)]) -> Option<&str> {
+fn name_from_undone_rename(tags: &[(String, String)]) -> Option<&str> {
     tags.iter().find(|(key, _)| key == LOST_NEW_NAME_TAG).map(|(_, name)| name.as_str())
 }
 

@@ -23,7 +23,7 @@ pub fn condition_values(
     }
 
     let identity_tags =
-        |kind, name: &str| edit.identity(kind, name).map(|resource| (TagOwner::Identity, resource.tags));
+        |kind, name: &str| edit.identity(kind, name).map(|resource| (TagOwner::UserOrRole, resource.tags));
     let resource_tags = match resource_kind {
         ResourceKind::User => identity_tags(User, form.user_name().unwrap_or_default()),
         ResourceKind::Role => identity_tags(Role, form.required("RoleName")?),

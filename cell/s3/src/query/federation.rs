@@ -47,7 +47,8 @@ pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: 
     })
 }
 
-/// The verified claims of the request's identity token.
+/// Returns the verified claims of the identity provider's token in the request. Fails if the request was signed
+/// instead.
 fn require_web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
     let Caller::WebIdentity(claims) = form.caller() else {
         let message = format!("{} requests must not be signed. They are authenticated by the token.", form.action());
@@ -56,7 +57,8 @@ fn require_web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
     Ok(claims)
 }
 
-/// Lists the roles for which AssumeRoleWithWebIdentity would succeed with the same token and session name.
+/// Lists the roles for which AssumeRoleWithWebIdentity would succeed with the request's identity token and session
+/// name.
 pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     require_web_identity(form)?;
     let caller = form.caller_with_conditions.as_ref().ok_or(OpError::AccessDenied(None))?;
@@ -64,8 +66,8 @@ pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Acti
     for identity in edit.view.identities(edit.account, IdentityKind::Role)? {
         let Some(role) = identity.role else { continue };
         let arn = write::arn(edit.account, "role", &identity.path, &identity.name);
-        let values =
-            conditions::request_values(ResourceKind::RoleToAssume, form).with_tags(TagOwner::Identity, &identity.tags);
+        let values = conditions::request_values(ResourceKind::RoleToAssume, form)
+            .with_tags(TagOwner::UserOrRole, &identity.tags);
         let caller = caller.with_condition_values(values);
         let mut permissions =
             ["sts:AssumeRoleWithWebIdentity"].into_iter().chain(form.new_session_tags.required_permissions());

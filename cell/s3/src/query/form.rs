@@ -9,10 +9,10 @@ use bulkhead_cell_ops::{
     OpError,
     identities::{
         IdentityError,
-        attributes::SessionTags,
+        attributes::SessionAttributes,
         aws_managed::is_aws_managed,
-        purpose::{SessionPurpose, SharedObject},
         sessions::{Session, SessionHolder},
+        special_sessions::{SessionPurpose, SharedObject},
     },
 };
 use bulkhead_model::AccessKeyId;
@@ -71,7 +71,7 @@ pub struct Form {
     /// The access key that signed the request; `None` for temporary credentials.
     access_key: Option<AccessKeyId>,
     /// The tags of the session that the request creates, including inherited ones. Set by [`super::handle`].
-    pub new_session_tags: SessionTags,
+    pub new_session_tags: SessionAttributes,
     /// The session whose credentials signed the request. Set by [`super::handle`].
     pub signing_session: Option<Arc<Session>>,
     /// The caller with the request's condition values, for actions that evaluate policies. Set by [`super::handle`].
@@ -90,13 +90,14 @@ impl Form {
             fields,
             caller,
             access_key,
-            new_session_tags: SessionTags::default(),
+            new_session_tags: SessionAttributes::default(),
             signing_session: None,
             caller_with_conditions: None,
         })
     }
 
-    /// The permanent access key that signed the request, or on whose behalf the signing session acts.
+    /// The permanent access key that signed the request, or with which the request's temporary credentials were
+    /// obtained. `None` for a role session.
     pub fn originating_access_key(&self) -> Option<&AccessKeyId> {
         match self.signing_session.as_ref().map(|session| &session.holder) {
             Some(SessionHolder::Key(key) | SessionHolder::Federated { key, .. }) => Some(key),
@@ -115,12 +116,12 @@ impl Form {
             ["Tags.member.", "TagKeys.member.", "X-Amz-", "ClientIDList.member.", "ThumbprintList.member."];
 
         let invalid_error = |message: String| Err(Error::new(Code::ValidationError, message));
-        let session_parameters = self.session_parameters();
+        let action_specific_parameters = self.action_specific_parameters();
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
             let is_known =
                 KNOWN_PARAMETERS.contains(&name) || KNOWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
             let is_session_tag = service == "sts" && name.starts_with("Tags.member.");
-            if (is_session_tag || !is_known) && !session_parameters.contains(name) {
+            if (is_session_tag || !is_known) && !action_specific_parameters.contains(name) {
                 return invalid_error(format!("The parameter {name} is not implemented."));
             }
 
@@ -136,10 +137,10 @@ impl Form {
         Ok(())
     }
 
-    /// Returns the names of the session-related parameters that this action reads. List members after a gap in the
-    /// numbering are not read, so they are not included.
-    fn session_parameters(&self) -> HashSet<String> {
-        let SessionTags { tags, transitive_keys, .. } = self.session_tags();
+    /// Returns the names of the parameters that only certain STS actions accept, and that this action reads. List
+    /// members after a gap in the numbering are not read, so they are not included.
+    fn action_specific_parameters(&self) -> HashSet<String> {
+        let SessionAttributes { tags, transitive_keys, .. } = self.session_tags();
         let tags =
             (1..=tags.len()).flat_map(|index| ["Key", "Value"].map(|field| format!("Tags.member.{index}.{field}")));
         let transitive_keys = (1..=transitive_keys.len()).map(|index| format!("TransitiveTagKeys.member.{index}"));
@@ -154,15 +155,15 @@ impl Form {
     }
 
     /// The session tags in the parameters, not validated yet.
-    pub fn session_tags(&self) -> SessionTags {
+    pub fn session_tags(&self) -> SessionAttributes {
         match self.action() {
-            "AssumeRole" => SessionTags {
+            "AssumeRole" => SessionAttributes {
                 tags: self.tags(),
                 transitive_keys: self.list("TransitiveTagKeys"),
                 source_identity: self.get("SourceIdentity").map(str::to_owned),
             },
-            "GetFederationToken" => SessionTags { tags: self.tags(), ..SessionTags::default() },
-            _ => SessionTags::default(),
+            "GetFederationToken" => SessionAttributes { tags: self.tags(), ..SessionAttributes::default() },
+            _ => SessionAttributes::default(),
         }
     }
 
@@ -214,8 +215,8 @@ impl Form {
         self.access_key.as_ref().ok_or_else(|| OpError::AccessDenied(Some(message().into())))
     }
 
-    /// Whether the request is signed with an access key, or with a sign-in session that has the same permissions as its
-    /// key.
+    /// Whether the request is signed with a permanent access key, or with the credentials of a console sign-in session,
+    /// which have the same permissions as the key that signed in.
     pub fn has_access_key_permissions(&self) -> bool {
         self.access_key.is_some()
             || self.signing_session.as_ref().is_some_and(|session| session.purpose == SessionPurpose::ConsoleSignIn)

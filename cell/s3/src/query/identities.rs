@@ -13,13 +13,13 @@ use bulkhead_cell_index::{
         Identity,
         IdentityKind::{self, Group, Role, User},
     },
-    restrictions::requests,
+    restrictions::request_restrictions,
 };
 use bulkhead_cell_ops::{
     OpError,
-    identities::{IdentityEdit, attributes::is_same_key},
+    identities::{IdentityEdit, attributes::is_same_tag_key},
 };
-use bulkhead_policy::Identity as Signer;
+use bulkhead_policy::Identity as CallerIdentity;
 
 /// Returns the name of the user, group or role in the request.
 ///
@@ -36,7 +36,7 @@ pub fn identity_name(form: &Form, kind: IdentityKind) -> Result<&str, OpError> {
 pub fn get_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let account = edit.account;
     if form.get("UserName").is_none()
-        && let bulkhead_policy::Caller::Authenticated(root @ Signer::Root(_)) = form.caller()
+        && let bulkhead_policy::Caller::Authenticated(root @ CallerIdentity::Root(_)) = form.caller()
     {
         let created_at = edit.view.account(account)?.map(|_| edit.now).unwrap_or_default();
         return xml_result(|xml| {
@@ -109,7 +109,7 @@ pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Acti
         identity.tags.extend(tags.clone());
         Ok(())
     })?;
-    edit.record_restrictions(requests::for_tags_set(&identity.id, &tags))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_set(&identity.id, &tags))?;
     no_result()
 }
 
@@ -119,16 +119,17 @@ pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Ac
         identity.tags.retain(|(key, _)| !keys.iter().any(|other| replaces_tag(other, key)));
         Ok(())
     })?;
-    edit.record_restrictions(requests::for_tags_removed(&identity.id, &keys))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_removed(&identity.id, &keys))?;
     no_result()
 }
 
 /// Whether setting or removing the tag `key` also removes the stored tag `stored_key`. That is the case if the keys are
-/// the same, or if `stored_key` is the key of an extra tag that a recovery added to preserve an earlier value of `key`.
+/// the same, or if `stored_key` belongs to an extra tag that was added, when the account was returned to an earlier
+/// state, to preserve an earlier value of `key`.
 fn replaces_tag(key: &str, stored_key: &str) -> bool {
-    is_same_key(key, stored_key)
+    is_same_tag_key(key, stored_key)
         || bulkhead_policy::restore_point_tags::original_tag_key(stored_key)
-            .is_some_and(|original_key| is_same_key(key, original_key))
+            .is_some_and(|original_key| is_same_tag_key(key, original_key))
 }
 
 pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
@@ -147,7 +148,7 @@ pub fn list_groups_for_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKe
 
 pub fn get_group(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let group = edit.identity(Group, form.required("GroupName")?)?;
-    let members_xml = page_xml(form, edit, "Users", User, edit.members(&group.name)?)?;
+    let members_xml = page_xml(form, edit, "Users", User, edit.group_members(&group.name)?)?;
     xml_result(|xml| {
         xml.parent_element("Group", |xml| write::identity(xml, edit.account, Group, &group));
         xml.raw(&members_xml);

@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
         IdentityKind::{Group, Role, User},
         ManagedPolicy,
     },
-    restrictions::requests,
+    restrictions::request_restrictions,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -123,7 +123,10 @@ pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResu
 pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let name = requested_policy(form, edit)?.name;
     edit.change_managed_policy_tags(&name, |tags| merge_tags(tags, form.tags()))?;
-    edit.record_restrictions(requests::for_tags_set(&format!("policy {}", name.to_ascii_lowercase()), &form.tags()))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_set(
+        &format!("policy {}", name.to_ascii_lowercase()),
+        &form.tags(),
+    ))?;
     no_result()
 }
 
@@ -131,7 +134,10 @@ pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionRes
     let keys = form.tag_keys();
     let name = requested_policy(form, edit)?.name;
     edit.change_managed_policy_tags(&name, |tags| remove_tags(tags, &keys))?;
-    edit.record_restrictions(requests::for_tags_removed(&format!("policy {}", name.to_ascii_lowercase()), &keys))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_removed(
+        &format!("policy {}", name.to_ascii_lowercase()),
+        &keys,
+    ))?;
     no_result()
 }
 
@@ -174,7 +180,7 @@ pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Ac
 pub fn create_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let document = form.required("PolicyDocument")?.to_owned();
     let (policy, number) =
-        edit.add_version(&requested_policy(form, edit)?.name, document, form.is_true("SetAsDefault"))?;
+        edit.add_policy_version(&requested_policy(form, edit)?.name, document, form.is_true("SetAsDefault"))?;
     let new_version = policy.versions.iter().find(|version| version.number == number);
     xml_result(|xml| {
         xml.parent_element("PolicyVersion", |xml| {
@@ -206,11 +212,11 @@ pub fn list_versions(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> A
 }
 
 pub fn set_default_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    edit.set_default_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
+    edit.set_default_policy_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
     no_result()
 }
 
 pub fn delete_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    edit.delete_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
+    edit.delete_policy_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
     no_result()
 }

@@ -47,7 +47,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     cx.affected_resources = AffectedResources::from_iam_or_sts_request(&form);
     if action.service() == "sts" {
         let requested_tags = cx.identity_token_tags.take().unwrap_or_else(|| form.session_tags());
-        form.new_session_tags = requested_tags.inherit(&cx.policies.attributes.session_tags)?;
+        form.new_session_tags = requested_tags.inherit_and_validate(&cx.policies.attributes.session_attributes)?;
     }
 
     let caller = cx.caller()?;
@@ -104,7 +104,7 @@ pub fn fuzz(input: &[u8]) {
     let _ = (
         form.tags(),
         form.tag_keys(),
-        form.session_tags().inherit(&form.new_session_tags).is_ok(),
+        form.session_tags().inherit_and_validate(&form.new_session_tags).is_ok(),
         form.user_name().is_ok(),
         form.role_name_from_arn().is_ok(),
         form.policy_name().is_ok(),
@@ -120,8 +120,8 @@ pub fn fuzz(input: &[u8]) {
     );
 }
 
-/// Reads the form before the signature is verified. Clients do not send a digest of the form, so the signature is
-/// checked against the digest computed here. A client that puts all parameters in the URL sends no form. The bytes are
+/// Reads the form-encoded body before the signature is verified. Clients do not send the body's SHA-256 hash, which the
+/// signature covers, so it is computed here. A client that puts all parameters in the URL sends no body. The bytes are
 /// also put back into `cx.body`, so that they can be read again.
 pub async fn read_form(cx: &mut RequestContext) -> Result<Bytes, Error> {
     let permit = Arc::clone(&cx.api.iam_body_read_permits).try_acquire_owned();

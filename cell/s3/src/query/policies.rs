@@ -16,8 +16,9 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_policy::{Caller, Identity};
 
-/// Allows only the root user to change the inline policy that holds the `Deny` statements added by a recovery. These
-/// statements may come from any group or policy, so the permission to edit this identity is not enough to remove them.
+/// Allows only the root user to change the inline policy in which Bulkhead reapplies `Deny` statements after the
+/// account has been returned to an earlier state. These statements may come from any group or policy, so the permission
+/// to edit this identity is not enough to remove them.
 fn check_may_edit_restrictions_policy(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<(), OpError> {
     if form.required("PolicyName")? != RESTRICTIONS_POLICY_NAME
         || matches!(form.caller(), Caller::Authenticated(Identity::Root(_)))

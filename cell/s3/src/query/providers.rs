@@ -6,7 +6,9 @@ use super::{
     write,
 };
 use crate::xml::XmlWriter;
-use bulkhead_cell_index::{cell_key::CellKey, date::xml_date, identity::IdentityProvider, restrictions::requests};
+use bulkhead_cell_index::{
+    cell_key::CellKey, date::xml_date, identity::IdentityProvider, restrictions::request_restrictions,
+};
 use bulkhead_cell_ops::{
     OpError,
     identities::{
@@ -92,19 +94,25 @@ pub fn update_thumbprints(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey)
 
 pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
-    edit.record_restrictions(requests::for_tags_set(&resource_name_in_restrictions(form, edit)?, &form.tags()))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_set(
+        &resource_name_in_restrictions(form, edit)?,
+        &form.tags(),
+    ))?;
     no_result()
 }
 
 pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let keys = form.tag_keys();
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| remove_tags(&mut provider.tags, &keys))?;
-    edit.record_restrictions(requests::for_tags_removed(&resource_name_in_restrictions(form, edit)?, &keys))?;
+    edit.record_restrictions_if_needed(request_restrictions::for_tags_removed(
+        &resource_name_in_restrictions(form, edit)?,
+        &keys,
+    ))?;
     no_result()
 }
 
-/// Returns the name that identifies this provider in restrictions, which record reductions of access so that they can
-/// be reapplied after a recovery.
+/// Returns the name that identifies this provider in restrictions. A restriction records that access was withdrawn, so
+/// that it stays withdrawn if the account is returned to an earlier state.
 fn resource_name_in_restrictions(form: &Form, edit: &IdentityEdit<'_>) -> Result<String, OpError> {
     Ok(format!("provider {}", provider_name(&edit.provider(form.required(ARN_PARAMETER)?)?.issuer)))
 }

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     cell_key::CellKey,
     date::xml_date,
     identity::{IdentityKind, Role},
-    restrictions::requests,
+    restrictions::request_restrictions,
 };
 use bulkhead_cell_limits::{
     CHAINED_SESSION_SECONDS_MAX, ROLE_SESSION_SECONDS_MIN, ROOT_SESSION_SECONDS_MAX, SESSION_SECONDS_MAX,
@@ -22,10 +22,10 @@ use bulkhead_cell_ops::{
     authorise::authorise_assume_role,
     identities::{
         IdentityEdit, IdentityError,
-        sessions::{AssumeRoleCredentials, NewSession, SessionHolder},
+        sessions::{AssumeRoleCredentials, IssuedCredentials, SessionHolder},
     },
 };
-use bulkhead_policy::Identity as Signer;
+use bulkhead_policy::Identity as CallerIdentity;
 
 /// Checks that the caller may assume the role in the request.
 ///
@@ -94,7 +94,10 @@ pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionRe
     })?;
 
     if form.get("MaxSessionDuration").is_some() {
-        edit.record_restrictions(requests::for_session_duration_set(&updated_role.id, session_seconds_max))?;
+        edit.record_restrictions_if_needed(request_restrictions::for_session_duration_set(
+            &updated_role.id,
+            session_seconds_max,
+        ))?;
     }
 
     // Unlike other updates, UpdateRole responds with an empty result element.
@@ -136,7 +139,8 @@ pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> A
     let session_name = form.required("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, role_name)?;
     let duration_seconds = form.parse_seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
-    let is_role_chaining = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
+    let is_role_chaining =
+        matches!(form.caller(), bulkhead_policy::Caller::Authenticated(CallerIdentity::Session { .. }));
 
     if is_role_chaining && duration_seconds > CHAINED_SESSION_SECONDS_MAX {
         let message = format!(
@@ -163,7 +167,7 @@ pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> A
     let path = role.path;
     let session_name = session_name.to_owned();
     let session_identity =
-        Signer::Session { account: edit.account, path, role: role.name, role_id: Some(role.id), session_name };
+        CallerIdentity::Session { account: edit.account, path, role: role.name, role_id: Some(role.id), session_name };
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
@@ -187,7 +191,7 @@ pub fn session(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> 
 /// `ROOT_SESSION_SECONDS_MAX`.
 pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
     let requested_seconds = form.parse_seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
-    let is_root = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Root(_)));
+    let is_root = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(CallerIdentity::Root(_)));
     Ok(if is_root && requested_seconds <= USER_SESSION_SECONDS_MAX {
         requested_seconds.min(ROOT_SESSION_SECONDS_MAX)
     } else {
@@ -195,12 +199,12 @@ pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
     })
 }
 
-pub fn write_credentials(xml: &mut XmlWriter, new_session: &NewSession) {
+pub fn write_credentials(xml: &mut XmlWriter, new_session: &IssuedCredentials) {
     xml.parent_element("Credentials", |xml| {
         xml.text("AccessKeyId", new_session.session.access_key_id.as_str());
         xml.text("SecretAccessKey", &new_session.secret);
         xml.text("SessionToken", &new_session.token);
         xml.text("Expiration", &xml_date(new_session.session.expires_at));
     });
-    xml.optional_text("SourceIdentity", new_session.session.tags.source_identity.as_deref());
+    xml.optional_text("SourceIdentity", new_session.session.attributes.source_identity.as_deref());
 }

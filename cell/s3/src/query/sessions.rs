@@ -10,12 +10,13 @@ use bulkhead_cell_limits::{SHARE_LINK_SECONDS_DEFAULT, SIGN_IN_SECONDS_DEFAULT};
 use bulkhead_cell_ops::{
     Caller, OpError,
     authorise::{AccessVerdict, authorise_in_account, evaluate_in_account},
-    identities::{IdentityEdit, purpose::ShareLinkCreator},
+    identities::{IdentityEdit, special_sessions::ShareLinkCreator},
 };
 
-/// Authorises GetSignInSession or GetShareCredentials. The new credentials have no rights that the access key lacks, so
-/// a request from an access key or its sign-in session is rejected only by an explicit Deny. Any other session needs an
-/// Allow, because the new credentials would outlive that session.
+/// Authorises GetSignInSession or GetShareCredentials. The new credentials have no rights that the caller's access key
+/// lacks. A request that is signed with that key, or with a console sign-in session obtained with it, is therefore
+/// rejected only by an explicit Deny. Any other session needs an Allow, because the new credentials would outlive that
+/// session.
 ///
 /// # Errors
 /// Fails with `AccessDenied` if the action is not permitted.

@@ -52,7 +52,7 @@ pub struct RequestCredentials<'r> {
     pub account: Option<AccountId>,
 }
 
-/// The holder of an access key.
+/// The identity that signs requests with an access key or temporary credentials, and its policies.
 pub struct Signer {
     pub credential: Credential,
     pub identity: Caller,
@@ -62,7 +62,7 @@ pub struct Signer {
     /// The content of the session token, if the credentials are temporary.
     pub session: Option<Arc<Session>>,
     pub signing_key_cache: SigningKeyCache,
-    /// Whether the key's last-used time has been updated since this entry was loaded.
+    /// Whether the key's last-used time has been updated since this value was loaded from the index.
     pub is_last_used_time_recorded: AtomicBool,
 }
 
@@ -82,16 +82,16 @@ impl Signer {
     }
 }
 
-/// A valid credential with its holder, and when it was looked up.
+/// The time at which an access key was looked up, and the result.
 type CacheEntry = (Instant, Arc<Signer>);
 
 impl AccessKeyResolver {
-    /// `cell_key` decrypts the secrets.
+    /// Creates a resolver. `cell_key` decrypts the secret access keys.
     pub fn new(index: IndexHandle, cell_key: CellKey, policy_cache: PolicyCache) -> Self {
         Self { index, cell_key, policy_cache, cache: Mutex::default() }
     }
 
-    /// The key that encrypts and decrypts secrets.
+    /// The key that encrypts and decrypts secret access keys.
     pub fn cell_key(&self) -> &CellKey {
         &self.cell_key
     }
@@ -105,7 +105,7 @@ impl AccessKeyResolver {
     ///
     /// # Errors
     /// Fails if the key does not exist, has expired or is disabled, or if its account is suspended.
-    pub async fn find(
+    pub async fn look_up_credentials(
         &self,
         RequestCredentials { access_key_id: key, session_token: token, account }: RequestCredentials<'_>,
         wall_time: Timestamp,
@@ -144,8 +144,8 @@ impl AccessKeyResolver {
 
                 let loaded_signer = Arc::new(loaded_signer);
                 self.check_usable(&key, loaded_signer.credential.account, wall_time)?;
-                // Do not cache the key if this cell was not serving the account when the lookup started. Such an
-                // inactive copy of the account may be missing revocations.
+                // Do not cache the key if this cell held only an inactive copy of the account when the lookup started,
+                // because that copy may be missing revocations.
                 if !view_before_lookup.is_fenced_or_copy(loaded_signer.credential.account).map_err(OpError::from)? {
                     cache_insert(&mut self.cache.lock(), key.clone(), Arc::clone(&loaded_signer), now);
                 }
@@ -179,8 +179,9 @@ impl AccessKeyResolver {
         reason.map_or(Ok(()), |reason| Err(Error::new(Code::AccessDenied, reason)))
     }
 
-    /// Decrypts a session token, and returns the session and its secret access key. Tokens are encrypted with the
-    /// account's secret, except that older builds, which could not move accounts, used the cell key.
+    /// Decrypts a session token, and returns the session and its secret access key. Tokens are encrypted with a secret
+    /// that belongs to the account and moves with it. Older builds, which could not move accounts, used the cell key,
+    /// so that is tried too.
     fn decrypt_session(
         &self,
         view: &IndexView,
@@ -192,7 +193,7 @@ impl AccessKeyResolver {
                 .filter(|session| session.access_key_id == *key)
                 .map(|session| (session, encryption_key.derive_user_key_secret(key)))
         };
-        let Some(account) = key.account() else { return Ok(None) };
+        let Some(account) = key.embedded_account_id() else { return Ok(None) };
         Ok(decrypt_with(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?))
             .or_else(|| decrypt_with(&self.cell_key)))
     }
@@ -222,8 +223,8 @@ impl AccessKeyResolver {
                 let mut parent_signer = self.look_up_signer(parent_key, deadline).await?;
                 self.check_usable(parent_key, account, wall_time)?;
                 if let Some(signer) = &mut parent_signer {
-                    // The root user needs no policies, so its federated users get the session policy as their only
-                    // identity policy.
+                    // The root user has no policies from which its federated users could inherit permissions, so they
+                    // get the session policy as their only identity policy.
                     if signer.identity == Caller::Authenticated(Identity::Root(account)) {
                         signer.policies.identity_policies = session_policy.iter().cloned().collect();
                     }
@@ -262,7 +263,7 @@ impl AccessKeyResolver {
 
         let attributes = Arc::make_mut(&mut signer.policies.attributes);
         attributes.issued_at = issued_at;
-        attributes.session_tags = session.tags;
+        attributes.session_attributes = session.attributes;
         Ok(signer)
     }
 

@@ -12,7 +12,7 @@ pub use v4::{CredentialScope, SigningKey, SigningKeyCache};
 
 use super::{
     error::{Code, Error},
-    form::Form,
+    form::PostForm,
     head::RequestHead,
     query,
 };
@@ -43,8 +43,8 @@ enum SignatureKind {
         valid_seconds: Option<u64>,
     },
     /// The signature of the policy in a browser POST upload form. The policy itself contains the expiry time. `scope`
-    /// is `None` for a version 2 signature.
-    Form { scope: Option<(CredentialScope, Timestamp)>, policy: String },
+    /// is `None` for Signature Version 2.
+    PostForm { scope: Option<(CredentialScope, Timestamp)>, policy: String },
 }
 
 impl RequestSignature {
@@ -194,7 +194,7 @@ impl RequestSignature {
     ///
     /// # Errors
     /// Fails with `InvalidArgument` if a signature field is missing or malformed.
-    pub fn from_form(form: &Form, policy: &str) -> Result<Self, Error> {
+    pub fn from_form(form: &PostForm, policy: &str) -> Result<Self, Error> {
         let invalid_error = |message: String| Error::new(Code::InvalidArgument, message);
         let required_field = |name: &str| {
             form.get(name).ok_or_else(|| invalid_error(format!("Bucket POST must contain a field named '{name}'.")))
@@ -205,7 +205,7 @@ impl RequestSignature {
             return Ok(Self {
                 access_key,
                 signature,
-                kind: SignatureKind::Form { scope: None, policy: policy.to_owned() },
+                kind: SignatureKind::PostForm { scope: None, policy: policy.to_owned() },
             });
         }
 
@@ -224,23 +224,23 @@ impl RequestSignature {
         Ok(Self {
             access_key,
             signature,
-            kind: SignatureKind::Form { scope: Some((scope, date)), policy: policy.to_owned() },
+            kind: SignatureKind::PostForm { scope: Some((scope, date)), policy: policy.to_owned() },
         })
     }
 
     /// The service that the request was signed for.
     pub fn service(&self) -> &str {
         match &self.kind {
-            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => "s3",
+            SignatureKind::SigV2 { .. } | SignatureKind::PostForm { .. } => "s3",
             SignatureKind::SigV4 { scope, .. } => &scope.service,
         }
     }
 
-    /// The credential scope of the signature; `None` for version 2 and forms.
+    /// The credential scope of the signature; `None` for Signature Version 2 and for POST upload forms.
     pub fn scope(&self) -> Option<&CredentialScope> {
         match &self.kind {
             SignatureKind::SigV4 { scope, .. } => Some(scope),
-            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => None,
+            SignatureKind::SigV2 { .. } | SignatureKind::PostForm { .. } => None,
         }
     }
 
@@ -248,7 +248,7 @@ impl RequestSignature {
     pub fn is_header_signed(&self, header: &str) -> bool {
         match &self.kind {
             SignatureKind::SigV4 { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
-            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => false,
+            SignatureKind::SigV2 { .. } | SignatureKind::PostForm { .. } => false,
         }
     }
 
@@ -267,7 +267,7 @@ impl RequestSignature {
                 Err(_) => Err(Error::new(Code::AccessDenied, "Invalid date (should be seconds since epoch)")),
             },
             // A form's expiry is checked later, as part of its policy.
-            SignatureKind::Form { .. } => Ok(()),
+            SignatureKind::PostForm { .. } => Ok(()),
             SignatureKind::SigV4 { date, valid_seconds: None, .. }
                 if now.abs_diff(date.unix_seconds()) <= max_skew_seconds =>
             {
@@ -287,7 +287,7 @@ impl RequestSignature {
     }
 
     /// Verifies the signature with `secret`. `signing_key_cache` must be the cache for that secret. Returns the key for
-    /// the signatures of the body's chunks, or `None` for version 2 and forms.
+    /// the signatures of the body's chunks, or `None` for Signature Version 2 and for POST upload forms.
     ///
     /// # Errors
     /// Fails with `SignatureDoesNotMatch`, or with `InvalidRequest` if the request has no `x-amz-content-sha256`.
@@ -302,7 +302,7 @@ impl RequestSignature {
                 let is_valid = v2::verify(secret, head, expires, &self.signature);
                 if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
-            SignatureKind::Form { scope, policy } => {
+            SignatureKind::PostForm { scope, policy } => {
                 let is_valid = match scope {
                     Some((scope, date)) => {
                         SigningKey::new(signing_key_cache.get_or_derive(secret, scope), scope, *date)

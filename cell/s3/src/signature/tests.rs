@@ -92,7 +92,7 @@ fn sts_url_signed_for_post_works_with_get() {
         ("GET", post_signature, EMPTY_SHA256, true),
         ("POST", post_signature, EMPTY_SHA256, true),
         ("POST", get_signature, EMPTY_SHA256, false),
-        // The signature does not cover a form that is added to the request.
+        // The signature is not valid if a form body is added to the request, which changes the body's hash.
         ("POST", post_signature, &EMPTY_SHA256.replace('e', "f"), false),
     ] {
         let head = test_head(method, &url(signature), &[("x-amz-content-sha256", body_hash)]);

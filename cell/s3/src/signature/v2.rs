@@ -66,7 +66,7 @@ pub fn verify(secret: &str, head: &RequestHead, expires: &str, signature: &str) 
     paths.iter().any(|path| verify_text(secret, &string_to_sign(head, path, expires), signature))
 }
 
-/// Whether `signature` is valid for `text`. Also used for the policy of a form.
+/// Whether `signature` is valid for `text`. Also used for the policy of a browser POST upload form.
 pub fn verify_text(secret: &str, text: &str, signature: &str) -> bool {
     let mut mac = Hmac::<Sha1>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
     mac.update(text.as_bytes());

@@ -88,7 +88,8 @@ impl SigningKey {
         Self { key, date_and_scope }
     }
 
-    /// Whether `signature` is valid for `text` alone, without the date and scope. Used for the policy of a form.
+    /// Whether `signature` is valid for `text` alone, without the date and scope. Used for the policy of a browser POST
+    /// upload form.
     pub fn verify_text(&self, text: &str, signature: &str) -> bool {
         let mut decoded = [0; 32];
         let mac = new_hmac(&self.key).chain_update(text.as_bytes());

@@ -9,7 +9,7 @@ use super::{
     audit::AffectedResources,
     context::RequestContext,
     error::{Code, Error},
-    parameters::Parameters,
+    messaging_parameters::Parameters,
     reply::Reply,
     xml::XmlWriter,
 };
@@ -26,7 +26,7 @@ use request::Request;
 use std::collections::BTreeMap;
 
 /// The parameters that are recorded in the audit journal. `Endpoint` and `Token` are omitted because they are secret.
-const JOURNALED_PARAMETERS: [&str; 7] =
+const AUDITED_PARAMETERS: [&str; 7] =
     ["Name", "TopicArn", "SubscriptionArn", "ResourceArn", "Protocol", "AttributeName", "Label"];
 
 /// Executes the action that the request specifies.
@@ -37,30 +37,29 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         return Err(Code::AccessDenied.into());
     }
 
-    let journaled_parameters: Vec<_> =
-        JOURNALED_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", parameters.peek(name)?))).collect();
+    let audited_parameters: Vec<_> =
+        AUDITED_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", parameters.peek(name)?))).collect();
     let request = Request::parse(&mut parameters)?;
     if !["Get", "List", "Publish"].iter().any(|prefix| action.starts_with(prefix)) {
-        cx.affected_resources = AffectedResources::IdentitiesOrKeys {
+        cx.affected_resources = AffectedResources::NamedResources {
             action: action.clone(),
-            resource_names: journaled_parameters.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
+            resource_names: audited_parameters.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
         };
     }
 
     let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let cell = cx.node();
+    let node = cx.node();
     let caller = &cx.caller()?.with_condition_values(request.condition_values());
     let origin = format!("{scheme}://{host}");
-    queues::require_queue_support(cell, caller, "SNS").await?;
+    queues::require_queue_support(node, caller, "SNS").await?;
 
-    let result =
-        execute(SnsOps { node: cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
-            error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {
-                Error { messaging_error_name: Some("ResourceNotFound"), ..error }
-            }
-            error => error,
-        })?;
+    let result = execute(SnsOps { node, caller }, request, origin).await.map_err(|error| match Error::from(error) {
+        error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {
+            Error { messaging_error_name: Some("ResourceNotFound"), ..error }
+        }
+        error => error,
+    })?;
 
     let document = XmlWriter::document_in_namespace(
         &format!("{action}Response"),
@@ -73,7 +72,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(Reply::xml(document).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
-/// Returns the XML of the result.
+/// Executes the request, and returns the XML of its result.
 async fn execute(sns: SnsOps<'_>, request: Request, origin: String) -> Result<String, OpError> {
     let empty_result = |()| String::new();
     let text_xml = |name: &str, value: &str| XmlWriter::fragment(|xml| xml.text(name, value));
@@ -108,7 +107,7 @@ async fn execute(sns: SnsOps<'_>, request: Request, origin: String) -> Result<St
                 if is_confirmed || returns_arn_if_unconfirmed { &arn } else { "pending confirmation" },
             )
         }
-        Request::Confirm { arn, token } => text_xml("SubscriptionArn", &sns.confirm(&arn, &token).await?),
+        Request::ConfirmSubscription { arn, token } => text_xml("SubscriptionArn", &sns.confirm(&arn, &token).await?),
         Request::Unsubscribe(arn) => sns.unsubscribe(&arn).await.map(empty_result)?,
         Request::ListSubscriptions { arn, next_token: token } => {
             let (page, next_token) = sns.list_subscriptions(arn.as_deref(), token.as_deref()).await?;

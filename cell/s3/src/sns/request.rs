@@ -1,6 +1,6 @@
 //! Parses an SNS request. The request is rejected if it has a parameter that its action does not use.
 
-use crate::parameters::Parameters;
+use crate::messaging_parameters::Parameters;
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_ops::{
     OpError,
@@ -22,7 +22,7 @@ pub enum Request {
     Tag(String, Tags),
     Untag(String, Vec<String>),
     Subscribe { request: SubscribeRequest, returns_arn_if_unconfirmed: bool },
-    Confirm { arn: String, token: String },
+    ConfirmSubscription { arn: String, token: String },
     Unsubscribe(String),
     ListSubscriptions { arn: Option<String>, next_token: Option<String> },
     GetSubscriptionAttributes(String),
@@ -79,7 +79,10 @@ impl Request {
             "ConfirmSubscription" => {
                 // Validate the flag but ignore its value, because Unsubscribe always requires a signature.
                 parse_flag(parameters, "AuthenticateOnUnsubscribe")?;
-                Self::Confirm { arn: parameters.take_required("TopicArn")?, token: parameters.take_required("Token")? }
+                Self::ConfirmSubscription {
+                    arn: parameters.take_required("TopicArn")?,
+                    token: parameters.take_required("Token")?,
+                }
             }
             "Unsubscribe" => Self::Unsubscribe(parameters.take_required("SubscriptionArn")?),
             "ListSubscriptions" => {

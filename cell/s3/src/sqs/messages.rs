@@ -1,7 +1,7 @@
 //! The SQS actions on messages, and the MD5 digests that clients verify.
 
 use super::response::{failed_entry, json_map, json_object};
-use crate::parameters::{Parameters, missing_parameter};
+use crate::messaging_parameters::{Parameters, missing_parameter};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::sqs::{
     DELAY_SECONDS_RANGE, RECEIVED_MESSAGES_RANGE, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
@@ -9,8 +9,8 @@ use bulkhead_cell_limits::sqs::{
 use bulkhead_cell_ops::{
     OpError,
     queues::{
-        attributes::invalid_parameter,
         content::{MessageAttribute, MessageContent},
+        message_validation::invalid_parameter,
     },
     sqs::{BatchEntries, ReceivedMessage, SqsOps, fifo_unsupported},
 };

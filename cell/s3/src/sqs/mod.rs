@@ -10,7 +10,9 @@ mod response;
 
 pub use response::error_reply;
 
-use super::{audit::AffectedResources, context::RequestContext, error::Error, parameters::Parameters, reply::Reply};
+use super::{
+    audit::AffectedResources, context::RequestContext, error::Error, messaging_parameters::Parameters, reply::Reply,
+};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::sqs::SqsOps;
 use bulkhead_model::headers;
@@ -31,10 +33,10 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let Request { target: (target_parameter, target), operation } =
         Request::parse(&action, parameters, cx.head.uri.path(), caller.account)?;
     if matches!(operation, Operation::Queues(_)) && !action.starts_with("Get") && !action.starts_with("List") {
-        let journaled_parameters =
+        let audited_parameters =
             format!("{target_parameter}={target}").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect();
         cx.affected_resources =
-            AffectedResources::IdentitiesOrKeys { action: action.clone(), resource_names: journaled_parameters };
+            AffectedResources::NamedResources { action: action.clone(), resource_names: audited_parameters };
     }
 
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));

@@ -2,7 +2,7 @@
 //! moves messages out of a dead-letter queue. It is unrelated to the move of an account.
 
 use super::response::{json_map, json_object};
-use crate::parameters::{Parameters, missing_parameter};
+use crate::messaging_parameters::{Parameters, missing_parameter};
 use bulkhead_cell_index::{
     queue::{Redrive, RedriveState},
     version::Tags,
@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::sqs::{LISTED_MOVE_TASKS_RANGE, LISTED_QUEUES_RANGE, REDRIVE_MESSAGES_PER_SECOND_RANGE};
 use bulkhead_cell_ops::{
     OpError,
-    queues::attributes::invalid_parameter,
+    queues::message_validation::invalid_parameter,
     sqs::{QueueChange, SqsOps, sqs_error},
 };
 use serde_json::Value;
@@ -104,7 +104,7 @@ pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url:
             json_object([("Attributes", json_map(sqs.attributes(target, &names).await?))])
         }
         Operation::List(page) => {
-            let (urls, next_token) = page.select_urls(sqs.list(target).await?, base_url);
+            let (urls, next_token) = page.page_of_urls(sqs.list(target).await?, base_url);
             json_object([
                 ("QueueUrls", Some(urls).filter(|urls| !urls.is_empty()).into()),
                 ("NextToken", next_token.into()),
@@ -112,7 +112,7 @@ pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url:
         }
         Operation::ListTags => json_object([("Tags", json_map(sqs.load_queue(target).await?.tags))]),
         Operation::ListDeadLetterSources(page) => {
-            let (urls, next_token) = page.select_urls(sqs.dead_letter_sources(target).await?, base_url);
+            let (urls, next_token) = page.page_of_urls(sqs.dead_letter_sources(target).await?, base_url);
             json_object([("queueUrls", urls.into()), ("NextToken", next_token.into())])
         }
         Operation::StartMessageMoveTask { destination, messages_per_second } => json_object([(
@@ -162,7 +162,8 @@ fn move_task_to_json(sqs: &SqsOps<'_>, source_arn: &str, (task, handle): (Redriv
     ])
 }
 
-/// Selects one page of a list of queues. The `NextToken` is the last name of the previous page, in hex.
+/// Selects one page of a list of queues. The `NextToken` is the hex-encoded name of the last queue on the previous
+/// page.
 pub struct PageRequest {
     max_results: usize,
     start_after: Vec<u8>,
@@ -181,8 +182,8 @@ impl PageRequest {
         })
     }
 
-    /// Returns the URLs on the page and the token of the next one.
-    fn select_urls(&self, mut names: Vec<String>, base_url: &str) -> (Vec<String>, Option<String>) {
+    /// Returns the queue URLs on the requested page, and the `NextToken` for the following page.
+    fn page_of_urls(&self, mut names: Vec<String>, base_url: &str) -> (Vec<String>, Option<String>) {
         names.retain(|name| name.as_bytes() > self.start_after.as_slice());
         let next_token = (names.len() > self.max_results).then(|| hex::encode(&names[self.max_results - 1]));
         (names.iter().take(self.max_results).map(|name| format!("{base_url}/{name}")).collect(), next_token)

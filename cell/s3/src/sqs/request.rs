@@ -1,7 +1,7 @@
-//! Parses a request: the operation, and the queue or task to which it applies.
+//! Parses an SQS request: the operation, and the queue or message move task to which it applies.
 
 use super::{messages, queues};
-use crate::parameters::{Parameters, missing_parameter};
+use crate::messaging_parameters::{Parameters, missing_parameter};
 use bulkhead_cell_ops::{OpError, sqs::sqs_error};
 use bulkhead_model::AccountId;
 

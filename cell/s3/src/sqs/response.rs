@@ -1,4 +1,5 @@
-//! Writes results and errors in the protocol of the request.
+//! Writes SQS results and errors in the protocol that the request used: JSON, or the query protocol, whose responses
+//! are XML.
 
 use crate::{error::Error, head::RequestHead, reply::Reply, xml::XmlWriter};
 use bulkhead_s3::{

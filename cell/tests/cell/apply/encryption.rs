@@ -5,8 +5,8 @@ use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::{BucketChange, Command, CommandResponse, DeleteObject, ObjectChange, PutObject, Rejection},
     encryption::{
-        AccountKey, AccountKeyCommand, AccountKeyId, DefaultEncryption, DefaultKey, EncryptObject, Encryption, KeyKind,
-        RootKeyName, RootKeys,
+        AccountKey, AccountKeyCommand, AccountKeyId, DefaultEncryption, DefaultKey, EncryptObject, Encryption,
+        EncryptionKeyKind, RootKeyName, RootKeys,
     },
     keys,
     record::{BlobId, BucketId, Layout, Object},
@@ -32,7 +32,7 @@ pub fn create_key_command(account_number: u64, key: AccountKey) -> Command {
 }
 
 pub fn account_key_encryption(key_id_byte: u8) -> Encryption {
-    Encryption::new(AccountKeyId([key_id_byte; 8]), KeyKind::Account)
+    Encryption::new(AccountKeyId([key_id_byte; 8]), EncryptionKeyKind::Account)
 }
 
 fn stored_key(test_index: &TestIndex, account_number: u64) -> Option<AccountKey> {
@@ -97,15 +97,15 @@ fn write_unaware_of_bucket_default_key_is_rejected() {
     let (mut test_index, bucket) = index_with_object_lock_bucket();
     let default_encryption = Some(DefaultEncryption { key: DefaultKey::Named(None), uses_bucket_key: false });
     let change = BucketChange::Encryption { default: default_encryption, allows_customer_keys: None };
-    let put_without_default_key = |test_index: &mut TestIndex| PutObject {
+    let put_assuming_no_default_key = |test_index: &mut TestIndex| PutObject {
         assumes_no_default_kms_key: true,
         ..encrypted_put(test_index, bucket, 1, 5)
     };
 
-    let put_before_change = put_without_default_key(&mut test_index);
+    let put_before_change = put_assuming_no_default_key(&mut test_index);
     test_index.run_ok(Command::PutObject(put_before_change));
     test_index.run_ok(Command::ChangeBucket { bucket, change });
-    for put in [put_without_default_key(&mut test_index), test_index.build_chunked_put(bucket, "k", 1, 5)] {
+    for put in [put_assuming_no_default_key(&mut test_index), test_index.build_chunked_put(bucket, "k", 1, 5)] {
         assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::EncryptionKeysChanged);
     }
 
@@ -163,7 +163,7 @@ fn old_root_key_cannot_wrap_new_keys_and_is_kept_until_retired() {
     test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "b"))])));
     assert_eq!(stored_key(&test_index, 1), Some(account_key(1, "b")));
 
-    // A former leader reports the end of a rotation after a newer rotation has started.
+    // A former leader reports the end of a root key rotation after a newer rotation has started.
     let earlier_revision = root_keys(&test_index).revision;
     test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root_key_name("c"))));
     assert_eq!(

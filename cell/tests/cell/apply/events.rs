@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandEnvelope, Rejection},
     feed::RowChange,
     format,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     keys::{self, row_types::AccountTag},
     move_state::ImportPage,
     notification::{EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule},
@@ -29,7 +29,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE_DURATION, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_model::{Epoch, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, StateMachine as _};
-use bulkhead_transfer::PresenceOrder;
+use bulkhead_transfer::PresenceCommand;
 
 fn all_events_filter() -> EventFilter {
     EventFilter { kinds: Kind::ALL.to_vec(), ..EventFilter::default() }
@@ -48,10 +48,12 @@ fn add_notification_rule(test_index: &mut TestIndex, bucket: BucketId) {
 
 /// Sends all events of a bucket to a new queue.
 pub(super) fn send_events_to_new_queue(test_index: &mut TestIndex, bucket: BucketId) {
-    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
-    let changes =
-        vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START_TIME)) }];
-    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+    let changes = vec![AccountConfigChange::Queue {
+        name: "q".into(),
+        queue: Some(Queue::new("q".into(), QueueId(1), START_TIME)),
+    }];
+    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
     add_notification_rule(test_index, bucket);
 }
 
@@ -61,7 +63,8 @@ pub(super) fn stored_events(test_index: &TestIndex) -> Vec<String> {
     let mut events = Vec::new();
     let mut last_sequencer = 0;
     for (_, message) in
-        read::rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("in-memory read")
+        read::account_family_rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
+            .expect("in-memory read")
     {
         let MessageBody::Event(event) = message.body else { panic!("the queue should contain only events") };
         assert!(std::mem::replace(&mut last_sequencer, event.sequencer) < event.sequencer);
@@ -172,7 +175,7 @@ fn rewind_keeps_notification_rules_and_emits_events() {
 fn import_emits_no_events_and_later_events_without_queue_are_dropped() {
     for has_queue in [true, false] {
         let mut test_index = TestIndex::new();
-        let mut destination = target_cell();
+        let mut target = target_cell();
         let bucket = test_index.create_bucket("one", 1);
         put_inline(&mut test_index, bucket, "old", 1, 5);
         if has_queue {
@@ -181,22 +184,18 @@ fn import_emits_no_events_and_later_events_without_queue_are_dropped() {
             add_notification_rule(&mut test_index, bucket)
         }
 
-        AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-        destination
-            .run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
-        destination.run_ok(delete_objects(bucket_id(&destination, "one"), &["old"]));
+        AccountCopier::start(&mut test_index, &mut target, 1, None).catch_up(&test_index, &mut target);
+        target.run_ok(change_presence_command(PresenceCommand::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+        target.run_ok(delete_objects(bucket_id(&target, "one"), &["old"]));
 
         let activity =
-            keys::queues::activity(account(1), "").get(&destination.store).expect("in-memory read").unwrap_or_default();
-        assert_eq!(
-            (stored_events(&destination).len(), activity.dropped_count),
-            if has_queue { (1, 0) } else { (0, 1) }
-        );
+            keys::queues::activity(account(1), "").get(&target.store).expect("in-memory read").unwrap_or_default();
+        assert_eq!((stored_events(&target).len(), activity.dropped_count), if has_queue { (1, 0) } else { (0, 1) });
     }
 }
 
 #[test]
-fn notification_rows_are_never_exposed_to_older_builds() {
+fn notification_rows_are_written_only_if_used_and_need_format_v14() {
     for has_rules in [false, true] {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("one", 1);
@@ -235,7 +234,10 @@ fn listeners_are_bounded_and_expire_with_their_leases() {
     let bucket = test_index.create_bucket("one", 1);
     let open = |id| listener_command(id, ListenerCommand::Open(bucket, all_events_filter()));
     (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(test_index.run_ok(open(id))));
-    assert_eq!(test_index.run_rejected(open(99)), Rejection::TooManyFeedConsumers { max: LISTENERS_PER_ACCOUNT_MAX });
+    assert_eq!(
+        test_index.run_rejected(open(99)),
+        Rejection::TooManyConsumersOrListeners { max: LISTENERS_PER_ACCOUNT_MAX }
+    );
     test_index.time = START_TIME.plus(LISTENER_LEASE_DURATION);
     test_index.run_ok(listener_command(0, ListenerCommand::Renew));
     test_index.run_ok(Command::Tick { previous_tick: 0 });

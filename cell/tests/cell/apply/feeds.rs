@@ -1,9 +1,10 @@
-//! Tests change feeds and bucket digests: which entries each feed consumer receives, and how long the entries are kept.
+//! Tests change feeds (which entries each consumer receives, and how long the entries are kept) and bucket digests
+//! (hashes of a bucket's rows, used to verify a copy).
 
 use super::put_inline;
 use bulkhead_cell_index::{
+    account_scan,
     command::{Command, CommandResponse, Rejection},
-    copy,
     digest::BucketDigest,
     feed::{self, FeedCommand, FeedPage},
     format, keys,
@@ -17,7 +18,7 @@ pub(super) fn register_consumer(test_index: &mut TestIndex, account_number: u64,
     match test_index
         .run_ok(Command::Feed(FeedCommand::AddConsumer { account: account(account_number), consumer: consumer.into() }))
     {
-        CommandResponse::ConsumerAdded { next_entry } => next_entry,
+        CommandResponse::FeedConsumerAdded { next_entry } => next_entry,
         other => panic!("expected ConsumerAdded, got {other:?}"),
     }
 }
@@ -31,9 +32,9 @@ pub(super) fn complete_bucket_digests(
     test_index: &mut TestIndex,
     account_number: u64,
 ) -> BTreeMap<String, BucketDigest> {
-    let buckets = copy::buckets(&test_index.store, account(account_number)).expect("in-memory read");
+    let buckets = account_scan::buckets(&test_index.store, account(account_number)).expect("in-memory read");
     let mut digest = |id| {
-        while test_index.run_ok(Command::Feed(FeedCommand::ExtendDigest { bucket: id }))
+        while test_index.run_ok(Command::Feed(FeedCommand::HashNextDigestBatch { bucket: id }))
             != (CommandResponse::ScanProgress { is_complete: true })
         {}
         feed::bucket_digest(&test_index.store, id).expect("in-memory read").expect("it is kept")
@@ -62,7 +63,7 @@ fn feed_contains_only_changes_of_its_account() {
 }
 
 #[test]
-fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
+fn acknowledged_entries_are_trimmed_and_feed_ends_with_last_consumer() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     let slow_next_entry = register_consumer(&mut test_index, 1, "slow");
@@ -96,7 +97,10 @@ fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
         (0, None)
     );
     assert_eq!(feed::bucket_digest(&test_index.store, bucket).expect("in-memory read"), None);
-    assert_eq!(test_index.run_rejected(Command::Feed(FeedCommand::ExtendDigest { bucket })), Rejection::NoChangeFeed);
+    assert_eq!(
+        test_index.run_rejected(Command::Feed(FeedCommand::HashNextDigestBatch { bucket })),
+        Rejection::NoChangeFeed
+    );
 }
 
 #[test]

@@ -3,16 +3,16 @@
 
 use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
-    histories::{ReferenceModel, Step, step_strategy},
     moves::{AccountCopier, account_digests, cell_key, target_cell},
     put_chunked, put_inline,
+    random_histories::{ReferenceModel, Step, step_strategy},
 };
 use bulkhead_cell_index::{
     access::CorsRule,
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
     encryption::{AccountKeyCommand, encrypted_size},
     feed::RowChange,
-    identity::{IdentitiesRevision, Identity, IdentityChange, IdentityKind, InlinePolicy, UserAccessKey},
+    identity::{AccountConfigChange, AccountConfigRevision, Identity, IdentityKind, InlinePolicy, UserAccessKey},
     keys,
     move_state::{ImportPage, MoveCommand},
     record::{AccountSettingsRecord, RateLimitsRecord},
@@ -29,7 +29,8 @@ use bulkhead_raft_store::StateColumnFamily;
 use bulkhead_service::env::Rng;
 use proptest::prelude::*;
 
-/// Generates a history step, optionally followed by a change to a bucket's configuration or an object's tags.
+/// Generates a random bucket or object operation, optionally followed by a change to a bucket's configuration or an
+/// object's tags.
 fn change_strategy() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
     (step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)))
 }
@@ -87,7 +88,7 @@ proptest! {
     ) {
         let mut test_index = TestIndex::new();
         let mut model = ReferenceModel::default();
-        let mut destination = target_cell();
+        let mut target = target_cell();
         test_index.run_ok(create_key_command(1, account_key(1, "root")));
         let mut apply_step = |test_index: &mut TestIndex, (step, extra_change): &(Step, Option<_>)| {
             let (mut command, _) = model.next_command(test_index, step);
@@ -97,27 +98,27 @@ proptest! {
             extra_change.iter().for_each(|extra_change| apply_config_or_tag_change(test_index, *extra_change));
         };
         steps_before_copy.iter().for_each(|step| apply_step(&mut test_index, step));
-        let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
+        let mut copier = AccountCopier::start(&mut test_index, &mut target, 1, None);
         for (index, (step, copies_page)) in steps_during_copy.iter().enumerate() {
             copier.may_reuse_blobs = index >= upgrade_step;
             apply_step(&mut test_index, step);
             if *copies_page {
-                copier.copy_page(&test_index, &mut destination);
+                copier.copy_page(&test_index, &mut target);
             }
         }
-        copier.catch_up(&test_index, &mut destination);
+        copier.catch_up(&test_index, &mut target);
         // Run `CleanUp` several times, because each command removes only some of the rows of deleted buckets.
-        (0..10).for_each(|_| drop(destination.run_ok(Command::Move(MoveCommand::CleanUp))));
-        consistency::assert_consistent(&destination.store);
-        prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
+        (0..10).for_each(|_| drop(target.run_ok(Command::Move(MoveCommand::CleanUp))));
+        consistency::assert_consistent(&target.store);
+        prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut target)), None);
     }
 }
 
 #[test]
 fn import_rejects_rows_outside_the_account_and_skipped_pages() {
     let mut source = TestIndex::new();
-    let mut destination = target_cell();
-    AccountCopier::start(&mut source, &mut destination, 1, None);
+    let mut target = target_cell();
+    AccountCopier::start(&mut source, &mut target, 1, None);
 
     let import = |import_step, family: StateColumnFamily, key: Vec<u8>| {
         let rows = vec![RowChange { family_index: family.index, key: key.into(), value: None }];
@@ -125,18 +126,18 @@ fn import_rejects_rows_outside_the_account_and_skipped_pages() {
         Command::Move(MoveCommand::Import { account: account(1), copy_start_epoch: Epoch(1), import_step, page })
     };
 
-    let other_bucket = destination.create_bucket("theirs", 2);
+    let other_bucket = target.create_bucket("theirs", 2);
     let tags_row_key = || keys::buckets::tags(other_bucket).key;
-    assert_eq!(destination.run_rejected(import(1, keys::buckets::FAMILY, tags_row_key())), Rejection::InvalidImport);
+    assert_eq!(target.run_rejected(import(1, keys::buckets::FAMILY, tags_row_key())), Rejection::InvalidImport);
     assert_eq!(
-        destination.run_rejected(import(1, keys::meta::FAMILY, keys::meta::cell_state().key)),
+        target.run_rejected(import(1, keys::meta::FAMILY, keys::meta::cell_state().key)),
         Rejection::InvalidImport
     );
 
     let account_row_key = keys::accounts::record(account(2)).key;
-    assert_eq!(destination.run_rejected(import(1, keys::accounts::FAMILY, account_row_key)), Rejection::InvalidImport);
+    assert_eq!(target.run_rejected(import(1, keys::accounts::FAMILY, account_row_key)), Rejection::InvalidImport);
     assert_eq!(
-        destination.run_rejected(import(2, keys::buckets::FAMILY, tags_row_key())),
+        target.run_rejected(import(2, keys::buckets::FAMILY, tags_row_key())),
         Rejection::ImportOutOfOrder { expected_step: 1 }
     );
 }
@@ -164,12 +165,16 @@ fn populate_account(test_index: &mut TestIndex) {
 
     let user_key = UserAccessKey { user: "ada".into(), created_at: START_TIME, is_active: true, expires_at: None };
     let changes = vec![
-        IdentityChange::Identity { kind: IdentityKind::User, name: "ada".into(), identity: Some(user) },
-        IdentityChange::AccessKey { value: Some((credential(&user_key_id), user_key)), key_id: user_key_id },
+        AccountConfigChange::Identity { kind: IdentityKind::User, name: "ada".into(), identity: Some(user) },
+        AccountConfigChange::AccessKey { value: Some((credential(&user_key_id), user_key)), key_id: user_key_id },
     ];
 
     test_index.run_ok(Command::PutCredential { credential: credential(&key), key });
-    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: IdentitiesRevision(0), changes });
+    test_index.run_ok(Command::ChangeAccountConfig {
+        account: account(1),
+        revision: AccountConfigRevision(0),
+        changes,
+    });
     let limits = RateLimitsRecord { version: 3, ..RateLimitsRecord::default() };
     test_index.run_ok(Command::PutLimits { account: account(1), limits });
 
@@ -238,27 +243,27 @@ fn populate_account(test_index: &mut TestIndex) {
 #[test]
 fn full_account_copy_has_matching_digests() {
     let mut source = TestIndex::new();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     populate_account(&mut source);
 
-    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut source, &mut target, 1, None);
     let unversioned_bucket = source.view().bucket("plain").expect("in-memory read").expect("furnished").id;
     // Make changes before, at and after the scan's current position.
     for n in 0..40 {
-        copier.copy_page(&source, &mut destination);
+        copier.copy_page(&source, &mut target);
         source.run_ok(delete_objects(unversioned_bucket, &[&format!("{:x}/{n}", n % 16)]));
         put_chunked(&mut source, unversioned_bucket, &format!("{:x}/new", n * 7 % 16), 1, n);
     }
 
-    copier.catch_up(&source, &mut destination);
-    consistency::assert_consistent(&destination.store);
+    copier.catch_up(&source, &mut target);
+    consistency::assert_consistent(&target.store);
     let source_digests = account_digests(&mut source);
-    assert_eq!(source_digests.first_difference(&account_digests(&mut destination)), None);
+    assert_eq!(source_digests.first_difference(&account_digests(&mut target)), None);
 
     let rows = source_digests.buckets.values().map(|digest| digest.rows).sum::<u64>();
     assert!(rows > 10_000, "{rows} rows");
     let totals = |test_index: &TestIndex| test_index.view().account_totals(account(1)).expect("in-memory read");
-    assert_eq!(totals(&source), totals(&destination));
+    assert_eq!(totals(&source), totals(&target));
 
     let change = ObjectChange::Tags(vec![("forgotten".into(), "by the copy".into())]);
     source.run_ok(Command::ChangeObject { bucket: unversioned_bucket, key: "0/160".into(), version: None, change });
@@ -268,7 +273,7 @@ fn full_account_copy_has_matching_digests() {
     changed_digests.account = source_digests.account;
 
     let difference = changed_digests
-        .first_difference(&account_digests(&mut destination))
+        .first_difference(&account_digests(&mut target))
         .expect("a single changed tag must change the digest");
     assert!(difference.contains("bucket plain"), "{difference}");
 }
@@ -276,37 +281,40 @@ fn full_account_copy_has_matching_digests() {
 #[test]
 fn move_copies_wrapped_key_and_objects_without_decrypting() {
     let mut source = TestIndex::new();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     let bucket = source.create_bucket("one", 1);
     let secret = Secret::new([1; 32]);
     source.run_ok(create_key_command(1, account_key(1, "ours")));
 
     let put = source.build_inline_put(bucket, "k", 1, 5);
     let cipher = |blob| BlobCipher::new(&secret, blob);
-    let body = cipher(put.layout.first_blob().expect("inline")).encrypt(ChunkPosition::single(5), b"moved");
+    let body = cipher(put.layout.first_blob().expect("inline")).encrypt(ChunkPosition::only_chunk(5), b"moved");
     source.run_ok(Command::PutObject(PutObject {
         body: Some(body.into()),
         encryption: Some(account_key_encryption(1)),
         ..put
     }));
 
-    // The import fails until the account key is wrapped by the destination cell's root key.
-    destination.run_ok(create_key_command(2, account_key(2, "theirs")));
-    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
-    let (import, _) = copier.next_import(&source, &mut destination);
-    assert_eq!(destination.run_rejected(import), Rejection::EncryptionKeysChanged);
+    // The import fails until the account key is wrapped by the target cell's root key.
+    target.run_ok(create_key_command(2, account_key(2, "theirs")));
+    let mut copier = AccountCopier::start(&mut source, &mut target, 1, None);
+    let (import, _) = copier.next_import(&source, &mut target);
+    assert_eq!(target.run_rejected(import), Rejection::EncryptionKeysChanged);
     source.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(account_key(1, "theirs").root_key_name)));
     source.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "theirs"))])));
-    copier.catch_up(&source, &mut destination);
+    copier.catch_up(&source, &mut target);
 
-    let view = destination.view();
+    let view = target.view();
     assert_eq!(view.account_key(account(1)).expect("in-memory read"), Some(account_key(1, "theirs")));
     let bucket = view.bucket("one").expect("in-memory read").expect("it was brought in").id;
     let object = view.object(bucket, "k").expect("in-memory read").expect("it was brought in");
     let blob = object.layout.first_blob().expect("inline");
     let origin_blob = object.encryption.expect("encrypted").origin_blob_id(blob);
-    let decrypted =
-        cipher(origin_blob).decrypt(ChunkPosition::single(5), &(0..5), view.inline_body(blob).expect("in-memory read"));
+    let decrypted = cipher(origin_blob).decrypt(
+        ChunkPosition::only_chunk(5),
+        &(0..5),
+        view.inline_body(blob).expect("in-memory read"),
+    );
     assert_eq!((decrypted.as_deref(), origin_blob == blob), (Ok(&b"moved"[..]), false));
-    assert_eq!(account_digests(&mut source).first_difference(&account_digests(&mut destination)), None);
+    assert_eq!(account_digests(&mut source).first_difference(&account_digests(&mut target)), None);
 }

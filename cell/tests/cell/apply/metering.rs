@@ -4,7 +4,7 @@ use super::{put_chunked, put_inline};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, DeleteObject},
     keys::metering as rows,
-    metering::{HOUR_MS, Hour, MeterCommand, MeteredTraffic, usage},
+    metering::{HOUR_MS, Hour, MeteredTraffic, MeteringCommand, usage},
     record::BucketId,
     testing::{TestIndex, account, create_bucket, delete_bucket, delete_objects, put_account},
     version::ClientVersionId,
@@ -24,11 +24,11 @@ type SizeHistory = Vec<(u64, u64)>;
 
 /// Integrates the bucket's size from `from` to `to`, in byte-milliseconds.
 fn byte_milliseconds(history: &SizeHistory, from: u64, to: u64) -> u128 {
-    let end_ms = history.iter().skip(1).map(|(start_ms, _)| *start_ms).chain([u64::MAX]);
+    let end_times_ms = history.iter().skip(1).map(|(start_ms, _)| *start_ms).chain([u64::MAX]);
     let interval_usage = |((start_ms, bytes), end_ms): (&(u64, u64), u64)| {
         u128::from(*bytes) * u128::from(end_ms.min(to).saturating_sub((*start_ms).max(from)))
     };
-    history.iter().zip(end_ms).map(interval_usage).sum()
+    history.iter().zip(end_times_ms).map(interval_usage).sum()
 }
 
 fn find_usage<'u>(bucket_usage: &'u [BucketUsageReport], name: &str) -> Option<&'u BucketUsageReport> {
@@ -53,7 +53,7 @@ proptest! {
         put_chunked(&mut test_index, first_bucket, "old", 1, initial_bytes);
         object_sizes.insert((0, 9), initial_bytes);
         test_index.time.0 += 123_456;
-        test_index.run_ok(Command::Metering(MeterCommand::Start));
+        test_index.run_ok(Command::Metering(MeteringCommand::Start));
         let started_at = test_index.time.0;
         histories.insert("one", vec![(started_at, initial_bytes)]);
         for (claim, (bucket, key, len, wait_ms, action)) in (2..).zip(steps) {
@@ -121,8 +121,9 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
     let bucket = test_index.create_bucket("b", 1);
     let current_hour = Hour::containing(test_index.time);
     let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, server_errors: 2, bytes_in: 6, bytes_out: 7 };
-    let add_traffic =
-        |hour, bucket| Command::Metering(MeterCommand::AddTraffic { hour, rows: vec![(account(1), bucket, traffic)] });
+    let add_traffic = |hour, bucket| {
+        Command::Metering(MeteringCommand::AddTraffic { hour, rows: vec![(account(1), bucket, traffic)] })
+    };
 
     for (hour, bucket) in [
         (current_hour, bucket),
@@ -156,8 +157,9 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
         [single_report]
     );
 
-    let expire = Command::Metering(MeterCommand::Expire { before: Hour(current_hour.0 + 1), from: Vec::new() });
-    assert_eq!(test_index.run_ok(expire), CommandResponse::ExpiryProgress { resume_key: None });
+    let expire =
+        Command::Metering(MeteringCommand::DeleteOldRows { before: Hour(current_hour.0 + 1), from: Vec::new() });
+    assert_eq!(test_index.run_ok(expire), CommandResponse::MeteringCleanupProgress { resume_key: None });
     let has_traffic_row =
         |hour| rows::traffic(account(1), bucket, hour).get(&test_index.store).expect("in-memory read").is_some();
     assert_eq!((has_traffic_row(current_hour), has_traffic_row(Hour(current_hour.0 + 1))), (false, true));
@@ -173,17 +175,17 @@ fn preexisting_versions_are_counted_once_despite_concurrent_changes() {
     ["a", "z"].iter().for_each(|key| put(&mut test_index, key));
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     (0..1_501).for_each(|_| put(&mut test_index, "m"));
-    test_index.run_ok(Command::Metering(MeterCommand::Start));
+    test_index.run_ok(Command::Metering(MeteringCommand::Start));
     test_index.time.0 += 1;
     assert_eq!(
-        test_index.run_ok(Command::Metering(MeterCommand::CountVersions)),
+        test_index.run_ok(Command::Metering(MeteringCommand::CountVersions)),
         CommandResponse::ScanProgress { is_complete: false }
     );
 
     // Add an old version and a delete marker both before and after the position that counting has reached.
     test_index.run_ok(delete_objects(bucket, &["a", "z"]));
     assert_eq!(
-        test_index.run_ok(Command::Metering(MeterCommand::CountVersions)),
+        test_index.run_ok(Command::Metering(MeteringCommand::CountVersions)),
         CommandResponse::ScanProgress { is_complete: true }
     );
 

@@ -1,20 +1,20 @@
-//! Tests `apply` against an in-memory store: the behaviour of each feature, and properties of random histories.
+//! Tests how the index applies commands, using an in-memory store: the behaviour of each feature, and properties of
+//! random sequences of commands.
 
 mod accounts;
 mod buckets;
-mod coding;
-mod damage;
+mod chunk_owners;
 mod encryption;
-mod epochs;
+mod erasure_coding;
 mod events;
 mod feeds;
-mod histories;
 mod imports;
 mod metering;
 mod moves;
 mod named_keys;
 mod objects;
 mod queues;
+mod random_histories;
 mod recorded_outcomes;
 mod replica_locks;
 mod replicas;
@@ -27,6 +27,7 @@ mod transitions;
 mod undo;
 mod undo_transfer;
 mod unsent;
+mod upload_epochs;
 mod uploads;
 mod versions;
 mod versions_model;

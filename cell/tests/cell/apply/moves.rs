@@ -16,8 +16,8 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_transfer::{
-    PresenceOrder,
-    call::{AccountDigests, PresenceOrderParams},
+    PresenceCommand,
+    call::{AccountDigests, PresenceCommandParams},
 };
 
 pub(super) const FEED_CONSUMER: &str = "copy";
@@ -35,7 +35,7 @@ pub fn target_cell() -> TestIndex {
     test_index.open_new_upload_epoch();
 
     // Skip many blob ids, so that none of this cell's ids also occurs in the source, even if the source opens the same
-    // epoch.
+    // upload epoch.
     for _ in 0..10_000 {
         test_index.new_blob_id();
     }
@@ -47,17 +47,17 @@ pub(super) fn account_digests(test_index: &mut TestIndex) -> AccountDigests {
     digests::compute(&test_index.store, account(1), &cell_key()).expect("the digests are complete")
 }
 
-pub(super) fn change_presence_command(order: PresenceOrder, first_feed_entry_as_owner: u64) -> Command {
-    let parameters = PresenceOrderParams {
+pub(super) fn change_presence_command(command: PresenceCommand, first_feed_entry_as_owner: u64) -> Command {
+    let parameters = PresenceCommandParams {
         feed_consumer: FEED_CONSUMER.into(),
         last_claim_id: ClaimId(10),
         first_feed_entry_as_owner,
     };
-    Command::Move(MoveCommand::ChangePresence { account: account(1), order, parameters })
+    Command::Move(MoveCommand::ChangePresence { account: account(1), presence_command: command, parameters })
 }
 
-/// Copies the rows of account 1 from one index to another, a page at a time. Both use the same keys, so no secret is
-/// re-encrypted.
+/// Copies the rows of account 1 from one index to another, a page at a time. Both cells use the same encryption keys,
+/// so no secret is re-encrypted.
 pub(super) struct AccountCopier {
     copy_start_epoch: Epoch,
     /// The number of blobs whose data had to be copied.
@@ -70,7 +70,7 @@ pub(super) struct AccountCopier {
 impl AccountCopier {
     pub fn start(from: &mut TestIndex, to: &mut TestIndex, start_epoch: u64, kept_copy_epoch: Option<Epoch>) -> Self {
         to.run_ok(change_presence_command(
-            PresenceOrder::Prepare { start_epoch: Epoch(start_epoch), kept_copy_epoch },
+            PresenceCommand::Prepare { start_epoch: Epoch(start_epoch), kept_copy_epoch },
             0,
         ));
         from.run_ok(Command::Move(MoveCommand::AddFeedConsumer {
@@ -85,11 +85,12 @@ impl AccountCopier {
         let move_state = move_state::load(&to.store, account(1)).expect("in-memory read");
         let exported = export::export_page(&from.store, account(1), FEED_CONSUMER, move_state.position)
             .expect("the feed consumer is registered");
-        let new_blobs = (0..translate::new_blob_ids_max(&exported.transfer_page).expect("the exported page is valid"))
+        let new_blob_ids = (0..translate::new_blob_ids_max(&exported.transfer_page)
+            .expect("the exported page is valid"))
             .map(|_| to.new_blob_id())
             .collect();
         let reusable_blobs = self.may_reuse_blobs.then(|| ReusableBlobs::new(account(1), [].into()));
-        let translated = translate::translate_page(&to.store, exported.transfer_page, new_blobs, reusable_blobs)
+        let translated = translate::translate_page(&to.store, exported.transfer_page, new_blob_ids, reusable_blobs)
             .expect("the exported page is valid");
         self.copied_blobs += translated.needed_blobs.len();
 
@@ -121,16 +122,16 @@ impl AccountCopier {
     /// Returns the number of copied blobs.
     fn cut_over(mut self, from: &mut TestIndex, to: &mut TestIndex) -> usize {
         let epoch = self.copy_start_epoch;
-        from.run_ok(change_presence_command(PresenceOrder::Fence { epoch }, 0));
+        from.run_ok(change_presence_command(PresenceCommand::Fence { epoch }, 0));
         self.catch_up(from, to);
         assert_eq!(account_digests(from).first_difference(&account_digests(to)), None);
         to.run_ok(change_presence_command(
-            PresenceOrder::Activate { start_epoch: epoch, epoch: Epoch(epoch.0 + 1) },
+            PresenceCommand::Activate { start_epoch: epoch, epoch: Epoch(epoch.0 + 1) },
             0,
         ));
         let first_feed_entry_as_owner =
             move_state::load(&to.store, account(1)).expect("in-memory read").first_served_feed_entry;
-        from.run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch }, first_feed_entry_as_owner));
+        from.run_ok(change_presence_command(PresenceCommand::KeepAsCopy { epoch }, first_feed_entry_as_owner));
         self.copied_blobs
     }
 }
@@ -154,12 +155,12 @@ fn source_cell() -> TestIndex {
 #[test]
 fn fenced_account_and_copy_reject_all_writes() {
     let mut source = source_cell();
-    let mut destination = target_cell();
-    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
-    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    let mut target = target_cell();
+    AccountCopier::start(&mut source, &mut target, 1, None).catch_up(&source, &mut target);
+    source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));
 
     let moved_error = Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH });
-    for cell in [&mut source, &mut destination] {
+    for cell in [&mut source, &mut target] {
         let deletion = delete_objects(bucket_id(cell, "one"), &["0"]);
         for epoch in [1, 2] {
             let routed_epoch = Some((account(1), Epoch(epoch)));
@@ -181,10 +182,10 @@ fn fenced_account_and_copy_reject_all_writes() {
         cell.create_bucket("of a neighbour", 2);
     }
 
-    source.run_ok(change_presence_command(PresenceOrder::Resume { epoch: Epoch(3) }, 0));
+    source.run_ok(change_presence_command(PresenceCommand::Resume { epoch: Epoch(3) }, 0));
     assert!(
         matches!(
-            source.run_rejected(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0)),
+            source.run_rejected(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0)),
             Rejection::UnexpectedAccountState(_)
         ),
         "a fence for an earlier epoch must be rejected"
@@ -195,31 +196,25 @@ fn fenced_account_and_copy_reject_all_writes() {
 #[test]
 fn move_back_copies_only_newly_written_blobs() {
     let mut source = source_cell();
-    let mut destination = target_cell();
-    assert_eq!(
-        AccountCopier::start(&mut source, &mut destination, 1, None).cut_over(&mut source, &mut destination),
-        10
-    );
+    let mut target = target_cell();
+    assert_eq!(AccountCopier::start(&mut source, &mut target, 1, None).cut_over(&mut source, &mut target), 10);
 
     // Objects that become noncurrent versions or are tagged keep their blobs.
-    put_encrypted(&mut destination, "one", "0");
-    let bucket = bucket_id(&destination, "one");
+    put_encrypted(&mut target, "one", "0");
+    let bucket = bucket_id(&target, "one");
     let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-    destination.run_ok(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
-    destination.run_ok(delete_objects(bucket, &["2"]));
-    assert_eq!(
-        AccountCopier::start(&mut destination, &mut source, 2, Some(Epoch(1))).cut_over(&mut destination, &mut source),
-        1
-    );
+    target.run_ok(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
+    target.run_ok(delete_objects(bucket, &["2"]));
+    assert_eq!(AccountCopier::start(&mut target, &mut source, 2, Some(Epoch(1))).cut_over(&mut target, &mut source), 1);
     consistency::assert_consistent(&source.store);
 }
 
 #[test]
 fn discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
     let mut source = source_cell();
-    let mut destination = target_cell();
-    AccountCopier::start(&mut source, &mut destination, 1, None).cut_over(&mut source, &mut destination);
-    source.run_ok(change_presence_command(PresenceOrder::Discard { start_epoch: Epoch(1) }, 0));
+    let mut target = target_cell();
+    AccountCopier::start(&mut source, &mut target, 1, None).cut_over(&mut source, &mut target);
+    source.run_ok(change_presence_command(PresenceCommand::Discard { start_epoch: Epoch(1) }, 0));
     (0..10).for_each(|_| drop(source.run_ok(Command::Move(MoveCommand::CleanUp))));
     consistency::assert_consistent(&source.store);
 
@@ -229,17 +224,17 @@ fn discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
     assert_eq!(source.view().account_key(account(1)).expect("in-memory read"), None);
 
     let stale_prepare =
-        change_presence_command(PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None }, 0);
+        change_presence_command(PresenceCommand::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None }, 0);
     assert!(matches!(source.run_rejected(stale_prepare), Rejection::UnexpectedAccountState(_)));
 }
 
 #[test]
 fn pre_move_claims_are_fenced_and_newer_claim_takes_name_from_copy() {
     let mut source = source_cell();
-    let mut destination = target_cell();
-    AccountCopier::start(&mut source, &mut destination, 1, None).cut_over(&mut source, &mut destination);
-    assert_eq!(destination.run_rejected(create_bucket("two", 1, 10)), Rejection::ClaimFenced);
-    destination.run_ok(create_bucket("two", 1, 11));
+    let mut target = target_cell();
+    AccountCopier::start(&mut source, &mut target, 1, None).cut_over(&mut source, &mut target);
+    assert_eq!(target.run_rejected(create_bucket("two", 1, 10)), Rejection::ClaimFenced);
+    target.run_ok(create_bucket("two", 1, 11));
 
     // The kept copy gives up a bucket name only to a newer claim, which proves that the moved account has since deleted
     // its bucket.

@@ -1,8 +1,8 @@
 //! Tests that named (KMS) keys and their aliases are stored, copied and deleted with their account.
 
 use bulkhead_cell_index::{
+    account_scan,
     command::Command,
-    copy,
     keys::{named_keys, row_types::RowCategory},
     testing::{TestIndex, account, named_keys::test_named_key},
 };
@@ -14,8 +14,9 @@ fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
         test_index.put_named_key(owner, test_named_key(n));
     }
 
-    let copied_rows = copy::account_rows(&test_index.store, account(1), &[RowCategory::Tenant], &[], usize::MAX)
-        .expect("in-memory read");
+    let copied_rows =
+        account_scan::account_rows(&test_index.store, account(1), &[RowCategory::Tenant], &[], usize::MAX)
+            .expect("in-memory read");
     let is_copied = |row: Vec<u8>| copied_rows.iter().any(|change| change.key == row);
     assert!(is_copied(named_keys::key(account(1), test_named_key(2).id).key));
     assert!(is_copied(named_keys::alias(account(1), &format!("alias/{}", test_named_key(2).id)).key));

@@ -230,7 +230,10 @@ fn apply_enforces_request_size_limits() {
     let keys = vec!["k"; DELETE_COMMAND_KEYS_MAX + 1];
     let count = DELETE_COMMAND_KEYS_MAX as u64 + 1;
     let max = DELETE_COMMAND_KEYS_MAX as u64;
-    assert_eq!(test_index.run_rejected(delete_objects(bucket, &keys)), Rejection::TooManyDeletes { keys: count, max });
+    assert_eq!(
+        test_index.run_rejected(delete_objects(bucket, &keys)),
+        Rejection::TooManyKeysInBatch { keys: count, max }
+    );
     test_index.run_ok(delete_objects(bucket, &keys[1..]));
     consistency::assert_consistent(&test_index.store);
 }

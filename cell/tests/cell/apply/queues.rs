@@ -6,7 +6,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     keys::{self, row_types::AccountTag},
     move_state::UNSERVED_EPOCH,
     queue::{
@@ -20,7 +20,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, record::encode};
-use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
+use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};
 use proptest::prelude::*;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -42,9 +42,9 @@ fn create_work_queue(test_index: &mut TestIndex, id: u64) {
 }
 
 fn set_queue(test_index: &mut TestIndex, name: &str, queue: Option<Queue>) {
-    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
-    let changes = vec![IdentityChange::Queue { name: name.into(), queue }];
-    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+    let changes = vec![AccountConfigChange::Queue { name: name.into(), queue }];
+    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
 }
 
 fn queue_ref(name: &str) -> QueueRef {
@@ -96,25 +96,26 @@ fn queue_activity(test_index: &TestIndex, name: &str) -> QueueActivity {
 }
 
 /// Removes expired and purged messages, as the background job does. Panics if that does not finish.
-fn sweep_queues(test_index: &mut TestIndex) {
+fn clean_up_messages(test_index: &mut TestIndex) {
     for _ in 0..100 {
-        let mut due_backlogs = read::backlogs(&test_index.store, None, 100).expect("in-memory read");
-        due_backlogs.retain(|(account, _, backlog)| {
+        let mut backlogs_to_clean_up = read::backlogs(&test_index.store, None, 100).expect("in-memory read");
+        backlogs_to_clean_up.retain(|(account, _, backlog)| {
             read::needs_message_cleanup(&test_index.store, *account, backlog, test_index.time).expect("in-memory read")
         });
-        let Some((_, id, _)) = due_backlogs.pop() else { return };
+        let Some((_, id, _)) = backlogs_to_clean_up.pop() else { return };
         run_queue_command(test_index, QueueCommand::CleanUpMessages { queue_id: id });
     }
 
-    panic!("the sweep makes no progress");
+    panic!("the cleanup of messages makes no progress");
 }
 
 /// Returns the first id byte of every stored message, which identifies it in these tests. Panics unless the delivery
 /// schedule (the rows that order messages by the time at which they become visible) and the totals agree with the
 /// stored messages.
 fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
-    let messages = read::rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
-        .expect("in-memory read");
+    let messages =
+        read::account_family_rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
+            .expect("in-memory read");
     let schedule_key_of = |(key, message): &(Vec<u8>, Message)| {
         keys::queues::schedule_entry(
             account(1),
@@ -124,8 +125,8 @@ fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
         .key
     };
 
-    let schedule =
-        read::rows::<()>(&test_index.store, &[AccountTag::Schedule as u8], &[], usize::MAX).expect("in-memory read");
+    let schedule = read::account_family_rows::<()>(&test_index.store, &[AccountTag::Schedule as u8], &[], usize::MAX)
+        .expect("in-memory read");
     assert_eq!(
         messages.iter().map(schedule_key_of).collect::<BTreeSet<_>>(),
         schedule.into_iter().map(|(key, ())| key).collect()
@@ -181,7 +182,7 @@ fn message_is_redelivered_until_deleted() {
 }
 
 #[test]
-fn dead_lettering_needs_queue_and_moving_back_needs_permission() {
+fn dead_lettering_needs_queue_and_redrive_needs_permission() {
     let mut test_index = index_with_queues();
     test_index.run_ok(send_command(1, None));
     set_queue(&mut test_index, "dead", None);
@@ -218,7 +219,7 @@ fn only_old_messages_expire_and_they_are_counted() {
     advance_time(&mut test_index, 1);
     test_index.run_ok(send_command(2, None));
     advance_time(&mut test_index, 4 * DAY_SECONDS - 1);
-    sweep_queues(&mut test_index);
+    clean_up_messages(&mut test_index);
     assert_eq!((stored_id_bytes(&test_index), queue_activity(&test_index, "work").expired_count), (vec![2], 600));
 }
 
@@ -233,14 +234,14 @@ fn message_sent_before_index_time_is_set_gets_full_retention() {
 
         for (seconds, remaining) in [(30 * DAY_SECONDS, expected_kept), (4 * DAY_SECONDS - 1, expected_kept), (1, 0)] {
             advance_time(&mut test_index, seconds);
-            sweep_queues(&mut test_index);
+            clean_up_messages(&mut test_index);
             assert_eq!(stored_id_bytes(&test_index).len(), remaining);
         }
     }
 }
 
 #[test]
-fn send_at_quota_is_rejected_until_purged_messages_are_swept() {
+fn send_at_quota_is_rejected_until_purged_messages_are_cleaned_up() {
     let mut test_index = index_with_queues();
     let settings = AccountSettingsRecord { bytes_max: Some(1_000), version: 1, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
@@ -251,7 +252,7 @@ fn send_at_quota_is_rejected_until_purged_messages_are_swept() {
     ));
 
     create_work_queue(&mut test_index, 2);
-    sweep_queues(&mut test_index);
+    clean_up_messages(&mut test_index);
     test_index.run_ok(send_command(3, None));
     assert_eq!(stored_id_bytes(&test_index), [3]);
 }
@@ -274,39 +275,36 @@ fn full_cell_accepts_each_accounts_guaranteed_share_of_messages() {
 #[test]
 fn new_copy_drops_messages_of_previous_copy() {
     let mut source = index_with_queues();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     source.run_ok(send_command(1, None));
-    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
-    assert_eq!(
-        destination.run_rejected(send_command(2, None)),
-        Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }
-    );
+    AccountCopier::start(&mut source, &mut target, 1, None).catch_up(&source, &mut target);
+    assert_eq!(target.run_rejected(send_command(2, None)), Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH });
     receive(&mut source, "work");
     assert!(
-        account_digests(&mut source).first_difference(&account_digests(&mut destination)).is_some(),
+        account_digests(&mut source).first_difference(&account_digests(&mut target)).is_some(),
         "the account digest must cover messages"
     );
 
-    assert_eq!(stored_id_bytes(&destination), [1]);
-    destination
-        .run_ok(change_presence_command(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None }, 0));
-    assert!(stored_id_bytes(&destination).is_empty());
+    assert_eq!(stored_id_bytes(&target), [1]);
+    target
+        .run_ok(change_presence_command(PresenceCommand::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None }, 0));
+    assert!(stored_id_bytes(&target).is_empty());
 }
 
 #[test]
 fn restored_messages_get_full_retention_period() {
     let mut source = index_with_queues();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     source.run_ok(send_command(1, None));
-    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
-    advance_time(&mut destination, 30 * DAY_SECONDS);
+    AccountCopier::start(&mut source, &mut target, 1, None).catch_up(&source, &mut target);
+    advance_time(&mut target, 30 * DAY_SECONDS);
 
     let parameters =
-        PresenceOrderParams { feed_consumer: String::new(), last_claim_id: ClaimId(0), first_feed_entry_as_owner: 0 };
+        PresenceCommandParams { feed_consumer: String::new(), last_claim_id: ClaimId(0), first_feed_entry_as_owner: 0 };
     let account = account(1);
     let copy_start_epoch = Epoch(1);
     let epoch = Epoch(2);
-    destination.run_ok(Command::Rewind(RewindCommand::ActivateCopy {
+    target.run_ok(Command::Rewind(RewindCommand::ActivateCopy {
         account,
         copy_epoch: copy_start_epoch,
         epoch,
@@ -315,16 +313,16 @@ fn restored_messages_get_full_retention_period() {
     }));
 
     for (seconds, remaining) in [(4 * DAY_SECONDS - 1, 1), (1, 0)] {
-        advance_time(&mut destination, seconds);
-        sweep_queues(&mut destination);
-        assert_eq!(stored_id_bytes(&destination).len(), remaining);
+        advance_time(&mut target, seconds);
+        clean_up_messages(&mut target);
+        assert_eq!(stored_id_bytes(&target).len(), remaining);
     }
 }
 
 #[test]
 fn large_messages_are_copied_from_busy_queue() {
     let mut source = index_with_queues();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     for id_byte in 0..3 {
         let encrypted_body = vec![id_byte; 256 << 10].into();
         let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body }];
@@ -341,10 +339,10 @@ fn large_messages_are_copied_from_busy_queue() {
         );
     }
 
-    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut source, &mut target, 1, None);
     assert!((0..10).any(|_| {
         (10..15).for_each(|id_byte| drop(source.run_ok(send_command(id_byte, None))));
-        copier.copy_page(&source, &mut destination)
+        copier.copy_page(&source, &mut target)
     }));
 
     assert_eq!(id_bytes(&receive(&mut source, "work")), [0]);
@@ -355,9 +353,9 @@ fn large_messages_are_copied_from_busy_queue() {
 #[test]
 fn lagging_standby_has_queue_name_for_every_message() {
     let mut source = index_with_queues();
-    let mut destination = target_cell();
-    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
-    copier.catch_up(&source, &mut destination);
+    let mut target = target_cell();
+    let mut copier = AccountCopier::start(&mut source, &mut target, 1, None);
+    copier.catch_up(&source, &mut target);
     source.run_ok(send_command(1, None));
     (0..600).for_each(|_| drop(source.run_ok(send_command(2, Some(900)))));
     set_queue(&mut source, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
@@ -365,12 +363,12 @@ fn lagging_standby_has_queue_name_for_every_message() {
     for _ in 0..3 {
         receive(&mut source, "work");
         advance_time(&mut source, 30);
-        advance_time(&mut destination, 30);
+        advance_time(&mut target, 30);
     }
 
-    assert!(!copier.copy_page(&source, &mut destination));
+    assert!(!copier.copy_page(&source, &mut target));
     let backlog = keys::queues::backlog(account(1), QueueId(7))
-        .get(&destination.store)
+        .get(&target.store)
         .expect("in-memory read")
         .expect("the copy has a message in the dead-letter queue");
     assert_eq!((backlog.queue_name.as_deref(), backlog.messages), (Some("dead"), 1));
@@ -380,9 +378,9 @@ proptest! {
     #[test]
     fn queue_and_copy_contain_exactly_the_undeleted_messages(steps in prop::collection::vec((0..7_u8, 0..40_u32), 1..80)) {
         let mut test_index = index_with_queues();
-        let mut destination = target_cell();
+        let mut target = target_cell();
         let mut expected = Vec::new();
-        let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
+        let mut copier = AccountCopier::start(&mut test_index, &mut target, 1, None);
         for (id_byte, (step, seconds)) in (0..).zip(steps) {
             let name = if seconds % 4 == 0 { "dead" } else { "work" };
             match step {
@@ -398,13 +396,13 @@ proptest! {
                 }
                 5 => advance_time(&mut test_index, seconds.into()),
                 _ => {
-                    destination.time = test_index.time;
-                    copier.catch_up(&test_index, &mut destination);
-                    prop_assert_eq!(&stored_id_bytes(&destination), &expected);
-                    prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
+                    target.time = test_index.time;
+                    copier.catch_up(&test_index, &mut target);
+                    prop_assert_eq!(&stored_id_bytes(&target), &expected);
+                    prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut target)), None);
                 }
             }
-            sweep_queues(&mut test_index);
+            clean_up_messages(&mut test_index);
             prop_assert_eq!(&stored_id_bytes(&test_index), &expected);
         }
     }

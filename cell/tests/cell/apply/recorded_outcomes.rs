@@ -72,7 +72,7 @@ fn tick(test_index: &mut TestIndex) {
 }
 
 fn outcome_row_count(test_index: &TestIndex) -> usize {
-    test_index.store.len(keys::recorded_outcomes::SHARED_FAMILY)
+    test_index.store.len(keys::shared_family::SHARED_FAMILY)
 }
 
 #[test]
@@ -128,9 +128,13 @@ fn wall_clock_does_not_expire_outcomes() {
 #[test]
 fn duplicate_tick_counts_once() {
     let mut test_index = TestIndex::new();
-    for (previous_tick, ticks) in [(0, 1), (0, 1), (1, 2), (5, 2), (0, 2)] {
+    for (previous_tick, expected_tick_count) in [(0, 1), (0, 1), (1, 2), (5, 2), (0, 2)] {
         test_index.run_ok(Command::Tick { previous_tick });
-        assert_eq!(test_index.view().tick_count().expect("in-memory read"), ticks, "after {previous_tick}");
+        assert_eq!(
+            test_index.view().tick_count().expect("in-memory read"),
+            expected_tick_count,
+            "after {previous_tick}"
+        );
     }
 }
 
@@ -173,8 +177,8 @@ fn large_cell_capacity() -> Capacity {
     Capacity { puts_per_second: 20_000, ..Capacity::storage_only(1 << 40, 1 << 30, 10) }
 }
 
-/// Writes at a thousandth of the rate that the blueprint declares, with room for only a thousandth of the maximum
-/// number of recorded outcomes. `make write-rate` runs this test at full scale.
+/// Writes at a thousandth of the rate that the blueprint declares, while only a thousandth of the table of recorded
+/// outcomes is free. `make write-rate` runs this test at full scale.
 #[test]
 fn declared_write_rate_is_sustained_for_twenty_minutes() {
     let mut test_index = TestIndex::with_capacity(large_cell_capacity());

@@ -30,7 +30,7 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
     let bucket = bucket_id(test_index, "one");
     [false, true].map(|has_failed| {
         let prefix = queues::queue_prefix(bucket, has_failed);
-        let mut cursor = test_index.store.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+        let mut cursor = test_index.store.cursor(keys::shared_family::SHARED_FAMILY);
         let mut queued = Vec::new();
         cursor.seek(&prefix).expect("in-memory read");
         while let Some((row_key, _)) = keys::entry_with_prefix(&*cursor, &prefix) {
@@ -44,7 +44,7 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
 #[test]
 fn version_stays_queued_until_its_latest_attributes_are_replicated() {
     let mut test_index = TestIndex::new();
-    let mut destination = target_cell();
+    let mut target = target_cell();
     let bucket = create_replicated_bucket(&mut test_index);
     let mut put = |key| {
         let put = test_index.build_inline_put(bucket, key, 1, 5);
@@ -79,8 +79,8 @@ fn version_stays_queued_until_its_latest_attributes_are_replicated() {
         "the delete marker and the retagged version must still be pending"
     );
 
-    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-    assert_eq!(queued_keys(&destination), queued_keys(&test_index));
+    AccountCopier::start(&mut test_index, &mut target, 1, None).catch_up(&test_index, &mut target);
+    assert_eq!(queued_keys(&target), queued_keys(&test_index));
 }
 
 #[test]

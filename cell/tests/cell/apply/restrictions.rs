@@ -4,7 +4,7 @@
 use super::moves::{AccountCopier, target_cell};
 use bulkhead_cell_index::{
     command::Command,
-    identity::{Identity, IdentityChange, IdentityKind::User, InlinePolicy},
+    identity::{AccountConfigChange, Identity, IdentityKind::User, InlinePolicy},
     ownership_gate::OwnershipGate,
     restrictions::{self, RestrictionCommand},
     testing::{
@@ -45,9 +45,9 @@ fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&st
         role: None,
     };
 
-    let changes = vec![IdentityChange::Identity { kind: User, name: name.into(), identity: Some(user) }];
-    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
-    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
+    let changes = vec![AccountConfigChange::Identity { kind: User, name: name.into(), identity: Some(user) }];
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
 }
 
 fn app_user_statements(test_index: &TestIndex) -> Vec<&'static str> {
@@ -90,11 +90,11 @@ fn outdated_copy_loses_only_the_access_that_was_withdrawn() {
         ("denied for a while", &[&[ALLOW_GET, ALLOW_PUT, DENY_GET], &[ALLOW_GET, ALLOW_PUT]], &[ALLOW_GET, ALLOW_PUT]),
     ];
 
-    for (case, changes, expected) in cases {
+    for (case, policy_versions, expected) in cases {
         let mut test_index = TestIndex::new();
         set_app_user_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
         let mut copy = make_copy(&mut test_index);
-        changes.iter().for_each(|statements| set_app_user_statements(&mut test_index, statements));
+        policy_versions.iter().for_each(|statements| set_app_user_statements(&mut test_index, statements));
 
         activate_copy(&mut copy, recorded_restrictions(&test_index));
 
@@ -196,7 +196,7 @@ fn rewind_ignores_revocation_between_replica_loss_and_rewind_point() {
 }
 
 #[test]
-fn restoring_access_keeps_previously_confirmed_withdrawal() {
+fn restoring_access_after_rewind_keeps_withdrawal_confirmed_earlier() {
     let mut test_index = with_undo_log(TestIndex::new());
     for (name, restores_withdrawn_access) in [("app", false), ("other", true)] {
         set_user_statements(&mut test_index, name, &[ALLOW_GET, ALLOW_PUT]);

@@ -9,9 +9,9 @@ use super::{
     replicas::{create_replicated_bucket, queued_keys},
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ExpirationTarget, PutObject, Rejection},
-    encryption::{Encryption, KeyKind, NamedKeyRef},
-    identity::IdentityChange,
+    command::{BucketChange, Command, CommandResponse, ExpirationTarget, LifecycleActionOutcome, PutObject, Rejection},
+    encryption::{Encryption, EncryptionKeyKind, NamedKeyRef},
+    identity::AccountConfigChange,
     keys,
     lifecycle::{Expiration, LifecycleRule, ObjectFilter, TransitionMinSize},
     move_state,
@@ -29,7 +29,7 @@ use bulkhead_cell_index::{
     undo::UndoCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
+use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -69,7 +69,7 @@ pub(super) fn try_expire(test_index: &mut TestIndex, bucket_name: &str, key: &st
     let version = view.object(bucket, key).expect("in-memory read").expect("it exists").version().id;
     let items = vec![ExpirationTarget::Current { key: key.into(), version }];
     test_index.run_ok(Command::ExpireByLifecycle { bucket, revision, items })
-        != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
+        != CommandResponse::LifecycleActionsApplied(vec![LifecycleActionOutcome::ChangedConcurrently])
 }
 
 fn confirm_rules_command(bucket: Option<&str>) -> Command {
@@ -77,12 +77,12 @@ fn confirm_rules_command(bucket: Option<&str>) -> Command {
 }
 
 fn schedule_key_deletion(test_index: &mut TestIndex, key_number: u8, delete_at: Timestamp) {
-    let state = KeyState::PendingDeletion(KeyDeletionSchedule {
+    let key_state = KeyState::PendingDeletion(KeyDeletionSchedule {
         waiting_period_ends_at: delete_at,
         waiting_period_days: 7,
         locked_until: None,
     });
-    test_index.put_named_key(1, NamedKey { state, ..testing::named_keys::test_named_key(key_number) });
+    test_index.put_named_key(1, NamedKey { state: key_state, ..testing::named_keys::test_named_key(key_number) });
 }
 
 fn key_deletion_date(test_index: &TestIndex, key_number: u8) -> Timestamp {
@@ -126,7 +126,10 @@ fn rule_restored_by_rewind_is_paused_until_confirmed() {
     assert_eq!(paused_rules(&test_index, "deleted"), ["all"]);
     let recreated_bucket = bucket_id(&test_index, "deleted");
     set_expiration_rules(&mut test_index, recreated_bucket, &["all"]);
-    assert!(paused_rules(&test_index, "deleted").is_empty(), "a new configuration confirms its rules");
+    assert!(
+        paused_rules(&test_index, "deleted").is_empty(),
+        "storing a new lifecycle configuration must resume its paused rules"
+    );
 }
 
 #[test]
@@ -138,18 +141,19 @@ fn rewind_restarts_key_deletion_wait_and_never_shortens_it() {
     schedule_key_deletion(&mut test_index, 1, early_deadline);
     schedule_key_deletion(&mut test_index, 2, late_deadline);
 
-    let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
     let started_at = run_rewind(&mut test_index, whole_account_scope(rewind_point)).started_at;
     assert!(key_deletion_date(&test_index, 1) >= started_at.plus(7 * DAY));
     assert_eq!(key_deletion_date(&test_index, 2), late_deadline);
 
-    let changes = vec![IdentityChange::NamedKey { id: testing::named_keys::test_named_key(1).id, key: None }];
-    let destroy_key = Command::ChangeIdentities { account: account(1), revision, changes };
-    assert_eq!(test_index.run_rejected(destroy_key), Rejection::IdentitiesChanged);
+    let changes = vec![AccountConfigChange::NamedKey { id: testing::named_keys::test_named_key(1).id, key: None }];
+    let destroy_key = Command::ChangeAccountConfig { account: account(1), revision, changes };
+    assert_eq!(test_index.run_rejected(destroy_key), Rejection::AccountConfigChanged);
 }
 
-/// Returns a source and its complete copy. Both have a lifecycle rule and a KMS key that is scheduled for deletion. By
-/// the copy's clock, the deletion is already due.
+/// Returns the index of a source cell, and the index of a cell that has a complete copy of account 1. The account has a
+/// lifecycle rule and a KMS key that is scheduled for deletion. By the second cell's clock, the deletion is already
+/// due.
 fn source_and_copy() -> (TestIndex, TestIndex) {
     let mut source = TestIndex::new();
     let mut copy = target_cell();
@@ -167,7 +171,7 @@ fn activating_stale_copy_pauses_rules_and_restarts_key_deletion_wait() {
     let (mut source, mut copy) = source_and_copy();
     let first_epoch = Epoch(1);
     let epoch = Epoch(2);
-    let presence_params = PresenceOrderParams::default();
+    let presence_params = PresenceCommandParams::default();
     let activate = Command::Rewind(RewindCommand::ActivateCopy {
         account: account(1),
         copy_epoch: first_epoch,
@@ -185,8 +189,8 @@ fn activating_stale_copy_pauses_rules_and_restarts_key_deletion_wait() {
     let first_served_feed_entry =
         move_state::load(&copy.store, account(1)).expect("in-memory read").first_served_feed_entry;
     source.time = copy.time;
-    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: first_epoch }, 0));
-    source.run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: first_epoch }, first_served_feed_entry));
+    source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: first_epoch }, 0));
+    source.run_ok(change_presence_command(PresenceCommand::KeepAsCopy { epoch: first_epoch }, first_served_feed_entry));
     AccountCopier::start(&mut copy, &mut source, 2, Some(first_epoch)).catch_up(&copy, &mut source);
     assert_eq!(account_digests(&mut copy).first_difference(&account_digests(&mut source)), None);
     assert_eq!(paused_rules(&source, "one"), ["k"]);
@@ -205,7 +209,7 @@ fn activating_stale_copy_pauses_rules_and_restarts_key_deletion_wait() {
 #[test]
 fn move_changes_neither_rules_nor_key_deletions() {
     let (_, mut copy) = source_and_copy();
-    copy.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    copy.run_ok(change_presence_command(PresenceCommand::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
     assert_eq!(key_deletion_date(&copy, 1), START_TIME.plus(7 * DAY));
     assert!(try_expire(&mut copy, "one", "k"));
 }
@@ -255,24 +259,26 @@ fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
     let bucket = test_index.create_bucket("one", 1);
     test_index.put_named_key(1, testing::named_keys::test_named_key(2));
 
-    // Only the second KMS key has a row in the index. The service-managed key never has one, and the destroyed key has
-    // lost it.
-    let names = ["managed", "named", "destroyed"];
-    for (name, key_number) in names.into_iter().zip(1..) {
+    // Of the three KMS keys that encrypt the objects, only the tenant's existing key has a row in the index. The
+    // service-managed key never has one, and the row of a destroyed key has been deleted.
+    let object_keys = ["managed", "named", "destroyed"];
+    for (name, key_number) in object_keys.into_iter().zip(1..) {
         let named_key_ref = NamedKeyRef {
             key_id: testing::named_keys::test_named_key(key_number).id,
             version: 0,
             context: [].into(),
             uses_bucket_key: false,
         };
-        let encryption =
-            Some(Encryption { key_kind: KeyKind::Named(Box::new(named_key_ref)), ..account_key_encryption(1) });
+        let encryption = Some(Encryption {
+            key_kind: EncryptionKeyKind::Named(Box::new(named_key_ref)),
+            ..account_key_encryption(1)
+        });
         let put = PutObject { encryption, ..test_index.build_chunked_put(bucket, name, 1, 9) };
         test_index.run_ok(Command::PutObject(put));
     }
 
     let rewind_point = advance_time(&mut test_index);
-    for key in names {
+    for key in object_keys {
         put_inline(&mut test_index, bucket, key, 2, 5);
     }
 
@@ -280,7 +286,7 @@ fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
     assert_eq!(rewind.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
     let etag_byte =
         |key| test_index.view().object(bucket, key).expect("in-memory read").expect("it exists").etag.md5[0];
-    assert_eq!((names.map(etag_byte), rewind.counts.restored), ([1, 1, 2], 2));
+    assert_eq!((object_keys.map(etag_byte), rewind.counts.restored), ([1, 1, 2], 2));
 }
 
 #[test]
@@ -297,7 +303,7 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
         put_inline(&mut test_index, bucket, key, 2, 5);
     }
 
-    let next_step = |test_index: &TestIndex| {
+    let next_page_command = |test_index: &TestIndex| {
         let rewind_state = latest_rewind(test_index).expect("the rewind has started");
         let page = rewind::plan_page(&test_index.store, account(1), &rewind_state.scope, &rewind_state.position)
             .expect("in-memory read")
@@ -321,13 +327,13 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
     start_rewind(&mut test_index, whole_account_scope(rewind_point)).expect("within the window");
     test_index.run_ok(cancel(7));
 
-    // The three steps rewind the identities, the bucket's settings and the first page of objects.
+    // The three commands rewind the identities, the bucket's settings and the first page of objects.
     for _ in 0..3 {
-        test_index.run_ok(next_step(&test_index));
+        test_index.run_ok(next_page_command(&test_index));
     }
 
-    let planned_step = next_step(&test_index);
-    for command in [cancel(0), planned_step, cancel(0)] {
+    let command_planned_before_cancel = next_page_command(&test_index);
+    for command in [cancel(0), command_planned_before_cancel, cancel(0)] {
         test_index.run_ok(command);
     }
 

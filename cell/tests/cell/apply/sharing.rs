@@ -58,7 +58,7 @@ fn pack_is_released_with_last_reference_and_never_reused() {
     test_index.run_ok(build_put_from_pack(bucket, "second", (pack, MIB), None));
     test_index.run_ok(delete_objects(bucket, &["first"]));
 
-    // The new object replaces the only other reference.
+    // Overwriting `second` releases the only remaining reference to the pack and adds a new one in the same command.
     test_index.run_ok(build_put_from_pack(bucket, "second", (pack, 0), None));
     assert!(is_pack_indexed(&test_index, 1));
     test_index.run_ok(delete_objects(bucket, &["second"]));
@@ -88,9 +88,9 @@ fn manifest_cannot_reference_blobs_of_another_account() {
     let segments = test_index.new_segments(2 * MIB);
     let base_put = build_put(own_bucket, "whole", 1, 2 * MIB, Layout::Segments(segments.clone()), None);
     test_index.run_ok(Command::PutObject(PutObject { encryption: Some(account_key_encryption(1)), ..base_put }));
-    for blob in [pack, segments[0]] {
+    for segment in [pack, segments[0]] {
         assert_eq!(
-            test_index.run_rejected(build_put_from_pack(other_bucket, "k", (blob, 0), None)),
+            test_index.run_rejected(build_put_from_pack(other_bucket, "k", (segment, 0), None)),
             Rejection::BlobNotShareable
         );
     }

@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
 use bulkhead_model::Epoch;
-use bulkhead_transfer::{AccountPresence, PresenceOrder};
+use bulkhead_transfer::{AccountPresence, PresenceCommand};
 
 fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str) -> VersionId {
     put_inline(test_index, bucket, key, 1, 5).split_version().1.expect("the bucket has versions")
@@ -35,8 +35,8 @@ fn lagging_copy_never_loses_a_version() {
     let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
     copier.catch_up(&source, &mut destination);
 
-    // Tag every object, so that the feed has an entry for it long before the entry that replaces it. A few commands
-    // then add delete markers for all of the objects.
+    // Tag every object, so that the change feed has an early entry for each key, long before the entries that replace
+    // its current version. A few commands then add delete markers for all of the objects.
     for key in &keys {
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
         source.run_ok(Command::ChangeObject { bucket, key: key.clone(), version: None, change });
@@ -100,16 +100,16 @@ fn unsent_writes_are_listed_after_days_of_downtime() {
             command,
         })
         .expect("a tick");
-    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));
 
-    let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
-    let changes = unsent_changes(&source.store, account(1), position).expect("the feed has the entries").changes;
+    let feed_position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
+    let changes = unsent_changes(&source.store, account(1), feed_position).expect("the feed has the entries").changes;
     let changes: Vec<_> = changes.iter().map(|change| (change.description.as_str(), change.name.as_deref())).collect();
     assert_eq!(changes, [("object written", Some("new")), ("object deleted", Some("sent"))]);
 }
 
 #[test]
-fn deleted_copy_restarts_and_stale_delete_is_ignored() {
+fn deleted_copy_can_be_recreated_and_stale_delete_is_ignored() {
     let mut source = TestIndex::new();
     let mut destination = target_cell();
     let bucket = create_versioned_bucket(&mut source, "one", 1);

@@ -1,6 +1,6 @@
 //! Tests the tombstones (records of deletions) and the account copies that a cell reports when the control plane's
-//! directory is being recovered. A cell writes tombstones only after the control plane has stored its recovery notes
-//! (data for rebuilding the directory) in the cell.
+//! directory is being recovered. A cell writes tombstones only after the control plane has sent it
+//! `PutFleetRecoveryNotes`, which stores data for rebuilding the directory.
 
 use super::moves::{AccountCopier, change_presence_command, target_cell};
 use bulkhead_cell_index::{
@@ -16,7 +16,7 @@ use bulkhead_model::{
     api::{cell::CopyKind, control_plane::Quota},
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_transfer::PresenceOrder;
+use bulkhead_transfer::PresenceCommand;
 
 fn tombstones(test_index: &TestIndex, after: &str) -> Vec<Tombstone> {
     directory_recovery::tombstones(&test_index.store, after, 10).expect("in-memory read")
@@ -88,11 +88,12 @@ fn cell_lists_copies_with_their_epochs_and_sources() {
     }));
     copier.catch_up(&source, &mut destination);
     assert_eq!(describe_copy(&destination), (1, CopyKind::Standby, Some("c1".into()), true));
-    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));
     assert_eq!(describe_copy(&source), (1, CopyKind::FencedSource, None, true));
-    source.run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: Epoch(1) }, 0));
+    source.run_ok(change_presence_command(PresenceCommand::KeepAsCopy { epoch: Epoch(1) }, 0));
     assert_eq!(describe_copy(&source), (1, CopyKind::Move, None, true));
-    destination.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    destination
+        .run_ok(change_presence_command(PresenceCommand::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
 
     assert_eq!(
         inventory::inventory_digest(&destination.store).expect("in-memory read").last_claim,

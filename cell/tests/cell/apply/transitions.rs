@@ -11,7 +11,7 @@ use super::{
 use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     coding::CodingDueTime,
-    command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ObjectChange, PutObject},
+    command::{BucketChange, Command, CommandResponse, LifecycleActionOutcome, ObjectChange, PutObject},
     keys,
     lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
     move_state,
@@ -73,7 +73,7 @@ fn try_transition(test_index: &mut TestIndex, key: &str, concurrent_change: impl
     }];
     concurrent_change(test_index);
     test_index.run_ok(Command::TransitionStorageClass { bucket, revision, items })
-        != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
+        != CommandResponse::LifecycleActionsApplied(vec![LifecycleActionOutcome::ChangedConcurrently])
 }
 
 #[test]
@@ -145,7 +145,8 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     let bucket = source.create_bucket("one", 1);
     set_transition_rule(&mut source, bucket, ObjectFilter::default());
 
-    // Encrypt the object, because the copy can recognize and reuse only encrypted blobs.
+    // Encrypt the object, because the destination cell can recognize and reuse a blob that it already has only if the
+    // blob is encrypted.
     source.run_ok(create_key_command(1, account_key(1, "root")));
     let put = PutObject {
         encryption: Some(account_key_encryption(1)),
@@ -157,10 +158,10 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     let mut copier = AccountCopier::start(&mut source, &mut destination, 2, None);
     copier.catch_up(&source, &mut destination);
     let copied_object = object(&destination, "k");
-    let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
+    let feed_position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
     assert!(try_transition(&mut source, "k", |_| {}));
 
-    let changes = unsent_changes(&source.store, account(1), position).expect("the feed has the entries").changes;
+    let changes = unsent_changes(&source.store, account(1), feed_position).expect("the feed has the entries").changes;
     assert_eq!(
         changes.iter().map(|change| &change.description).collect::<Vec<_>>(),
         ["message written"],
@@ -182,7 +183,7 @@ fn transition_makes_data_due_for_erasure_coding() {
     put_chunked(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
 
     let Layout::Segments(segments) = object(&test_index, "k").layout else { panic!("the object is not inline") };
-    let is_due = |test_index: &TestIndex| {
+    let is_due_for_coding = |test_index: &TestIndex| {
         let CodingDueTime(due_at) = keys::coding::due_time(segments[0].blob)
             .get(&test_index.store)
             .expect("in-memory read")
@@ -190,8 +191,8 @@ fn transition_makes_data_due_for_erasure_coding() {
         due_at <= test_index.view().last_command_time().expect("in-memory read")
     };
 
-    assert!(!is_due(&test_index));
+    assert!(!is_due_for_coding(&test_index));
     assert!(try_transition(&mut test_index, "k", |_| {}));
-    assert!(is_due(&test_index));
+    assert!(is_due_for_coding(&test_index));
     assert_consistent(&test_index.store);
 }

@@ -3,14 +3,14 @@
 
 use super::{
     clean_up_deleted_buckets, create_object_lock_bucket, create_versioned_bucket,
-    histories::{ReferenceModel, step_strategy},
     imports::apply_config_or_tag_change,
     moves::{AccountCopier, account_digests, target_cell},
     put_chunked,
+    random_histories::{ReferenceModel, step_strategy},
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, ObjectChange, Rejection},
-    identity::{Identity, IdentityChange, IdentityKind, UserAccessKey},
+    identity::{AccountConfigChange, Identity, IdentityKind, UserAccessKey},
     list::ListQuery,
     point_in_time::PointInTimeBucket,
     record::{BucketId, Credential, Etag, Layout},
@@ -50,7 +50,8 @@ fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> ObjectsByKey {
 /// The objects, tags and policy of each bucket of account 1.
 fn bucket_contents(test_index: &TestIndex) -> BTreeMap<String, (ObjectsByKey, Tags, Option<String>)> {
     let view = test_index.view();
-    let all_buckets = bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read");
+    let all_buckets =
+        bulkhead_cell_index::account_scan::buckets(&test_index.store, account(1)).expect("in-memory read");
     let bucket_state = |id| {
         (
             objects(&view, id),
@@ -67,31 +68,31 @@ proptest! {
     #[test]
     fn account_can_be_viewed_and_rewound_at_any_time_then_moved(
         steps in prop::collection::vec((step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
-        rewind_indexes in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
+        rewind_targets in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
         let mut test_index = with_undo_log(TestIndex::new());
         let mut model = ReferenceModel::default();
-        let mut snapshots = vec![(advance_time(&mut test_index), bucket_contents(&test_index))];
+        let mut past_states = vec![(advance_time(&mut test_index), bucket_contents(&test_index))];
         for (step, extra_change, advances_time) in &steps {
             let (command, _) = model.next_command(&mut test_index, step);
             let outcome = test_index.run(command);
             model.record_ids(&mut test_index, step, &outcome);
             extra_change.iter().for_each(|extra_change| apply_config_or_tag_change(&mut test_index, *extra_change));
-            snapshots.extend(advances_time.then(|| (advance_time(&mut test_index), bucket_contents(&test_index))));
+            past_states.extend(advances_time.then(|| (advance_time(&mut test_index), bucket_contents(&test_index))));
         }
-        for index in rewind_indexes {
-            snapshots.push((advance_time(&mut test_index), bucket_contents(&test_index)));
-            for (name, bucket) in bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read") {
-                for (time, past_state) in &snapshots {
-                    let past = PointInTimeBucket { account: account(1), name: name.clone(), id: Some(bucket.id), as_of: *time };
-                    let past_state = past_state.get(&name).map(|(objects, ..)| objects.clone()).unwrap_or_default();
-                    prop_assert_eq!(objects(&test_index.view().at_point_in_time(past), bucket.id), past_state);
+        for rewind_target in rewind_targets {
+            past_states.push((advance_time(&mut test_index), bucket_contents(&test_index)));
+            for (name, bucket) in bulkhead_cell_index::account_scan::buckets(&test_index.store, account(1)).expect("in-memory read") {
+                for (time, past_state) in &past_states {
+                    let past_bucket = PointInTimeBucket { account: account(1), name: name.clone(), id: Some(bucket.id), as_of: *time };
+                    let past_objects = past_state.get(&name).map(|(objects, ..)| objects.clone()).unwrap_or_default();
+                    prop_assert_eq!(objects(&test_index.view().at_point_in_time(past_bucket), bucket.id), past_objects);
                 }
             }
-            let (time, mut past_state) = index.get(&snapshots).clone();
-            let is_taken = |name: &str| test_index.view().bucket(name).expect("in-memory read").is_some_and(|bucket| bucket.owner != account(1));
+            let (time, mut past_state) = rewind_target.get(&past_states).clone();
+            let is_owned_by_other_account = |name: &str| test_index.view().bucket(name).expect("in-memory read").is_some_and(|bucket| bucket.owner != account(1));
             let bucket_count = past_state.len();
-            past_state.retain(|name, _| !is_taken(name));
+            past_state.retain(|name, _| !is_owned_by_other_account(name));
             let rewind = run_rewind(&mut test_index, whole_account_scope(time));
             prop_assert_eq!(rewind.failures.len(), bucket_count - past_state.len(), "{:?}", rewind.failures);
             let mut current_state = bucket_contents(&test_index);
@@ -207,7 +208,7 @@ fn rewind_keeps_locked_versions_and_restores_object_without_lock() {
 }
 
 #[test]
-fn rewind_hides_object_that_had_a_delete_marker() {
+fn rewind_to_time_of_delete_marker_hides_object_again() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = create_versioned_bucket(&mut test_index, "b", 1);
     put_chunked(&mut test_index, bucket, "k", 1, MIB);
@@ -216,9 +217,9 @@ fn rewind_hides_object_that_had_a_delete_marker() {
         panic!("expected VersionsDeleted")
     };
     let hidden_at = advance_time(&mut test_index);
-    let marker =
+    let remove_marker =
         DeleteObject { key: "k".into(), version: deleted[0].clone().expect("deleted").version, ..Default::default() };
-    test_index.run_ok(Command::DeleteObjects { bucket, objects: vec![marker], bypass_governance: false });
+    test_index.run_ok(Command::DeleteObjects { bucket, objects: vec![remove_marker], bypass_governance: false });
     assert_eq!(etags(&test_index, bucket).len(), 1);
     run_rewind(&mut test_index, whole_account_scope(hidden_at));
     assert_eq!(etags(&test_index, bucket), []);
@@ -252,7 +253,7 @@ fn rewind_outside_undo_log_is_rejected() {
         undo::past_read_rejection_reason(&test_index.store, account(1), first_rewind_point, test_index.time)
             .expect("in-memory read"),
         None,
-        "a command with a stale settings version must be ignored"
+        "the SetDefaultDays command with a stale settings version must be ignored"
     );
 
     expire_due_undo_records(&mut test_index, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
@@ -286,11 +287,12 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
     // of both accounts' logs in MiB.
     let trim_during_shortage = |test_index: &mut TestIndex, bytes| {
         let shortage = DiskShortage { bytes_to_free: bytes, reclaim_delay: DAY };
-        let mut limit = None;
+        let mut log_bytes_max = None;
         for _ in 0..10 {
-            limit = undo::bytes_max_during_shortage(&test_index.store, test_index.time, shortage, limit)
-                .expect("in-memory read");
-            expire_due_undo_records(test_index, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
+            log_bytes_max =
+                undo::bytes_max_during_shortage(&test_index.store, test_index.time, shortage, log_bytes_max)
+                    .expect("in-memory read");
+            expire_due_undo_records(test_index, log_bytes_max.map(|bytes| UndoSize { bytes, records: u64::MAX }));
             advance_time(test_index);
         }
         (undo_log_size(test_index, 1).bytes / MIB, undo_log_size(test_index, 2).bytes / MIB)
@@ -319,7 +321,7 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
 }
 
 #[test]
-fn rewind_restores_users_without_keys_and_deletes_newer_users() {
+fn rewind_restores_users_but_not_access_keys_and_deletes_newer_users() {
     let mut test_index = with_undo_log(TestIndex::new());
     let set_user = |test_index: &mut TestIndex, name: &str, id: Option<&str>, key_number: u8| {
         let identity = id.map(|id| Identity {
@@ -340,15 +342,15 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
         });
 
         let changes = vec![
-            IdentityChange::Identity { kind: IdentityKind::User, name: name.into(), identity },
-            IdentityChange::AccessKey {
+            AccountConfigChange::Identity { kind: IdentityKind::User, name: name.into(), identity },
+            AccountConfigChange::AccessKey {
                 key_id: AccessKeyId::for_user(account(1), key_number.into()),
                 value: access_key,
             },
         ];
 
-        let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
-        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
+        let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+        test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
     };
 
     set_user(&mut test_index, "Ada", Some("first"), 1);
@@ -361,8 +363,8 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
 
     let users = test_index.view().identities(account(1), IdentityKind::User).expect("in-memory read");
     assert_eq!(users.into_iter().map(|user| user.id).collect::<Vec<_>>(), ["first", "stays"]);
-    let keys =
-        bulkhead_cell_index::copy::access_key_ids(&test_index.store, account(1), &[], 10).expect("in-memory read");
+    let keys = bulkhead_cell_index::account_scan::access_key_ids(&test_index.store, account(1), &[], 10)
+        .expect("in-memory read");
     assert_eq!(keys, [AccessKeyId::for_user(account(1), 2)]);
 }
 

@@ -3,18 +3,19 @@
 use super::{
     bucket_id, clean_up_deleted_buckets,
     encryption::{account_key, account_key_encryption, create_key_command},
-    histories::{ReferenceModel, step_strategy},
     imports::{apply_config_or_tag_change, encrypt_some_writes},
     moves::{AccountCopier, change_presence_command, target_cell},
+    random_histories::{ReferenceModel, step_strategy},
 };
 use bulkhead_cell_admin::moves::{
     origins::ReusableBlobs,
     undo::{export, translate, undo_transfer_command},
 };
 use bulkhead_cell_index::{
+    account_scan,
     apply::{IndexStateMachine, ref_counts},
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
-    copy, format, keys, move_state,
+    format, keys, move_state,
     point_in_time::{ComparisonCursor, PointInTimeBucket},
     record::{BlobId, Layout, Object},
     rewind,
@@ -28,7 +29,7 @@ use bulkhead_cell_index::{
     undo::{self, UndoCommand, UndoSize, transfer::UndoLogTransfer},
 };
 use bulkhead_model::{Epoch, Timestamp, blueprint::Capacity};
-use bulkhead_transfer::PresenceOrder;
+use bulkhead_transfer::PresenceCommand;
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -53,23 +54,24 @@ impl<'w> TestMove<'w> {
         Self { from, to, epoch: Epoch(epoch), row_copier, sent_record_and_blob_counts: (0, 0) }
     }
 
-    /// Returns the next command for the destination, and whether it imports the last page of the undo log. Returns
-    /// `None` if the destination has all records.
-    fn next_command(&mut self) -> Option<(Command, bool)> {
-        let position = keys::undo::log_position(account(1)).get(&self.to.store).expect("in-memory read");
-        let exported = export::export_page(&self.from.store, account(1), position).expect("the source has the account");
+    /// Returns the next command that transfers the undo log to the destination, and whether it imports the last page.
+    /// Returns `None` if the destination has all undo records.
+    fn next_undo_transfer_command(&mut self) -> Option<(Command, bool)> {
+        let log_position = keys::undo::log_position(account(1)).get(&self.to.store).expect("in-memory read");
+        let exported =
+            export::export_page(&self.from.store, account(1), log_position).expect("the source has the account");
         if exported.must_advance_time {
             self.from.run_ok(undo_transfer_command(account(1), UndoLogTransfer::AdvanceTime));
-            return self.next_command();
+            return self.next_undo_transfer_command();
         }
 
         let transfer_page = exported.transfer_page?;
         self.to.time = self.to.time.max(transfer_page.page.source_time);
-        if let Some(clear_log_command) =
+        if let Some(clear_log) =
             translate::build_clear_log_command(&self.to.store, (account(1), self.epoch), &transfer_page)
                 .expect("the destination has a copy of the account")
         {
-            return Some((undo_transfer_command(account(1), clear_log_command), false));
+            return Some((undo_transfer_command(account(1), clear_log), false));
         }
 
         self.sent_record_and_blob_counts.0 += transfer_page.page.records.len();
@@ -90,7 +92,7 @@ impl<'w> TestMove<'w> {
     /// Copies all undo records. Every command is applied twice, to simulate a retry.
     fn copy_undo_records(&mut self) {
         for _ in 0..1_000 {
-            let Some((command, is_last)) = self.next_command() else { return };
+            let Some((command, is_last)) = self.next_undo_transfer_command() else { return };
             self.to.run_ok(command.clone());
             self.to.run_ok(command);
             if is_last {
@@ -98,7 +100,7 @@ impl<'w> TestMove<'w> {
             }
         }
 
-        panic!("the copy of the log does not finish");
+        panic!("the transfer of the undo log does not finish");
     }
 
     fn catch_up(&mut self) {
@@ -108,12 +110,12 @@ impl<'w> TestMove<'w> {
     }
 
     fn fence(&mut self) {
-        self.from.run_ok(change_presence_command(PresenceOrder::Fence { epoch: self.epoch }, 0));
+        self.from.run_ok(change_presence_command(PresenceCommand::Fence { epoch: self.epoch }, 0));
     }
 
     fn activate(&mut self, epoch: u64) {
         self.to.run_ok(change_presence_command(
-            PresenceOrder::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) },
+            PresenceCommand::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) },
             0,
         ));
     }
@@ -121,15 +123,17 @@ impl<'w> TestMove<'w> {
     fn finish(mut self) -> (usize, usize) {
         self.fence();
         self.catch_up();
-        let position =
+        let log_position =
             keys::undo::log_position(account(1)).get(&self.to.store).expect("in-memory read").expect("it has a log");
         self.activate(self.epoch.0 + 1);
-        self.from.run_ok(undo_transfer_command(account(1), UndoLogTransfer::StorePosition(position)));
+        self.from.run_ok(undo_transfer_command(account(1), UndoLogTransfer::StorePosition(log_position)));
 
         let first_served_feed_entry =
             move_state::load(&self.to.store, account(1)).expect("in-memory read").first_served_feed_entry;
-        self.from
-            .run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: self.epoch }, first_served_feed_entry));
+        self.from.run_ok(change_presence_command(
+            PresenceCommand::KeepAsCopy { epoch: self.epoch },
+            first_served_feed_entry,
+        ));
         advance_time(self.to);
         self.sent_record_and_blob_counts
     }
@@ -148,8 +152,8 @@ fn earliest_rewind_time(test_index: &TestIndex) -> Timestamp {
     undo::window(&test_index.store, account(1)).expect("in-memory read").expect("it has a log").complete_since
 }
 
-/// A form of an object that can be compared between cells: the object without its blob ids, the original blob ids that
-/// are needed to decrypt it, and its inline body.
+/// A form of an object that can be compared between cells: the object without its blob ids, the ids that its blobs had
+/// when they were first written (decryption needs them), and its inline body.
 type PortableObject = (Object, Vec<BlobId>, Option<Bytes>);
 
 /// Returns account 1's objects as they were at `time`, by bucket and key.
@@ -213,37 +217,37 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn history_survives_move_and_move_back_and_blobs_are_freed(
+    fn undo_log_survives_move_and_move_back_and_blobs_are_freed(
         steps in prop::collection::vec((step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), 0..4_u8), 1..60),
         rewind_index in any::<prop::sample::Index>(),
     ) {
-        let (mut test_index, mut destination) = source_and_destination();
+        let (mut source, mut destination) = source_and_destination();
         let mut model = ReferenceModel::default();
-        let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
-        let mut snapshot_times = vec![START_TIME];
-        for (step, extra_change, action) in &steps {
+        let mut account_move = TestMove::start(&mut source, &mut destination, 1);
+        let mut rewind_points = vec![START_TIME];
+        for (step, extra_change, move_action) in &steps {
             let (mut command, _) = model.next_command(account_move.from, step);
             encrypt_some_writes(&mut command);
             let outcome = account_move.from.run(command);
             model.record_ids(account_move.from, step, &outcome);
             extra_change.iter().for_each(|change| apply_config_or_tag_change(account_move.from, *change));
-            match action {
+            match move_action {
                 0 => {}
                 1 => account_move.catch_up(),
-                _ => snapshot_times.push(advance_time(account_move.from)),
+                _ => rewind_points.push(advance_time(account_move.from)),
             }
         }
-        let all_snapshots = |test_index: &TestIndex| snapshot_times.iter().map(|time| objects_at(test_index, *time)).collect::<Vec<_>>();
-        let expected = all_snapshots(account_move.from);
+        let objects_at_rewind_points = |test_index: &TestIndex| rewind_points.iter().map(|time| objects_at(test_index, *time)).collect::<Vec<_>>();
+        let expected = objects_at_rewind_points(account_move.from);
         account_move.finish();
         expire_due_undo_records(&mut destination, None);
-        prop_assert_eq!(&all_snapshots(&destination), &expected);
-        rewind_after_move(&mut destination, &test_index, *rewind_index.get(&snapshot_times));
-        expire_due_undo_records(&mut test_index, None);
-        TestMove::start(&mut destination, &mut test_index, 2).finish();
-        prop_assert_eq!(&all_snapshots(&test_index), &expected);
-        destination.run_ok(change_presence_command(PresenceOrder::Discard { start_epoch: Epoch(2) }, 0));
-        for cell in [&mut test_index, &mut destination] {
+        prop_assert_eq!(&objects_at_rewind_points(&destination), &expected);
+        rewind_after_move(&mut destination, &source, *rewind_index.get(&rewind_points));
+        expire_due_undo_records(&mut source, None);
+        TestMove::start(&mut destination, &mut source, 2).finish();
+        prop_assert_eq!(&objects_at_rewind_points(&source), &expected);
+        destination.run_ok(change_presence_command(PresenceCommand::Discard { start_epoch: Epoch(2) }, 0));
+        for cell in [&mut source, &mut destination] {
             clean_up_deleted_buckets(cell);
             cell.time = cell.time.plus(8 * DAY);
             expire_due_undo_records(cell, None);
@@ -254,7 +258,7 @@ proptest! {
 }
 
 #[test]
-fn records_share_blobs_and_move_back_sends_only_new_records() {
+fn undo_records_share_blobs_and_move_back_sends_only_new_ones() {
     let (mut source, mut destination) = source_and_destination();
     let bucket = source.create_bucket("b", 1);
     for (key, etag_byte) in [("overwritten", 1), ("versioned", 2)] {
@@ -294,7 +298,7 @@ fn cells_with_overwrite() -> (TestIndex, TestIndex, Timestamp) {
 }
 
 #[test]
-fn deleted_bucket_keeps_history_when_its_name_is_taken() {
+fn deleted_bucket_keeps_undo_records_when_its_name_is_taken() {
     let (mut source, mut destination, rewind_point) = cells_with_overwrite();
     let expected = objects_at(&source, rewind_point);
     let bucket = bucket_id(&source, "b");
@@ -313,7 +317,7 @@ fn deleted_bucket_keeps_history_when_its_name_is_taken() {
 
 #[test]
 fn copy_activated_without_complete_undo_log_cannot_rewind() {
-    let failovers: [fn(&mut TestMove<'_>) -> u64; 3] = [
+    let failover_setups: [fn(&mut TestMove<'_>) -> u64; 3] = [
         |account_move| {
             account_move.catch_up();
             2
@@ -327,16 +331,16 @@ fn copy_activated_without_complete_undo_log_cannot_rewind() {
         |account_move| {
             account_move.fence();
             account_move.catch_up();
-            account_move.from.run_ok(change_presence_command(PresenceOrder::Resume { epoch: Epoch(3) }, 0));
+            account_move.from.run_ok(change_presence_command(PresenceCommand::Resume { epoch: Epoch(3) }, 0));
             4
         },
     ];
 
-    for failover in failovers {
+    for prepare_failover in failover_setups {
         let (mut source, mut destination, _) = cells_with_overwrite();
         let mut account_move = TestMove::start(&mut source, &mut destination, 1);
-        let epoch = failover(&mut account_move);
-        account_move.activate(epoch);
+        let activation_epoch = prepare_failover(&mut account_move);
+        account_move.activate(activation_epoch);
         assert_eq!(earliest_rewind_time(&destination), destination.view().last_command_time().expect("in-memory read"));
         destination.time = destination.time.plus(DAY);
         expire_due_undo_records(&mut destination, None);
@@ -351,7 +355,7 @@ fn trimmed_or_discarded_log_is_copied_again_in_full() {
         let expected = objects_at(&source, rewind_point);
         TestMove::start(&mut source, &mut destination, 1).finish();
         if is_discarded {
-            source.run_ok(change_presence_command(PresenceOrder::Discard { start_epoch: Epoch(1) }, 0));
+            source.run_ok(change_presence_command(PresenceCommand::Discard { start_epoch: Epoch(1) }, 0));
         } else {
             expire_due_undo_records(&mut source, Some(UndoSize::default()));
         }
@@ -397,7 +401,7 @@ fn page_whose_shared_blob_was_released_is_not_imported() {
     advance_time(account_move.from);
     account_move.fence();
 
-    let (stale_import, _) = account_move.next_command().expect("there are records");
+    let (stale_import, _) = account_move.next_undo_transfer_command().expect("there are records");
     account_move.row_copier.catch_up(account_move.from, account_move.to);
     account_move.to.run_ok(stale_import);
     assert_eq!(undo_log_size(account_move.to, 1), UndoSize::default());
@@ -412,9 +416,9 @@ fn cell_with_shorter_retention_or_no_space_rejects_undo_log() {
     destination.state_machine = IndexStateMachine::new(Capacity::storage_only(MIB, 1_000, 100));
     let mut account_move = TestMove::start(&mut source, &mut destination, 1);
     account_move.fence();
-    let (import, _) = account_move.next_command().expect("there are records");
+    let (import, _) = account_move.next_undo_transfer_command().expect("there are records");
     assert!(matches!(destination.run_rejected(import), Rejection::CellFull { .. }));
-    assert_eq!(copy::buckets(&destination.store, account(1)).expect("in-memory read").len(), 1);
+    assert_eq!(account_scan::buckets(&destination.store, account(1)).expect("in-memory read").len(), 1);
 
     destination.run_ok(Command::Undo(UndoCommand::SetDefaultDays { days: 1, settings_version: 2 }));
     let transfer_page = export::export_page(&source.store, account(1), None)

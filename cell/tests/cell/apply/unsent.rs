@@ -1,8 +1,9 @@
 //! Tests for unsent writes, which a cell acknowledged but had not copied to the standby before a failover: how they are
-//! found, how long they are kept, and which objects a merge may replace.
+//! found, how long they are kept, and which objects they may replace.
 //!
 //! `deposed` is the cell that lost the account in the failover, and `serving` is the cell that took it over. The
-//! serving cell keeps unsent writes in a hidden bucket until they are merged.
+//! serving cell keeps unsent writes in a hidden bucket until they are merged, that is, moved into the buckets to which
+//! they were written.
 
 use super::{
     create_object_lock_bucket,
@@ -11,7 +12,9 @@ use super::{
 };
 use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, DeleteObject, ExpirationOutcome, ExpirationTarget, ObjectChange, Rejection},
+    command::{
+        Command, CommandResponse, DeleteObject, ExpirationTarget, LifecycleActionOutcome, ObjectChange, Rejection,
+    },
     format, inventory,
     lifecycle::{DayLength, FilterInput},
     move_state,
@@ -25,13 +28,13 @@ use bulkhead_cell_index::{
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{PresenceOrder, call, unsent_writes::SearchCursor};
+use bulkhead_transfer::{PresenceCommand, call, unsent_writes::SearchCursor};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Writes an object a second after the last one.
+/// Advances the clock by a second, then writes an object and returns it.
 fn write(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8) -> Object {
     test_index.time = test_index.time.plus(SECOND);
     put_chunked(test_index, bucket, key, etag_byte, 9);
@@ -46,8 +49,8 @@ fn hidden_bucket(test_index: &TestIndex) -> Option<BucketId> {
     unsent::hidden_bucket(&test_index.store, account(1)).expect("in-memory read").map(|bucket| bucket.id)
 }
 
-/// Stores an object from another cell as an unsent version, twice to simulate a retry. Returns the command that merges
-/// it.
+/// Stores an object from another cell in the hidden bucket, twice to simulate a retry. Returns the command that merges
+/// it into `bucket`.
 pub(super) fn store_unsent_version(
     test_index: &mut TestIndex,
     (bucket, key): (&str, &str),
@@ -113,16 +116,16 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
 
     serving.time = deposed.time;
     AccountCopier::start(&mut deposed, &mut serving, 1, None).catch_up(&deposed, &mut serving);
-    let position = call::encode(&move_state::load(&serving.store, account(1)).expect("in-memory read").position);
+    let feed_position = call::encode(&move_state::load(&serving.store, account(1)).expect("in-memory read").position);
     let mut expected: Vec<_> = (0..600).map(|n| format!("k{n:03}")).collect();
     expected.iter().for_each(|key| drop(write(&mut deposed, bucket, key, 2)));
 
     let change = ObjectChange::LegalHold(true);
     deposed.run_ok(Command::ChangeObject { bucket, key: "held".into(), version: None, change });
     deposed.run_ok(delete_objects(bucket, &["removed"]));
-    deposed.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    deposed.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));
 
-    serving.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    serving.run_ok(change_presence_command(PresenceCommand::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
     let serving_bucket = serving.view().bucket("one").expect("in-memory read").expect("it was copied").id;
     let version =
         current_object(&serving, serving_bucket, "removed").map(|object| object.version().client_version_id());
@@ -130,8 +133,8 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
     serving.run_ok(Command::DeleteObjects { bucket: serving_bucket, objects, bypass_governance: false });
 
     expected.insert(0, "held".into());
-    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position.clone())), expected);
-    // Without the feed, a version that was deleted since the failover looks like one that was never sent.
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(feed_position.clone())), expected);
+    // Without the change feed, a version that was deleted since the failover looks like one that was never sent.
     expected.push("removed".into());
     assert_eq!(missing_keys(&deposed, &serving, SearchCursor::FULL_SCAN), expected);
 
@@ -140,7 +143,7 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
         account: account(1),
         consumer,
     }));
-    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position)), expected);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(feed_position)), expected);
 
     store_unsent_version(
         &mut serving,
@@ -206,7 +209,8 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
 
     let failed_over_at = Some(serving.time.plus(SECOND));
     write(&mut serving, bucket, "after", 1);
-    // The deposed cell was only partitioned, so it continued to accept writes after the failover.
+    // The deposed cell was cut off from the network but still running, so it continued to accept writes after the
+    // failover.
     deposed.time = serving.time;
 
     let unsent_object = write(&mut deposed, deposed_bucket, "k", 2);
@@ -264,12 +268,12 @@ fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
     });
 
     let bucket = hidden_bucket(&serving).expect("the hidden bucket exists");
-    let name = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists").name;
-    assert_eq!(serving.view().bucket(&name).expect("in-memory read"), None);
+    let hidden_bucket_name = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists").name;
+    assert_eq!(serving.view().bucket(&hidden_bucket_name).expect("in-memory read"), None);
     assert_eq!(inventory::buckets(&serving.store, "", 10).expect("in-memory read"), []);
     assert_eq!(rewind::next_bucket(&serving.store, account(1), "").expect("in-memory read"), None);
 
-    for bucket_name in [None, Some(name)] {
+    for bucket_name in [None, Some(hidden_bucket_name)] {
         assert!(
             !serving
                 .view()
@@ -287,7 +291,7 @@ fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
 
     let rules = serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule");
     let stored_object = current_object(&serving, bucket, &hidden_bucket_keys[0]).expect("it is kept");
-    let expiry = rules.expiry(
+    let expiry = rules.current_version_expiry(
         &FilterInput { key: &hidden_bucket_keys[0], len: 9, tags: &[] },
         stored_object.modified_at,
         DayLength::default(),
@@ -297,9 +301,9 @@ fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
             .is_some_and(|(expires_at, _)| (stored_at.plus(30 * DAY)..=stored_at.plus(31 * DAY)).contains(&expires_at))
     );
 
-    let freed = ExpirationOutcome::Applied { freed_bytes: 9 };
-    let already_deleted = ExpirationOutcome::ChangedConcurrently;
-    let locked = ExpirationOutcome::Locked;
+    let freed = LifecycleActionOutcome::Applied { freed_bytes: 9 };
+    let already_deleted = LifecycleActionOutcome::ChangedConcurrently;
+    let locked = LifecycleActionOutcome::Locked;
     for (days, expected) in [(31, [freed, locked, locked]), (41, [already_deleted, freed, locked])] {
         serving.time = stored_at.plus(days * DAY);
         let items = hidden_bucket_keys
@@ -307,6 +311,6 @@ fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
             .map(|key| ExpirationTarget::Current { key: key.clone(), version: stored_object.version().id })
             .collect();
         let result = serving.run_ok(Command::ExpireByLifecycle { bucket, revision: rules.revision, items });
-        assert_eq!(result, CommandResponse::Expired(expected.to_vec()));
+        assert_eq!(result, CommandResponse::LifecycleActionsApplied(expected.to_vec()));
     }
 }

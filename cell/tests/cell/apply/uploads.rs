@@ -32,7 +32,7 @@ fn bucket_usage(test_index: &TestIndex, bucket: BucketId) -> Usage {
 }
 
 #[test]
-fn parts_count_as_bytes_and_become_one_object() {
+fn parts_count_towards_byte_usage_and_become_one_object() {
     let (mut test_index, bucket) = upload_with_three_parts();
     assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 0));
     let result = test_index.run_ok(Command::CompleteUpload(complete_upload(

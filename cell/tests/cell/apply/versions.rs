@@ -4,7 +4,7 @@ use super::{create_versioned_bucket, put_inline};
 use bulkhead_cell_index::{
     command::{
         BucketChange, BucketModeConflict, CapacityDimension, Command, CommandResponse, DeleteObject, DeleteResult,
-        EtagMatch, ExpirationOutcome, ExpirationTarget, ObjectChange, PutObject, Rejection, WriteCondition,
+        EtagMatch, ExpirationTarget, LifecycleActionOutcome, ObjectChange, PutObject, Rejection, WriteCondition,
     },
     keys,
     lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
@@ -90,7 +90,11 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::BucketNotEmpty);
 
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", marker.version, false)), Ok(marker));
-    assert_eq!(current_etag_byte(&test_index, bucket, "k"), Some(2), "the version below the marker is current again");
+    assert_eq!(
+        current_etag_byte(&test_index, bucket, "k"),
+        Some(2),
+        "the version before the delete marker is current again"
+    );
     let deletion =
         run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(second_version)), false))
             .expect("no lock");
@@ -282,7 +286,7 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
     );
 
     test_index.run_ok(enable_object_lock(bucket, None));
-    // The lock expires exactly at `until`, according to the time in the command.
+    // The lock expires exactly at `until`. The index compares it with the command's timestamp.
     test_index.time = Timestamp(until.0 - 1);
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)), locked);
     test_index.time = until;
@@ -291,7 +295,7 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
 }
 
 #[test]
-fn locks_require_object_lock_which_requires_versioning() {
+fn retention_and_legal_hold_need_object_lock_which_needs_versioning() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     assert_eq!(
@@ -372,9 +376,14 @@ fn put_lifecycle_rules(bucket: BucketId, count: usize) -> Command {
     Command::ChangeBucket { bucket, change }
 }
 
-fn expire(test_index: &mut TestIndex, bucket: BucketId, revision: u64, item: ExpirationTarget) -> ExpirationOutcome {
+fn expire(
+    test_index: &mut TestIndex,
+    bucket: BucketId,
+    revision: u64,
+    item: ExpirationTarget,
+) -> LifecycleActionOutcome {
     match test_index.run_ok(Command::ExpireByLifecycle { bucket, revision, items: vec![item] }) {
-        CommandResponse::Expired(outcomes) => outcomes[0],
+        CommandResponse::LifecycleActionsApplied(outcomes) => outcomes[0],
         other => panic!("expected Expired, got {other:?}"),
     }
 }
@@ -389,43 +398,46 @@ fn expiry_requires_matching_version_and_rule_revision() {
     let current_target = |version| ExpirationTarget::Current { key: key.clone(), version };
     assert_eq!(
         expire(&mut test_index, bucket, 1, current_target(wrong_version)),
-        ExpirationOutcome::ChangedConcurrently
+        LifecycleActionOutcome::ChangedConcurrently
     );
 
     assert_eq!(
         expire(&mut test_index, bucket, 2, current_target(version)),
-        ExpirationOutcome::ChangedConcurrently,
+        LifecycleActionOutcome::ChangedConcurrently,
         "the rule revision does not match"
     );
 
     test_index.run_ok(put_lifecycle_rules(bucket, 0));
     assert_eq!(
         expire(&mut test_index, bucket, 1, current_target(version)),
-        ExpirationOutcome::ChangedConcurrently,
+        LifecycleActionOutcome::ChangedConcurrently,
         "the rules were deleted"
     );
 
     test_index.run_ok(put_lifecycle_rules(bucket, 2));
     assert_eq!(
         expire(&mut test_index, bucket, 1, current_target(version)),
-        ExpirationOutcome::ChangedConcurrently,
+        LifecycleActionOutcome::ChangedConcurrently,
         "the rules were replaced"
     );
 
     assert_eq!(
         expire(&mut test_index, bucket, 3, current_target(version)),
-        ExpirationOutcome::Applied { freed_bytes: 0 },
+        LifecycleActionOutcome::Applied { freed_bytes: 0 },
         "expiry adds a delete marker and frees nothing"
     );
 
     let noncurrent = ExpirationTarget::Noncurrent { key: key.clone(), version };
-    assert_eq!(expire(&mut test_index, bucket, 3, noncurrent), ExpirationOutcome::Applied { freed_bytes: 1 });
+    assert_eq!(expire(&mut test_index, bucket, 3, noncurrent), LifecycleActionOutcome::Applied { freed_bytes: 1 });
     let Some(StoredVersion::DeleteMarker(marker)) = read_version(&test_index, "k", None) else {
         panic!("a marker is left")
     };
     let lone_marker = ExpirationTarget::DeleteMarker { key: key.clone(), version: marker.id };
-    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker.clone()), ExpirationOutcome::Applied { freed_bytes: 0 });
-    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), ExpirationOutcome::ChangedConcurrently);
+    assert_eq!(
+        expire(&mut test_index, bucket, 3, lone_marker.clone()),
+        LifecycleActionOutcome::Applied { freed_bytes: 0 }
+    );
+    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), LifecycleActionOutcome::ChangedConcurrently);
     assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(0, 0)));
     consistency::assert_consistent(&test_index.store);
 }
@@ -446,10 +458,10 @@ fn locked_version_and_marker_that_hides_versions_do_not_expire() {
         panic!("a marker hides it")
     };
     let marker = ExpirationTarget::DeleteMarker { key: "k".into(), version: marker.id };
-    assert_eq!(expire(&mut test_index, bucket, 1, marker), ExpirationOutcome::ChangedConcurrently);
+    assert_eq!(expire(&mut test_index, bucket, 1, marker), LifecycleActionOutcome::ChangedConcurrently);
 
     let noncurrent = ExpirationTarget::Noncurrent { key: "k".into(), version };
-    assert_eq!(expire(&mut test_index, bucket, 1, noncurrent), ExpirationOutcome::Locked);
+    assert_eq!(expire(&mut test_index, bucket, 1, noncurrent), LifecycleActionOutcome::Locked);
 }
 
 #[test]
@@ -502,7 +514,7 @@ fn lifecycle_rule_does_not_delete_object_that_no_longer_matches() {
     test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
 
     let item = ExpirationTarget::Current { key: "k".into(), version };
-    assert_eq!(expire(&mut test_index, bucket, 1, item), ExpirationOutcome::ChangedConcurrently);
+    assert_eq!(expire(&mut test_index, bucket, 1, item), LifecycleActionOutcome::ChangedConcurrently);
     assert_eq!(current_etag_byte(&test_index, bucket, "k"), Some(1));
 }
 

@@ -184,13 +184,17 @@ async fn check_acls(client: &Client) {
 
 /// An explicit deny also applies to the owner, but the owner can always replace the policy.
 async fn check_deny_conditions(client: &Client) {
-    let other_address_condition = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
-    let statements = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", other_address_condition)];
+    let outside_subnet_condition = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
+    let statements = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", outside_subnet_condition)];
     expect_ok(client.send(put_policy_request(&statements)).await);
 
-    let client_header = |address: &str| format!("x-bulkhead-client: {address}\r\n");
-    expect_ok(send_anonymous(client, "GET", "/page", &client_header("192.0.2.7")).await);
-    assert_error(&send_anonymous(client, "GET", "/page", &client_header("198.51.100.1")).await, 403, "AccessDenied");
+    let client_address_header = |address: &str| format!("x-bulkhead-client: {address}\r\n");
+    expect_ok(send_anonymous(client, "GET", "/page", &client_address_header("192.0.2.7")).await);
+    assert_error(
+        &send_anonymous(client, "GET", "/page", &client_address_header("198.51.100.1")).await,
+        403,
+        "AccessDenied",
+    );
 
     let denied_response = client.send(bucket_request("GET", "/page").header("x-bulkhead-client", "198.51.100.1")).await;
     assert_error(&denied_response, 403, "AccessDenied");

@@ -94,7 +94,7 @@ impl TestResponse {
     }
 }
 
-/// A client with its access key.
+/// An S3 client that sends requests to one node and signs them with one access key.
 #[derive(Clone)]
 pub struct Client {
     pub env: Env,
@@ -119,7 +119,7 @@ impl Client {
         send_and_read_response(self.address, bytes).await
     }
 
-    /// Opens a connection for several requests.
+    /// Opens a keep-alive connection, on which several requests can be sent.
     pub async fn connect(&self) -> Connection {
         Connection { client: self.clone(), stream: TcpStream::connect(self.address).await.expect("the node listens") }
     }
@@ -146,19 +146,19 @@ impl Client {
 
     /// Returns the head of a signed request that declares a body of `content_length` bytes.
     pub fn signed_head(&self, request: &TestRequest, content_length: usize) -> String {
-        let key = self.signing_key();
+        let signing_key = self.signing_key();
         let payload_hash =
             request.payload_hash.map_or_else(|| hex::encode(Sha256::digest(&request.body)), str::to_owned);
         let mut headers = request.headers.clone();
         headers.push(("host", self.address.to_string()));
-        headers.push(("x-amz-date", key.date.clone()));
+        headers.push(("x-amz-date", signing_key.date.clone()));
         headers.push(("x-amz-content-sha256", payload_hash.clone()));
         headers.sort_unstable();
 
         let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
         let collapse_spaces =
             |value: &str| value.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
-        let authorization = key.authorization(&CanonicalRequest {
+        let authorization = signing_key.authorization(&CanonicalRequest {
             method: request.method,
             path,
             query: &canonical_query(query),
@@ -176,9 +176,9 @@ impl Client {
 
     /// Returns the path and query of a presigned URL that is valid for `seconds`.
     pub fn presign(&self, method: &str, path: &str, seconds: i64) -> String {
-        let key = self.signing_key();
-        let date = &key.date;
-        let credential = key.credential.replace('/', "%2F");
+        let signing_key = self.signing_key();
+        let date = &signing_key.date;
+        let credential = signing_key.credential.replace('/', "%2F");
         let query = format!(
             "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={date}&X-Amz-Expires={seconds}\
              &X-Amz-SignedHeaders=host"
@@ -186,21 +186,21 @@ impl Client {
 
         let headers = &[("host", self.address.to_string())];
         let request = CanonicalRequest { method, path, query: &query, headers, payload_hash: "UNSIGNED-PAYLOAD" };
-        format!("{path}?{query}&X-Amz-Signature={}", key.sign_request(&request))
+        format!("{path}?{query}&X-Amz-Signature={}", signing_key.sign_request(&request))
     }
 
     /// Returns the form fields that sign a POST policy. `build_policy` receives the conditions that these fields
     /// require and returns the policy document.
     pub fn sign_form(&self, build_policy: impl FnOnce(&str) -> String) -> Vec<(&'static str, String)> {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
-        let key = self.signing_key();
-        let date = key.date.clone();
-        let credential = key.credential.clone();
+        let signing_key = self.signing_key();
+        let date = signing_key.date.clone();
+        let credential = signing_key.credential.clone();
         let signing_conditions = format!(
             r#"{{"x-amz-algorithm": "AWS4-HMAC-SHA256"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{date}"}}"#
         );
         let policy = STANDARD.encode(build_policy(&signing_conditions));
-        let signature = key.sign_text(&policy);
+        let signature = signing_key.sign_text(&policy);
         let algorithm = "AWS4-HMAC-SHA256".to_owned();
 
         vec![
@@ -223,7 +223,7 @@ pub async fn send_and_read_response(address: SocketAddr, bytes: &[u8]) -> TestRe
     TestResponse::parse(&response_bytes)
 }
 
-/// One connection for several requests.
+/// A keep-alive connection, on which several requests can be sent.
 pub struct Connection {
     client: Client,
     stream: TcpStream,
@@ -247,10 +247,10 @@ impl Connection {
 
 /// Returns whether `bytes` contains a response head and the whole body that it declares.
 fn is_complete_response(bytes: &[u8], is_head_request: bool) -> bool {
-    let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return false };
-    let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
+    let Some(head_end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return false };
+    let head = String::from_utf8_lossy(&bytes[..head_end]).to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    is_head_request || bytes.len() >= end + 4 + length.unwrap_or(0)
+    is_head_request || bytes.len() >= head_end + 4 + length.unwrap_or(0)
 }
 
 fn canonical_query(query: &str) -> String {

@@ -1,4 +1,5 @@
-//! A cell of three nodes on loopback with one account, and a fake control plane for bucket names.
+//! Runs a test cell of three nodes on loopback addresses. The cell has one account, and a fake control plane that
+//! grants its claims on bucket names.
 
 use super::client::{Client, TestResponse, send_and_read_response};
 use axum::{Json, Router, routing::post};
@@ -58,7 +59,7 @@ impl Cluster {
 
         let mut nodes = Vec::new();
         for config in &configs {
-            // Each node has its own environment, so that it can be stopped alone.
+            // Each node has its own `Env`, so that it can be stopped without stopping the others.
             let result = Node::start(config.clone(), Env::system(), Metrics::without_global_recorder()).await;
             let node = result.unwrap_or_else(|error| panic!("node {}: {error}", config.file.node));
             nodes.push((AdminClient { env: env.clone(), address: config.file.admin }, node));
@@ -84,7 +85,7 @@ impl Cluster {
         cluster
     }
 
-    /// Creates an account without keys.
+    /// Creates an account without access keys.
     pub async fn put_account(&self, account: AccountId) {
         let request = PutAccount {
             display_name: "tester".to_owned(),
@@ -131,7 +132,7 @@ impl Cluster {
         self.admin.call_until_ok("PUT", &path, &PutLimits { limits, version }).await;
     }
 
-    /// Returns a client of one of the nodes, with the key of the account that [`Self::start`] created.
+    /// Returns a client of one of the nodes, with the access key of the account that [`Self::start`] created.
     pub fn client(&self, node_index: usize) -> Client {
         Client {
             env: self.env.clone(),

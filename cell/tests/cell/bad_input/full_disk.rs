@@ -36,7 +36,7 @@ impl LoopDisk {
         is_mounted.then_some(Self(mount_point))
     }
 
-    fn has_open_store(&self) -> bool {
+    fn has_open_lock_file(&self) -> bool {
         let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux").flatten();
         let mut files = descriptors.flat_map(|descriptor| descriptor.path().read_link());
         files.any(|file| file.starts_with(&self.0) && file.ends_with("LOCK"))
@@ -103,8 +103,8 @@ async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
         }
 
         node.stop(Duration::from_secs(10)).await;
-        // A stopped node closes its stores in the background, so they may still be open.
-        wait_until("the stores are closed", || !disk.has_open_store()).await;
+        // A stopped node closes its databases in the background. Each keeps its `LOCK` file open until then.
+        wait_until("the stores are closed", || !disk.has_open_lock_file()).await;
         if attempt == 1 {
             disk.fill();
         }

@@ -85,7 +85,8 @@ async fn check_roles(admin: &Client, root: &Client) {
     expect_ok(call_iam(admin, "DeleteRole", &[ROLE_NAME_PARAMETER]).await);
 }
 
-/// Clients make these calls before they delete a user, so they must work even though Bulkhead has no such credentials.
+/// Checks that the calls that list MFA devices, SSH keys and similar credentials return empty lists. Bulkhead has no
+/// such credentials, but clients make these calls before they delete a user.
 async fn check_empty_credential_lists(admin: &Client) {
     for action in [
         "ListMFADevices",

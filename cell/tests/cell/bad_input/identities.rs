@@ -8,10 +8,11 @@ use super::{
 use std::time::Duration;
 
 const OWN_PREFIX_POLICY: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":["s3:GetObject","s3:PutObject"],"Resource":"arn:aws:s3:::team/${aws:username}/*"}}"#;
-/// A change normally takes effect within a second, so only a broken cell reaches this timeout.
+/// How long a test waits for an IAM change to take effect. That normally takes less than a second, so only a broken
+/// cell reaches this timeout.
 pub(super) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends an action with its parameters, signed for IAM.
+/// Signs and sends an IAM request with this action and these parameters.
 pub(super) async fn call_iam(client: &Client, action: &str, parameters: &[(&str, &str)]) -> TestResponse {
     let mut form = format!("Action={action}&Version=2010-05-08");
     for (name, value) in parameters {
@@ -36,7 +37,7 @@ pub(super) fn assert_rejected(response: &TestResponse, status: u16, code: &str) 
     assert_eq!(response.status_and_code(), (status, code.to_owned()), "{}", response.text());
 }
 
-/// Creates an access key, and returns the client that uses it.
+/// Creates an access key for the existing user `name`, and returns a client that signs with it.
 pub(super) async fn create_user_client(client: &Client, name: &str) -> Client {
     let response = expect_ok(call_iam(client, "CreateAccessKey", &[("UserName", name)]).await);
     let field = |element| response.element_text(element).expect("the response has this element");
@@ -239,15 +240,19 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     assert!(expect_ok(caller_identity).element_text("Arn").is_some_and(|arn| arn.ends_with(":assumed-role/reader/s1")));
 
     assert_eq!(root.send(TestRequest::new("PUT", "/team/eve/a").body("x")).await.status, 200);
-    let (client, with_token) = &session;
+    let (client, with_session_token) = &session;
     let get = || TestRequest::new("GET", "/team/eve/a");
-    expect_ok(client.send(with_token(get())).await);
-    assert_error(&client.send(with_token(TestRequest::new("DELETE", "/team/eve/a"))).await, 403, "AccessDenied");
+    expect_ok(client.send(with_session_token(get())).await);
+    assert_error(
+        &client.send(with_session_token(TestRequest::new("DELETE", "/team/eve/a"))).await,
+        403,
+        "AccessDenied",
+    );
     assert_error(&client.send(get()).await, 403, "InvalidAccessKeyId");
     assert_error(&client.send(get().header("x-amz-security-token", "AAAA")).await, 400, "InvalidToken");
 
     // A session token is valid only with the access key that was issued with it.
-    assert_error(&bob.send(with_token(get())).await, 400, "InvalidToken");
+    assert_error(&bob.send(with_session_token(get())).await, 400, "InvalidToken");
 
     // A session policy can restrict a session to fewer permissions than the role has.
     let assume_with_session_policy = async |resource: &str| {
@@ -256,9 +261,13 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     };
 
     for (resource, status) in [("arn:aws:s3:::team/*", 200), ("arn:aws:s3:::team/bob/*", 403)] {
-        let (client, with_token) = session_client(bob, expect_ok(assume_with_session_policy(resource).await));
-        assert_eq!(client.send(with_token(get())).await.status, status, "{resource}");
-        assert_eq!(client.send(with_token(TestRequest::new("DELETE", "/team/eve/a"))).await.status, 403, "{resource}");
+        let (client, with_session_token) = session_client(bob, expect_ok(assume_with_session_policy(resource).await));
+        assert_eq!(client.send(with_session_token(get())).await.status, status, "{resource}");
+        assert_eq!(
+            client.send(with_session_token(TestRequest::new("DELETE", "/team/eve/a"))).await.status,
+            403,
+            "{resource}"
+        );
     }
 
     assert_rejected(&assume_role(bob, &format!("{arn}&Policy=x")).await, 400, "MalformedPolicyDocument");
@@ -270,10 +279,10 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
 
     // A recreated role with the same name does not honour the old role's sessions.
     expect_ok(call_iam(root, "DeleteRolePolicy", &inline_policy_parameters[..2]).await);
-    assert_error(&retry_until_rejected(client, with_token(get())).await, 403, "AccessDenied");
+    assert_error(&retry_until_rejected(client, with_session_token(get())).await, 403, "AccessDenied");
     expect_ok(call_iam(root, "DeleteRole", &role_parameters[..1]).await);
     expect_ok(call_iam(root, "CreateRole", &role_parameters).await);
-    assert_error(&client.send(with_token(get())).await, 400, "InvalidToken");
+    assert_error(&client.send(with_session_token(get())).await, 400, "InvalidToken");
     expect_ok(call_iam(root, "DeleteRole", &role_parameters[..1]).await);
     expect_ok(call_iam(root, "DeleteUser", &[("UserName", "eve")]).await);
     assert_eq!(root.send(TestRequest::new("DELETE", "/team/eve/a")).await.status, 204);

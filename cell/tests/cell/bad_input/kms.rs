@@ -1,7 +1,7 @@
 //! Tests for the KMS API: its responses, its errors, and the permissions needed to manage a key. [`super::kms_usage`]
 //! tests how S3 uses the keys.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
     client::{Client, TestRequest, TestResponse},
@@ -31,7 +31,7 @@ async fn named_key_management_and_use_follow_policies() {
     check_unsupported_operations(&root).await;
     check_retries_are_idempotent(&root).await;
     check_key_policy_is_enforced(&root).await;
-    check_lockout_protection(&root).await;
+    check_policy_lockout_safety_check(&root).await;
     kms_usage::run_all(&cluster, &root).await;
 }
 
@@ -39,12 +39,12 @@ fn kms_request(action: &str, body: impl Into<Vec<u8>>) -> TestRequest {
     TestRequest::new("POST", "/").header("x-amz-target", &format!("TrentService.{action}")).body(body)
 }
 
-async fn send(client: &Client, request: TestRequest) -> TestResponse {
+async fn send_to_kms(client: &Client, request: TestRequest) -> TestResponse {
     Client { signing_service: "kms", ..client.clone() }.send(request).await
 }
 
 pub(super) async fn call_kms(client: &Client, action: &str, parameters: Value) -> TestResponse {
-    send(client, kms_request(action, parameters.to_string())).await
+    send_to_kms(client, kms_request(action, parameters.to_string())).await
 }
 
 #[track_caller]
@@ -62,7 +62,7 @@ pub(super) fn expect_ok_json(response: TestResponse) -> Value {
 
 /// Checks that the error's type is `error_name` followed by `Exception`, and that its message contains `message_part`.
 #[track_caller]
-fn assert_rejected(response: TestResponse, error_name: &str, message_part: &str) {
+fn assert_kms_error(response: TestResponse, error_name: &str, message_part: &str) {
     let error = json_body(&response);
     assert_eq!(error["__type"], format!("{error_name}Exception"), "{error}");
     assert!([400, 403].contains(&response.status), "{} {error}", response.status);
@@ -120,7 +120,7 @@ async fn check_key_lifecycle(root: &Client) {
         expect_ok_json(call_kms(root, "ListKeyPolicies", key_parameters.clone()).await)["PolicyNames"],
         json!(["default"])
     );
-    assert_rejected(
+    assert_kms_error(
         call_kms(root, "CancelKeyDeletion", key_parameters.clone()).await,
         "KMSInvalidState",
         "not pending",
@@ -128,7 +128,7 @@ async fn check_key_lifecycle(root: &Client) {
 
     for days in [6, 31, -1] {
         let invalid_waiting_period = json!({ "KeyId": id, "PendingWindowInDays": days });
-        assert_rejected(
+        assert_kms_error(
             call_kms(root, "ScheduleKeyDeletion", invalid_waiting_period).await,
             "Validation",
             "between 7 and 30",
@@ -141,15 +141,15 @@ async fn check_key_lifecycle(root: &Client) {
     assert_eq!((seconds(&schedule_response["DeletionDate"]) - seconds(&metadata["CreationDate"])) / 86_400, 7);
     assert_eq!(describe_key(root, id).await["DeletionDate"], schedule_response["DeletionDate"]);
     for action in ["EnableKey", "DisableKey", "ScheduleKeyDeletion", "EnableKeyRotation", "RotateKeyOnDemand"] {
-        assert_rejected(call_kms(root, action, key_parameters.clone()).await, "KMSInvalidState", "pending deletion");
+        assert_kms_error(call_kms(root, action, key_parameters.clone()).await, "KMSInvalidState", "pending deletion");
     }
 
     let alias_parameters = json!({ "AliasName": "alias/late", "TargetKeyId": id });
-    assert_rejected(call_kms(root, "CreateAlias", alias_parameters).await, "KMSInvalidState", "pending deletion");
+    assert_kms_error(call_kms(root, "CreateAlias", alias_parameters).await, "KMSInvalidState", "pending deletion");
 
     expect_ok_json(call_kms(root, "CancelKeyDeletion", key_parameters.clone()).await);
     assert_eq!(describe_key(root, id).await["KeyState"], "Disabled");
-    assert_rejected(call_kms(root, "RotateKeyOnDemand", key_parameters.clone()).await, "Disabled", id);
+    assert_kms_error(call_kms(root, "RotateKeyOnDemand", key_parameters.clone()).await, "Disabled", id);
     expect_ok_json(call_kms(root, "EnableKey", key_parameters).await);
     assert_eq!(describe_key(root, id).await, metadata);
 }
@@ -159,13 +159,13 @@ async fn check_aliases(root: &Client) {
     let second_key = create_key(root, json!({})).await;
     let alias_parameters = |name: &str, key: &str| json!({ "AliasName": name, "TargetKeyId": key });
     expect_ok_json(call_kms(root, "CreateAlias", alias_parameters("alias/a", &first_key)).await);
-    assert_rejected(
+    assert_kms_error(
         call_kms(root, "CreateAlias", alias_parameters("alias/a", &second_key)).await,
         "AlreadyExists",
         "alias/a",
     );
     assert_eq!(describe_key(root, "alias/a").await["Arn"], first_key);
-    assert_rejected(call_kms(root, "DisableKey", json!({ "KeyId": "alias/a" })).await, "NotFound", "not an alias");
+    assert_kms_error(call_kms(root, "DisableKey", json!({ "KeyId": "alias/a" })).await, "NotFound", "not an alias");
     expect_ok_json(call_kms(root, "UpdateAlias", alias_parameters("alias/a", &second_key)).await);
     assert_eq!(describe_key(root, &format!("arn:aws:kms:eu-test-1:{ACCOUNT}:alias/a")).await["Arn"], second_key);
     for (key, expected) in [(&first_key, 0), (&second_key, 1)] {
@@ -174,7 +174,7 @@ async fn check_aliases(root: &Client) {
     }
 
     for name in ["a", "alias/", "alias/aws/mine", "alias/a b", &format!("alias/{}", "a".repeat(251))] {
-        assert_rejected(
+        assert_kms_error(
             call_kms(root, "CreateAlias", alias_parameters(name, &first_key)).await,
             "InvalidAliasName",
             "must begin with alias/",
@@ -182,8 +182,8 @@ async fn check_aliases(root: &Client) {
     }
 
     expect_ok_json(call_kms(root, "DeleteAlias", json!({ "AliasName": "alias/a" })).await);
-    assert_rejected(call_kms(root, "DeleteAlias", json!({ "AliasName": "alias/a" })).await, "NotFound", "alias/a");
-    assert_rejected(
+    assert_kms_error(call_kms(root, "DeleteAlias", json!({ "AliasName": "alias/a" })).await, "NotFound", "alias/a");
+    assert_kms_error(
         call_kms(root, "UpdateAlias", alias_parameters("alias/a", &first_key)).await,
         "NotFound",
         "alias/a",
@@ -191,7 +191,7 @@ async fn check_aliases(root: &Client) {
     for n in 0..50 {
         expect_ok_json(call_kms(root, "CreateAlias", alias_parameters(&format!("alias/many/{n}"), &first_key)).await);
     }
-    assert_rejected(
+    assert_kms_error(
         call_kms(root, "CreateAlias", alias_parameters("alias/more", &first_key)).await,
         "LimitExceeded",
         "50",
@@ -216,7 +216,7 @@ async fn check_rotation_and_tags(root: &Client) {
         (json!([tag("", "")]), "Validation", "1 to 128"),
         (json!(many_tags), "LimitExceeded", "50"),
     ] {
-        assert_rejected(
+        assert_kms_error(
             call_kms(root, "TagResource", json!({ "KeyId": arn, "Tags": tags })).await,
             error_name,
             message_part,
@@ -229,7 +229,7 @@ async fn check_rotation_and_tags(root: &Client) {
     assert_eq!(rotation_status().await["RotationPeriodInDays"], 365);
 
     let rotation_period = |days: u32| json!({ "KeyId": arn, "RotationPeriodInDays": days });
-    assert_rejected(
+    assert_kms_error(
         call_kms(root, "EnableKeyRotation", rotation_period(89)).await,
         "Validation",
         "between 90 and 2560",
@@ -257,7 +257,7 @@ async fn check_aws_managed_key_is_read_only(root: &Client) {
         ("PutKeyPolicy", json!({ "KeyId": id, "Policy": policy_document(allow_statement(ACCOUNT, "kms:*")) })),
         ("CreateAlias", json!({ "AliasName": "alias/managed", "TargetKeyId": id })),
     ] {
-        assert_rejected(call_kms(root, action, parameters).await, "AccessDenied", "cannot be changed");
+        assert_kms_error(call_kms(root, action, parameters).await, "AccessDenied", "cannot be changed");
     }
 }
 
@@ -278,20 +278,20 @@ async fn check_malformed_requests(root: &Client) {
         ("CreateKey", json!({ "Policy": " ".repeat(32_769) }).to_string(), "LimitExceeded", "32768"),
         ("CreateKey", " ".repeat(70_000), "Validation", "request is too large"),
     ] {
-        assert_rejected(send(root, kms_request(action, body)).await, error_name, message_part);
+        assert_kms_error(send_to_kms(root, kms_request(action, body)).await, error_name, message_part);
     }
 
     let list = || kms_request("ListKeys", "{}");
-    assert_rejected(
-        send(&Client { secret: "wrong".into(), ..root.clone() }, list()).await,
+    assert_kms_error(
+        send_to_kms(&Client { secret: "wrong".into(), ..root.clone() }, list()).await,
         "InvalidSignature",
         "signature",
     );
 
     let client_with_unknown_key = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".into(), ..root.clone() };
-    assert_rejected(send(&client_with_unknown_key, list()).await, "UnrecognizedClient", "");
+    assert_kms_error(send_to_kms(&client_with_unknown_key, list()).await, "UnrecognizedClient", "");
     for service in ["s3", "iam"] {
-        assert_rejected(
+        assert_kms_error(
             Client { signing_service: service, ..root.clone() }.send(list()).await,
             "IncompleteSignature",
             service,
@@ -299,12 +299,12 @@ async fn check_malformed_requests(root: &Client) {
     }
 
     assert_eq!(
-        send(root, TestRequest::new("GET", "/")).await.status_and_code(),
+        send_to_kms(root, TestRequest::new("GET", "/")).await.status_and_code(),
         (400, "AuthorizationHeaderMalformed".into())
     );
     let unsigned = "POST / HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-amz-target: \
         TrentService.CreateKey\r\ncontent-length: 0\r\n\r\n";
-    assert_rejected(root.send_raw(unsigned.as_bytes()).await, "AccessDenied", "");
+    assert_kms_error(root.send_raw(unsigned.as_bytes()).await, "AccessDenied", "");
 }
 
 async fn check_unsupported_operations(root: &Client) {
@@ -318,7 +318,7 @@ async fn check_unsupported_operations(root: &Client) {
         ("CreateKey", json!({ "CustomKeyStoreId": "a" }), "Validation", "CustomKeyStoreId"),
         ("ListKeys", json!({ "KeyId": "a" }), "Validation", "KeyId"),
     ] {
-        assert_rejected(call_kms(root, action, parameters).await, error_name, message_part);
+        assert_kms_error(call_kms(root, action, parameters).await, error_name, message_part);
     }
 }
 
@@ -329,8 +329,8 @@ async fn check_retries_are_idempotent(root: &Client) {
         request_id += 1;
         let request =
             kms_request(action, parameters.to_string()).header(headers::REQUEST_ID, &format!("{request_id:032X}"));
-        let first_response = expect_ok_json(send(root, request.clone()).await);
-        assert_eq!(expect_ok_json(send(root, request).await), first_response, "{action}");
+        let first_response = expect_ok_json(send_to_kms(root, request.clone()).await);
+        assert_eq!(expect_ok_json(send_to_kms(root, request).await), first_response, "{action}");
         first_response
     };
 
@@ -340,7 +340,7 @@ async fn check_retries_are_idempotent(root: &Client) {
         send_twice("RotateKeyOnDemand", key_parameters.clone()).await;
     }
 
-    assert_rejected(call_kms(root, "RotateKeyOnDemand", key_parameters.clone()).await, "LimitExceeded", "25");
+    assert_kms_error(call_kms(root, "RotateKeyOnDemand", key_parameters.clone()).await, "LimitExceeded", "25");
     send_twice("CreateAlias", json!({ "AliasName": "alias/twice", "TargetKeyId": id })).await;
     send_twice("DeleteAlias", json!({ "AliasName": "alias/twice" })).await;
     send_twice("ScheduleKeyDeletion", key_parameters.clone()).await;
@@ -360,43 +360,43 @@ async fn check_key_policy_is_enforced(root: &Client) {
     let key_parameters = |arn: &str| json!({ "KeyId": arn });
     expect_ok_json(call_kms(&ann, "DisableKey", key_parameters(&permitted_key)).await);
 
-    assert_rejected(
+    assert_kms_error(
         call_kms(&ann, "DisableKey", key_parameters(&other_key)).await,
         "AccessDenied",
         "no identity-based policy allows the kms:DisableKey",
     );
 
     for action in ["CreateKey", "ListKeys", "ListAliases"] {
-        assert_rejected(call_kms(&ann, action, json!({})).await, "AccessDenied", action);
+        assert_kms_error(call_kms(&ann, action, json!({})).await, "AccessDenied", action);
     }
 
     let alias_parameters = |name: &str, key: &str| json!({ "AliasName": name, "TargetKeyId": key });
-    assert_rejected(
+    assert_kms_error(
         call_kms(&ann, "CreateAlias", alias_parameters("alias/bob", &permitted_key)).await,
         "AccessDenied",
         "alias/bob",
     );
 
-    assert_rejected(
+    assert_kms_error(
         call_kms(&ann, "CreateAlias", alias_parameters("alias/ann", &other_key)).await,
         "AccessDenied",
         &other_key,
     );
 
     expect_ok_json(call_kms(root, "CreateAlias", alias_parameters("alias/ann", &other_key)).await);
-    assert_rejected(
+    assert_kms_error(
         call_kms(&ann, "UpdateAlias", alias_parameters("alias/ann", &permitted_key)).await,
         "AccessDenied",
         &other_key,
     );
 
-    assert_rejected(
+    assert_kms_error(
         call_kms(&ann, "DeleteAlias", json!({ "AliasName": "alias/ann" })).await,
         "AccessDenied",
         &other_key,
     );
 
-    // A key policy that lists only the user `ann` does not apply to the root user, or to a later user with the same
+    // A key policy that lists only the user `ann` gives no access to the root user, or to a later user with the same
     // name.
     let ann_policy = policy_document(allow_statement(&format!("arn:aws:iam::{ACCOUNT}:user/ann"), "kms:*"));
     expect_ok_json(
@@ -405,7 +405,7 @@ async fn check_key_policy_is_enforced(root: &Client) {
     );
     assert_eq!(expect_ok_json(call_kms(root, "GetKeyPolicy", key_parameters(&other_key)).await)["Policy"], ann_policy);
     describe_key(&ann, &other_key).await;
-    assert_rejected(
+    assert_kms_error(
         call_kms(root, "DescribeKey", key_parameters(&other_key)).await,
         "AccessDenied",
         "no resource-based policy",
@@ -413,7 +413,7 @@ async fn check_key_policy_is_enforced(root: &Client) {
     super::identities::expect_ok(call_iam(root, "UpdateUser", &[("UserName", "ann"), ("NewUserName", "anna")]).await);
 
     let new_ann = create_user(root, "ann", json!({ "Effect": "Allow", "Action": "*", "Resource": "*" })).await;
-    assert_rejected(
+    assert_kms_error(
         call_kms(&new_ann, "DescribeKey", key_parameters(&other_key)).await,
         "AccessDenied",
         "no resource-based policy",
@@ -424,7 +424,7 @@ async fn check_key_policy_is_enforced(root: &Client) {
     );
 }
 
-async fn check_lockout_protection(root: &Client) {
+async fn check_policy_lockout_safety_check(root: &Client) {
     let carl = create_user(
         root,
         "carl",
@@ -433,9 +433,9 @@ async fn check_lockout_protection(root: &Client) {
     .await;
 
     let tag_parameters = json!({ "Tags": [{ "TagKey": "a", "TagValue": "" }] });
-    assert_rejected(call_kms(&carl, "CreateKey", tag_parameters).await, "AccessDenied", "kms:TagResource");
+    assert_kms_error(call_kms(&carl, "CreateKey", tag_parameters).await, "AccessDenied", "kms:TagResource");
     let deny_all = policy_document(json!({ "Effect": "Deny", "Principal": "*", "Action": "kms:*", "Resource": "*" }));
-    assert_rejected(
+    assert_kms_error(
         call_kms(&carl, "CreateKey", json!({ "Policy": deny_all })).await,
         "MalformedPolicyDocument",
         "in the future",
@@ -443,7 +443,7 @@ async fn check_lockout_protection(root: &Client) {
 
     let arn = create_key(&carl, json!({})).await;
     let put_policy_parameters = |policy: &str, bypass: bool| json!({ "KeyId": arn, "Policy": policy, "BypassPolicyLockoutSafetyCheck": bypass });
-    assert_rejected(
+    assert_kms_error(
         call_kms(&carl, "PutKeyPolicy", put_policy_parameters(&deny_all, false)).await,
         "MalformedPolicyDocument",
         "in the future",
@@ -452,16 +452,16 @@ async fn check_lockout_protection(root: &Client) {
     let lockout_request = kms_request("PutKeyPolicy", put_policy_parameters(&deny_all, true).to_string())
         .header(headers::REQUEST_ID, &"F".repeat(32));
     for _ in 0..2 {
-        expect_ok_json(send(&carl, lockout_request.clone()).await);
+        expect_ok_json(send_to_kms(&carl, lockout_request.clone()).await);
     }
 
     let allow_account = policy_document(allow_statement(ACCOUNT, "kms:*"));
-    assert_rejected(
+    assert_kms_error(
         call_kms(&carl, "PutKeyPolicy", put_policy_parameters(&allow_account, false)).await,
         "AccessDenied",
         "explicit deny",
     );
-    assert_rejected(call_kms(root, "DisableKey", json!({ "KeyId": arn })).await, "AccessDenied", "explicit deny");
+    assert_kms_error(call_kms(root, "DisableKey", json!({ "KeyId": arn })).await, "AccessDenied", "explicit deny");
     expect_ok_json(call_kms(root, "PutKeyPolicy", put_policy_parameters(&allow_account, false)).await);
     expect_ok_json(call_kms(root, "DisableKey", json!({ "KeyId": arn })).await);
 }

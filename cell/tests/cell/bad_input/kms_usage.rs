@@ -1,6 +1,6 @@
 //! Tests for S3's use of KMS keys: the permissions required, and how the state of a key affects its objects.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
     client::{Client, TestRequest, TestResponse},

@@ -1,9 +1,11 @@
-//! Tests that each kind of bad input returns its S3 error and stores nothing, and that input which S3 tolerates is
-//! accepted. Also tests a node with a full disk.
+//! Tests a cell through its HTTP APIs. Each kind of bad input must return its S3 error and store nothing, and input
+//! that S3 tolerates must be accepted. The submodules also test access control, IAM, KMS, versioning, websites and a
+//! node with a full disk.
 
 mod access;
 mod client;
 mod cluster;
+mod early_rejection;
 mod full_disk;
 mod iam;
 mod identities;
@@ -13,8 +15,7 @@ mod non_owners;
 mod parser_limits;
 mod principals;
 mod purged;
-mod rejected;
-mod tolerated;
+mod tolerated_input;
 mod versions;
 mod website;
 
@@ -36,8 +37,8 @@ async fn each_kind_of_bad_input_returns_its_s3_error() {
     check_headers_and_bodies(&client).await;
     check_streamed_bodies(&client).await;
     check_multipart_uploads(&client).await;
-    rejected::check_rejection_before_body_is_read(&client).await;
-    tolerated::run_all(&client).await;
+    early_rejection::check_rejection_before_body_is_read(&client).await;
+    tolerated_input::run_all(&client).await;
     versions::run_all(&client).await;
     access::run_all(&client).await;
     non_owners::run_all(&cluster, &client).await;
@@ -57,7 +58,7 @@ async fn each_kind_of_bad_input_returns_its_s3_error() {
     assert_eq!(text.matches("<Key>").count(), 1, "bad input was stored: {text}");
     assert!(text.contains("<Key>kept</Key>"), "{text}");
 
-    // This check is not about bad input. It is here to avoid starting another cell.
+    // The following check of the readiness message is not about bad input. It is here to avoid starting another cell.
     let not_ready_reason = cluster.stop_all_but_first().await;
     assert!(
         not_ready_reason.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"),
@@ -263,11 +264,11 @@ async fn check_streamed_bodies(client: &Client) {
     );
     assert_eq!(client.send(TestRequest::new("DELETE", "/bucket/bad")).await.status, 204);
 
-    let signed_chunks = TestRequest::new("PUT", "/bucket/bad")
+    let put_with_bad_chunk_signatures = TestRequest::new("PUT", "/bucket/bad")
         .payload_hash("STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
         .header("x-amz-decoded-content-length", "3")
         .body(format!("3;chunk-signature={0}\r\nabc\r\n0;chunk-signature={0}\r\n\r\n", "0".repeat(64)));
-    assert_error(&client.send(signed_chunks).await, 403, "SignatureDoesNotMatch");
+    assert_error(&client.send(put_with_bad_chunk_signatures).await, 403, "SignatureDoesNotMatch");
 }
 
 async fn check_multipart_uploads(client: &Client) {

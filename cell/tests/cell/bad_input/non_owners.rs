@@ -14,7 +14,7 @@ fn bucket_request(method: &'static str, target: &str) -> TestRequest {
     TestRequest::new(method, &format!("/shared{target}"))
 }
 
-/// Sends a request without a signature.
+/// Sends a request without a signature. `client` supplies only the node's address.
 async fn send_anonymous(client: &Client, request: &TestRequest) -> TestResponse {
     let headers: String = request.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let method = request.method;
@@ -56,8 +56,8 @@ pub async fn run_all(cluster: &Cluster, owner: &Client) {
 /// Callers with write permission from the ACL may add objects, but not replace or delete them.
 async fn check_non_owner_can_only_add_objects(owner: &Client, other_account_client: &Client) {
     let put = |key: &str| bucket_request("PUT", key).body("x");
-    let delete = "<Delete><Object><Key>kept</Key></Object></Delete>";
-    let delete = bucket_request("POST", "?delete").body(delete).header("content-md5", &md5_base64(delete));
+    let delete_xml = "<Delete><Object><Key>kept</Key></Object></Delete>";
+    let delete = bucket_request("POST", "?delete").body(delete_xml).header("content-md5", &md5_base64(delete_xml));
     for request in [put("/kept"), put("/kept").header("if-none-match", "*"), bucket_request("DELETE", "/kept")] {
         assert_error(&other_account_client.send(request.clone()).await, 403, "AccessDenied");
         assert_error(&send_anonymous(owner, &request).await, 403, "AccessDenied");
@@ -117,7 +117,7 @@ async fn check_multipart_uploads(owner: &Client, other_account_client: &Client) 
     expect_ok(owner.send(complete(&upload, &etag)).await);
 }
 
-/// A form without a policy is an anonymous request. It may set the ACL of the new object.
+/// A POST form upload without a signed policy is an anonymous request. It may set the ACL of the new object.
 async fn check_form_uploads(owner: &Client) {
     let form = |fields: &[(&str, &str)]| {
         let part = |(name, value): &(&str, &str)| {
@@ -192,7 +192,7 @@ async fn check_disabling_acls(owner: &Client, account: AccountId) {
 
 /// Tag and lock headers are returned only to callers with permission to read them.
 async fn check_tag_and_lock_visibility(owner: &Client) {
-    const RESTRICTED_HEADERS: [&str; 3] =
+    const TAG_AND_LOCK_HEADERS: [&str; 3] =
         ["x-amz-object-lock-mode", "x-amz-object-lock-legal-hold", "x-amz-tagging-count"];
     expect_ok(owner.send(TestRequest::new("PUT", "/sealed").header("x-amz-bucket-object-lock-enabled", "true")).await);
 
@@ -217,7 +217,7 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
         for method in ["HEAD", "GET"] {
             let response = expect_ok(send_anonymous(owner, &TestRequest::new(method, "/sealed/k")).await);
             assert_eq!(
-                RESTRICTED_HEADERS.map(|name| response.header(name).is_some()),
+                TAG_AND_LOCK_HEADERS.map(|name| response.header(name).is_some()),
                 expected,
                 "{method} with {actions}"
             );
@@ -225,5 +225,5 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
     }
 
     let owner_response = expect_ok(owner.send(TestRequest::new("HEAD", "/sealed/k")).await);
-    assert!(RESTRICTED_HEADERS.iter().all(|name| owner_response.header(name).is_some()), "{owner_response:?}");
+    assert!(TAG_AND_LOCK_HEADERS.iter().all(|name| owner_response.header(name).is_some()), "{owner_response:?}");
 }

@@ -59,7 +59,7 @@ pub async fn check_request_heads(client: &Client) {
     let oversized = put().header("x-amz-meta-a", &"m".repeat(USER_METADATA_BYTES_MAX + 1));
     assert_error(&client.send(oversized).await, 400, "MetadataTooLarge");
 
-    // The HTTP layer rejects an oversized request head before it is parsed.
+    // The HTTP server rejects an oversized request head before the S3 layer parses it.
     let long_head_response = client.send(put().header("x-amz-meta-a", &"m".repeat(REQUEST_HEAD_BYTES_MAX))).await;
     assert!((400..500).contains(&long_head_response.status), "{}", long_head_response.status);
 
@@ -100,7 +100,8 @@ pub async fn check_chunked_encoding(client: &Client) {
     }
 }
 
-/// A request over the account's limit is rejected before its body is read, and its connection stays usable.
+/// Checks that a request over the account's rate limit is rejected before its body is read, and that its connection
+/// stays usable.
 pub async fn check_rate_limit(cluster: &Cluster, client: &Client) {
     let limits = AccountLimits { write_requests: Some(3), ..AccountLimits::default() };
     cluster.put_limits(limits, 1).await;
@@ -111,7 +112,7 @@ pub async fn check_rate_limit(cluster: &Cluster, client: &Client) {
         if response.status != 200 {
             break response;
         }
-        assert!(client.env.clock.now() < deadline, "no request was rejected at 50 times the limit");
+        assert!(client.env.clock.now() < deadline, "no request was rejected although the rate limit was exceeded");
     };
 
     assert_error(&rejected_response, 503, "SlowDown");
@@ -119,10 +120,10 @@ pub async fn check_rate_limit(cluster: &Cluster, client: &Client) {
     assert!(retry_after.is_some_and(|retry_after: u64| (1..=60).contains(&retry_after)), "{rejected_response:?}");
     assert_eq!(rejected_response.header("connection"), None, "the rejection must not close the connection");
     for _ in 0..20 {
-        let retry =
+        let retry_of_unknown_outcome =
             TestRequest::new("PUT", "/bucket/often").header("x-bulkhead-unsettled", "1").body("x".repeat(4_096));
         assert_eq!(
-            connection.send(retry).await.status,
+            connection.send(retry_of_unknown_outcome).await.status,
             200,
             "a retry of a write that may have been executed must be admitted"
         );

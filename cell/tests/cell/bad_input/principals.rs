@@ -17,7 +17,7 @@ fn trust_policy(principal_field: &str, principal: &str) -> String {
     )
 }
 
-/// Returns a request that sets the policy of the bucket `names`.
+/// Returns a request that sets the policy of the test bucket, which is called `names`.
 fn put_policy_request(effect: &str, principal_field: &str, principal: &str, extra_fields: &str) -> TestRequest {
     let resource = r#"["arn:aws:s3:::names","arn:aws:s3:::names/*"]"#;
     TestRequest::new("PUT", "/names?policy").body(format!(
@@ -133,16 +133,17 @@ async fn check_role_id_and_session_duration(root: &Client, account: &str) {
         )
     };
 
-    let (role_client, with_token) = session_client(&dora, expect_ok(call_sts(&dora, &assume_role_form(43_200)).await));
+    let (role_client, with_session_token) =
+        session_client(&dora, expect_ok(call_sts(&dora, &assume_role_form(43_200)).await));
     let except_role_condition =
         format!(r#","Condition":{{"StringNotLike":{{"aws:userid":["{}:*","{account}"]}}}}"#, role_field("RoleId"));
     assert_eq!(root.send(put_policy_request("Deny", "Principal", "*", &except_role_condition)).await.status, 204);
-    expect_ok(role_client.send(with_token(TestRequest::new("GET", "/names/a"))).await);
+    expect_ok(role_client.send(with_session_token(TestRequest::new("GET", "/names/a"))).await);
     assert_error(&retry_until_rejected(&dora, TestRequest::new("GET", "/names/a")).await, 403, "AccessDenied");
 
     let session_sts_client = Client { signing_service: "sts", ..role_client };
     let assume_again = async |seconds| {
-        session_sts_client.send(with_token(TestRequest::new("POST", "/").body(assume_role_form(seconds)))).await
+        session_sts_client.send(with_session_token(TestRequest::new("POST", "/").body(assume_role_form(seconds)))).await
     };
     assert_rejected(&assume_again(3_601).await, 400, "ValidationError");
     expect_ok(assume_again(3_600).await);

@@ -58,10 +58,10 @@ async fn check_versions(client: &Client) {
 
     let delete_response = expect_ok(client.send(bucket_request("DELETE", "/k")).await);
     assert_eq!((delete_response.status, delete_response.header("x-amz-delete-marker")), (204, Some("true")));
-    let hidden_response = client.send(bucket_request("GET", "/k")).await;
-    assert_error(&hidden_response, 404, "NoSuchKey");
+    let deleted_key_response = client.send(bucket_request("GET", "/k")).await;
+    assert_error(&deleted_key_response, 404, "NoSuchKey");
     assert_eq!(
-        (hidden_response.header("x-amz-delete-marker"), version_id_of(&hidden_response)),
+        (deleted_key_response.header("x-amz-delete-marker"), version_id_of(&deleted_key_response)),
         (Some("true"), version_id_of(&delete_response))
     );
 

@@ -50,7 +50,7 @@ pub struct StoppedNode {
 pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     capacity: Capacity,
-    start_count: u64,
+    node_start_count: u64,
     /// Sockets that are bound to the nodes' ports but do not listen, so that the kernel does not give a port to another
     /// test while its node is down.
     reserved_sockets: Vec<TcpSocket>,
@@ -59,7 +59,7 @@ pub struct Cluster {
 impl Cluster {
     /// Starts three nodes, forms their Raft group and creates one account.
     pub async fn start_with_account(capacity: Capacity) -> Self {
-        let mut cluster = Self { nodes: BTreeMap::new(), capacity, start_count: 0, reserved_sockets: Vec::new() };
+        let mut cluster = Self { nodes: BTreeMap::new(), capacity, node_start_count: 0, reserved_sockets: Vec::new() };
         for id in 1..=3 {
             let socket = TcpSocket::new_v4().expect("a socket");
             socket.set_reuseaddr(true).expect("the node may listen on the same port");
@@ -84,8 +84,8 @@ impl Cluster {
     }
 
     pub async fn start_node(&mut self, stopped: StoppedNode) {
-        self.start_count += 1;
-        let env = Env::for_tests(stopped.member.node.0 + 100 * self.start_count);
+        self.node_start_count += 1;
+        let env = Env::for_tests(stopped.member.node.0 + 100 * self.node_start_count);
         env.clock.set_manual_time(stopped.wall_time);
 
         let config = ReplicaConfig {

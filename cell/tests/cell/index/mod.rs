@@ -39,8 +39,8 @@ async fn request_runs_once_despite_elections_restarts_and_clock_skew() {
     let first_outcome = cluster.run(1, Some(7), command.clone()).await;
     assert!(first_outcome.is_ok(), "{first_outcome:?}");
 
-    // Two clocks jump by an hour, and all nodes write. Neither the jumps nor the writes may expire the recorded
-    // outcome.
+    // Two nodes' clocks jump by an hour, and all nodes write other objects. Neither the jumps nor the writes may expire
+    // the recorded outcome of request 7.
     for (node, time) in [(1, START_TIME.0 + HOUR_MS), (2, START_TIME.0 - HOUR_MS), (3, START_TIME.0)] {
         set_clock(&cluster, node, time);
         for n in 0..8_u8 {
@@ -91,7 +91,7 @@ async fn request_runs_once_despite_elections_restarts_and_clock_skew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_timestamps_are_monotonic_despite_clock_jumps() {
+async fn modification_times_are_monotonic_despite_clock_jumps() {
     let cluster = Cluster::start_with_account(LARGE_CAPACITY).await;
     let bucket = create_test_bucket(&cluster, "b").await;
     let mut last_modified = Timestamp(0);
@@ -122,7 +122,8 @@ async fn key_timestamps_are_monotonic_despite_clock_jumps() {
 async fn node_with_unconfirmed_clock_does_not_set_cell_time() {
     let cluster = Cluster::start_with_account(LARGE_CAPACITY).await;
     let bucket = create_test_bucket(&cluster, "b").await;
-    // Node 2's index learns the cell's time only when it applies a command, so wait until it has caught up.
+    // The cell's time is the timestamp of the last applied command. Node 2 knows it only after applying that command,
+    // so wait until the node has caught up.
     cluster.nodes[&2].index.linearizable_view(deadline()).await.expect("a view");
     set_clock(&cluster, 2, START_TIME.0 + 100 * HOUR_MS);
     cluster.nodes[&2].env.clock.mark_unconfirmed();

@@ -8,7 +8,7 @@ use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::command::WriteCondition;
 use bulkhead_cell_jobs::{
     Job, JobContext,
-    coding::{CopyReclaimer, ErasureCodingJob, IndexLayoutLookup},
+    coding::{ErasureCodingJob, FullCopyReclaimer, IndexLayoutLookup},
     garbage::GarbageCollector,
     repair::Repair,
 };
@@ -73,7 +73,7 @@ async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
     let errors = step_job_on_all_nodes(&cell, create_coding_job).await;
     assert!(!errors.is_empty() && errors.iter().all(|error| error.contains(&lost_chunk.to_string())), "{errors:?}");
     step_job_on_all_nodes(&cell, |cx| {
-        CopyReclaimer::new(JobContext { grace_period: Duration::from_secs(3_600), ..cx }, SCHEME)
+        FullCopyReclaimer::new(JobContext { grace_period: Duration::from_secs(3_600), ..cx }, SCHEME)
     })
     .await;
     let (copies, shards) = stored_copies_and_shards(&cell);
@@ -83,10 +83,10 @@ async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
         &cell,
         *shards.iter().rfind(|shard| shard.blob != lost_chunk.blob).expect("the intact blob has shards"),
     );
-    step_job_on_all_nodes(&cell, |cx| CopyReclaimer::new(cx, SCHEME)).await;
+    step_job_on_all_nodes(&cell, |cx| FullCopyReclaimer::new(cx, SCHEME)).await;
     assert_eq!(stored_copies_and_shards(&cell).0, copies, "a shard is missing");
     step_job_on_all_nodes(&cell, |cx| Repair::new(cx, None)).await;
-    step_job_on_all_nodes(&cell, |cx| CopyReclaimer::new(cx, SCHEME)).await;
+    step_job_on_all_nodes(&cell, |cx| FullCopyReclaimer::new(cx, SCHEME)).await;
 
     assert_eq!(
         stored_copies_and_shards(&cell),

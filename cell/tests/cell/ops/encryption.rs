@@ -9,11 +9,13 @@ use bulkhead_cell_index::{
     record::{Layout, Object, Segment},
     testing::{self, account},
 };
-use bulkhead_cell_jobs::{Job as _, old_objects::ExistingObjectEncryption, root_keys::RootKeyMaintenance};
+use bulkhead_cell_jobs::{
+    Job as _, existing_object_encryption::ExistingObjectEncryption, root_keys::RootKeyMaintenance,
+};
 use bulkhead_cell_ops::{
     OpError,
     data_keys::{EncryptionMethod, RequestedEncryption, ResponseEncryption},
-    encryption::{Keyring, roots::RootKey},
+    encryption::{Keyring, root_keys::RootKey},
     get_object, put_object,
     range::{RangeSpec, chunk_id},
 };
@@ -23,7 +25,7 @@ use std::path::Path;
 
 const ENCRYPTION_BLOCK_BYTES: usize = 64 << 10;
 
-async fn start_cell() -> (TestCell, usize) {
+async fn start_cell_with_bucket() -> (TestCell, usize) {
     let cell = TestCell::start().await;
     cell.create_bucket("bucket").await;
     let chunk_bytes = cell.node(0).chunking.chunk_bytes as usize;
@@ -60,8 +62,8 @@ async fn put_unencrypted(cell: &TestCell, key: &str, body: Bytes) {
         .expect("stored");
 }
 
-/// Returns `len` bytes that repeat a random marker, together with the marker. Compression leaves the marker's first
-/// occurrence unchanged.
+/// Returns `len` bytes that repeat a random 16-byte marker, together with the marker. Compression leaves the marker's
+/// first occurrence unchanged, so a test can search files for it.
 fn body_with_marker(seed: u64, len: usize) -> (Bytes, [u8; 16]) {
     let marker = Rng::from_seed(seed).u128().to_be_bytes();
     (marker.into_iter().cycle().take(len).collect(), marker)
@@ -83,7 +85,7 @@ fn files_contain(directory: &Path, marker: &[u8; 16]) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_objects_leave_no_plaintext_in_files() {
-    let (cell, chunk_bytes) = start_cell().await;
+    let (cell, chunk_bytes) = start_cell_with_bucket().await;
     for (seed, len) in [(1, 100), (2, chunk_bytes + 100)] {
         let (body, marker) = body_with_marker(seed, len);
         assert_eq!(cell.put(0, "new", body.clone()).await.expect("stored").encryption, Some(ResponseEncryption::SseS3));
@@ -97,7 +99,7 @@ async fn new_objects_leave_no_plaintext_in_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_of_encrypted_object_use_plaintext_offsets() {
-    let (cell, chunk_bytes) = start_cell().await;
+    let (cell, chunk_bytes) = start_cell_with_bucket().await;
     for (len, is_len_declared) in [
         (2 * chunk_bytes, true),
         (2 * chunk_bytes, false),
@@ -143,7 +145,7 @@ async fn ranges_of_encrypted_object_use_plaintext_offsets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn swapped_chunk_with_valid_crcs_fails_decryption() {
-    let (cell, _) = start_cell().await;
+    let (cell, _) = start_cell_with_bucket().await;
     let mut chunks = Vec::new();
     for key in ["one", "other"] {
         cell.put(0, key, test_data(ENCRYPTION_BLOCK_BYTES)).await.expect("stored");
@@ -167,7 +169,7 @@ async fn swapped_chunk_with_valid_crcs_fails_decryption() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_key_rotates_once_all_nodes_have_new_key() {
-    let (cell, _) = start_cell().await;
+    let (cell, _) = start_cell_with_bucket().await;
     cell.put(0, "k", test_data(100)).await.expect("stored");
     let old_root_key_name = RootKey::from_bytes(CELL_KEY, None).name;
     let new_root_key_name = RootKey::from_bytes([0xab; 32], None).name;
@@ -184,7 +186,7 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
     };
 
     let mut jobs: Vec<_> = (0..3).map(create_job).collect();
-    let mut run_jobs = async || {
+    let mut run_jobs_and_read_keys = async || {
         for _ in 0..6 {
             for (node, job) in cell.nodes.iter().zip(&mut jobs) {
                 job.step().await.expect("the node's root keys are valid");
@@ -199,11 +201,11 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
         )
     };
 
-    // The leader receives the new key first.
+    // The new root key is given to one node at a time, starting with the leader.
     let leader = cell.nodes.iter().position(|node| node.is_leader()).expect("a leader");
     for (already_updated_nodes, n) in (leader..leader + 3).enumerate() {
         std::fs::write(root_keys_file(n % 3), "[[key]]\nfile = 'new.key'").expect("writable");
-        let (root_keys, account_key) = run_jobs().await;
+        let (root_keys, account_key) = run_jobs_and_read_keys().await;
         let expected = if already_updated_nodes < 2 { &old_root_key_name } else { &new_root_key_name };
         assert_eq!(
             (&root_keys.current, root_keys.retiring.len(), &account_key.root_key_name),
@@ -212,8 +214,8 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
         );
     }
 
-    let (root_keys, account_key) = run_jobs().await;
-    // A newly started node needs the new key, but not the old one.
+    let (root_keys, account_key) = run_jobs_and_read_keys().await;
+    // A newly started node needs the new root key, but not the old one.
     let new_keyring = Keyring::from_cell_key(CELL_KEY);
     assert!(
         new_keyring.check_required_root_keys(Some(&root_keys)).is_err()
@@ -232,12 +234,12 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unencrypted_objects_report_no_encryption_until_rewritten() {
-    let (cell, chunk_bytes) = start_cell().await;
+    let (cell, chunk_bytes) = start_cell_with_bucket().await;
     let sizes = [("empty", 0), ("inline", 500), ("large", chunk_bytes + ENCRYPTION_BLOCK_BYTES + 1)];
-    let mut before = Vec::new();
+    let mut objects_before = Vec::new();
     for (key, len) in sizes {
         put_unencrypted(&cell, key, test_data(len)).await;
-        before.push(object_record(&cell, key).await);
+        objects_before.push(object_record(&cell, key).await);
     }
 
     let check_objects = async |expected: Option<ResponseEncryption>| {
@@ -261,9 +263,9 @@ async fn unencrypted_objects_report_no_encryption_until_rewritten() {
     }
 
     check_objects(Some(ResponseEncryption::SseS3)).await;
-    for ((key, _), before) in sizes.into_iter().zip(before) {
-        let after = object_record(&cell, key).await;
-        assert_eq!(Object { layout: before.layout.clone(), encryption: None, ..after }, before);
+    for ((key, _), object_before) in sizes.into_iter().zip(objects_before) {
+        let object_after = object_record(&cell, key).await;
+        assert_eq!(Object { layout: object_before.layout.clone(), encryption: None, ..object_after }, object_before);
     }
 }
 

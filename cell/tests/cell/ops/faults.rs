@@ -59,7 +59,7 @@ fn first_node_s3_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
     let limiter = RateLimiter::new(Arc::new(|_| EffectiveLimits::unlimited()), clock.clone());
     let guards = RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, clock) };
     let identity = bulkhead_cell_s3::NodeIdentity {
-        cell: "c1".parse().expect("a label"),
+        cell: "c1".parse().expect("a valid name"),
         node,
         region: "here".into(),
         domains: vec![],
@@ -80,18 +80,21 @@ async fn requests_fail_fast_without_quorum() {
 
     let clock = &cell.nodes[0].env.clock;
     let started_at = clock.now();
-    let (small, large, read) = tokio::join!(
+    let (small_put_result, large_put_result, get_result) = tokio::join!(
         cell.put(0, "small", test_data(100)),
         cell.put(0, "large", test_data(1 << 20)),
         cell.get(0, "before")
     );
 
-    assert!(matches!(small, Err(OpError::OutcomeUnknown(_) | OpError::NotExecuted(_))), "{small:?}");
     assert!(
-        matches!(large, Err(OpError::NoQuorum | OpError::NotExecuted(_) | OpError::OutcomeUnknown(_))),
-        "{large:?}"
+        matches!(small_put_result, Err(OpError::OutcomeUnknown(_) | OpError::NotExecuted(_))),
+        "{small_put_result:?}"
     );
-    assert!(matches!(read, Err(OpError::NotExecuted(_))), "{read:?}");
+    assert!(
+        matches!(large_put_result, Err(OpError::NoQuorum | OpError::NotExecuted(_) | OpError::OutcomeUnknown(_))),
+        "{large_put_result:?}"
+    );
+    assert!(matches!(get_result, Err(OpError::NotExecuted(_))), "{get_result:?}");
 
     // A new request is rejected immediately.
     let request = Request::get("/bucket/before").header(header::HOST, "here").body(Empty::<Bytes>::new());
@@ -161,13 +164,13 @@ async fn writes_continue_with_one_full_disk_and_stop_with_two() {
     let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
     let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
     cell.create_bucket("bucket").await;
-    for (full_disks, is_rejected) in [(1, false), (2, true), (0, false)] {
+    for (full_disk_count, is_rejected) in [(1, false), (2, true), (0, false)] {
         for (n, disk) in disks.iter().enumerate() {
-            disk.set_capacity(if n < full_disks { RESERVE_BYTES - 1 } else { RESERVE_BYTES });
+            disk.set_capacity(if n < full_disk_count { RESERVE_BYTES - 1 } else { RESERVE_BYTES });
         }
         cell.nodes[2].exchange_peer_status().await;
         let result = cell.put(2, "k", test_data(100)).await.map(|_| ());
-        assert_eq!(matches!(result, Err(OpError::DiskFull)), is_rejected, "with {full_disks} full: {result:?}");
-        assert_eq!(result.is_ok(), !is_rejected, "with {full_disks} full: {result:?}");
+        assert_eq!(matches!(result, Err(OpError::DiskFull)), is_rejected, "with {full_disk_count} full: {result:?}");
+        assert_eq!(result.is_ok(), !is_rejected, "with {full_disk_count} full: {result:?}");
     }
 }

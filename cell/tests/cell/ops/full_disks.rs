@@ -7,15 +7,15 @@ use super::{
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
 use bulkhead_cell_ops::delete_object;
-use bulkhead_model::blueprint::sizing::FILLED_PERCENT_MAX;
+use bulkhead_model::blueprint::sizing::DISK_FILL_PERCENT_MAX;
 use std::sync::Arc;
 
 const EXTENT_BYTES: u64 = 1 << 20;
-/// The disk space beyond the reserve. The test applies the blueprint's fill limit only to this space, because on a real
-/// disk the reserve is negligible.
+/// The disk space beyond `DISK_RESERVE_BYTES`, which the chunk store keeps free. The test applies
+/// `DISK_FILL_PERCENT_MAX` only to this space, because on a real disk the reserved space is negligible.
 const USABLE_BYTES: u64 = 64 * EXTENT_BYTES;
 const OBJECT_BYTES: usize = 60_000;
-/// Each round replaces one out of this many objects.
+/// Each round of the test replaces one out of this many objects.
 const REPLACEMENT_STRIDE: usize = 20;
 /// Enough rounds to replace more data than fits in the free space, while over 70% of every extent stays in use.
 /// Compaction must therefore reclaim space from nearly full extents.
@@ -32,7 +32,7 @@ async fn scattered_deletes_free_space_on_disks_85_percent_full() {
     let body_data = test_data(2 * OBJECT_BYTES);
     let body = |key: usize| body_data.slice(key..key + OBJECT_BYTES);
     let live_bytes = || cell.node(0).chunks.local_store().disks()[0].live_bytes();
-    while live_bytes() < USABLE_BYTES * FILLED_PERCENT_MAX / 100 {
+    while live_bytes() < USABLE_BYTES * DISK_FILL_PERCENT_MAX / 100 {
         cell.put(0, &keys.len().to_string(), body(keys.len())).await.expect("the disks have free space");
         keys.push(keys.len());
     }

@@ -72,7 +72,7 @@ pub struct TestCell {
     dir: TempDir,
 }
 
-/// One node, with its own environment, so that it can be stopped alone.
+/// A node of the test cell. It has its own `Env`, so that it can be stopped without stopping the others.
 pub struct TestNode {
     pub context: NodeContext,
     pub env: Env,
@@ -120,16 +120,16 @@ impl TestCell {
         Self::start_with_options(3, format, EXTENT_BYTES, None, real_disk).await
     }
 
-    /// Starts a cell of three nodes. `disk` returns the disk on which a node stores its chunks.
-    pub async fn start_with_disks(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::start_with_extent_size(EXTENT_BYTES, disk).await
+    /// Starts a cell of three nodes. `open_disk` returns the disk on which a node stores its chunks.
+    pub async fn start_with_disks(open_disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
+        Self::start_with_extent_size(EXTENT_BYTES, open_disk).await
     }
 
     pub async fn start_with_extent_size(
         extent_bytes: u64,
-        disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
+        open_disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
     ) -> Self {
-        Self::start_with_options(3, NEWEST_FORMAT, extent_bytes, None, disk).await
+        Self::start_with_options(3, NEWEST_FORMAT, extent_bytes, None, open_disk).await
     }
 
     /// Starts an erasure-coded cell with one node for each shard, and small chunks.
@@ -143,7 +143,7 @@ impl TestCell {
         last_node_format: u8,
         extent_bytes: u64,
         erasure: Option<ErasureConfig>,
-        disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
+        open_disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
     ) -> Self {
         let mut blueprint = Blueprint::parse(BLUEPRINT).expect("the dev blueprint is valid");
         blueprint.redundancy = erasure.map_or(blueprint.redundancy, Redundancy::Erasure);
@@ -155,7 +155,7 @@ impl TestCell {
         let control_plane_address = start_fake_control_plane(&env).await;
         let mut nodes = Vec::new();
         for n in 1..=node_count {
-            let disk = disk(n, &dir.path().join(n.to_string()).join("chunks"));
+            let disk = open_disk(n, &dir.path().join(n.to_string()).join("chunks"));
             let format = if n == node_count { last_node_format } else { NEWEST_FORMAT };
             nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, control_plane_address).await);
         }
@@ -174,7 +174,7 @@ impl TestCell {
         cell
     }
 
-    /// The directory of all nodes' files.
+    /// Returns the directory that contains the files of all nodes.
     pub fn directory(&self) -> &std::path::Path {
         self.dir.path()
     }
@@ -224,7 +224,8 @@ impl TestCell {
     async fn wait_ready(&self, format: u8) {
         let deadline = self.env.clock.now() + TIMEOUT;
         while !self.nodes.iter().all(|node| node.replica.status().is_ready && node.format_version() == format) {
-            // Exchanging status reports now lets the nodes agree on a data format sooner.
+            // The nodes agree on a data format through their status reports. Exchanging them now avoids waiting for the
+            // periodic exchange.
             futures::future::join_all(self.nodes.iter().map(TestNode::exchange_peer_status)).await;
             assert!(self.env.clock.now() < deadline, "the cell is not ready");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -271,7 +272,7 @@ impl TestNode {
             transport_security: Default::default(),
         };
 
-        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure_config());
         let state_machine = Arc::new(FormatLimitedStateMachine { index, format });
         let replica = Replica::open(config, state_machine, env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store_config(node, sizes);
@@ -336,7 +337,7 @@ async fn start_fake_control_plane(env: &Env) -> SocketAddr {
 #[derive(Default)]
 struct BucketNameClaims {
     last_id: u64,
-    owners: HashMap<String, (AccountId, ClaimId)>,
+    claims_by_bucket_name: HashMap<String, (AccountId, ClaimId)>,
 }
 
 type SharedClaims = Arc<Mutex<BucketNameClaims>>;
@@ -348,7 +349,7 @@ async fn claim_name(
     let mut claims = claims.lock();
     claims.last_id += 1;
     let new_claim_id = ClaimId(claims.last_id);
-    let (owner, id) = *claims.owners.entry(claim.bucket).or_insert((claim.account, new_claim_id));
+    let (owner, id) = *claims.claims_by_bucket_name.entry(claim.bucket).or_insert((claim.account, new_claim_id));
     if owner == claim.account {
         Ok(Json(ClaimResponse { claim: id }))
     } else {
@@ -366,7 +367,7 @@ async fn release_name(
     Path(bucket): Path<String>,
     Query(release): Query<ReleaseQuery>,
 ) -> StatusCode {
-    claims.lock().owners.retain(|name, (_, claim)| *name != bucket || *claim != release.claim);
+    claims.lock().claims_by_bucket_name.retain(|name, (_, claim)| *name != bucket || *claim != release.claim);
     StatusCode::NO_CONTENT
 }
 

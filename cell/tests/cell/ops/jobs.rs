@@ -4,7 +4,7 @@ use super::harness::{TestCell, TestNode, delete_request, test_data, wait_until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
-    Job as _, JobContext, census::Census, compact::Compaction, pace::TenantLoad, repair::Repair, stats::JobStats,
+    Job as _, JobContext, census::Census, compact::Compaction, repair::Repair, stats::JobStats, throttling::TenantLoad,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::LiveSettings;
@@ -61,8 +61,8 @@ async fn lost_copies_are_detected_and_repaired() {
     cell.nodes[0].context.chunks.local_store().free_chunks(&all_chunks);
     cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[..1]);
 
-    // Start the other nodes' jobs later. Those nodes may still have some of these copies queued for repair, and the
-    // test must show that node 1 restores its own copies.
+    // Start the other nodes' jobs only after node 1 has recovered. Those nodes may still have some of these copies
+    // queued for repair, and the test must show that node 1 repairs its own copies.
     let stats = start_maintenance_jobs(&cell.nodes[0]);
     wait_until("the first node has repaired itself", &cell.nodes[0], || {
         stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies_repaired >= 9
@@ -111,10 +111,14 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
     Repair::new(cx.clone(), None).step().await.expect("repaired");
     let remaining_bytes = cx.stats.repair_estimate(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
     assert_eq!(remaining_bytes / u64::from(cell.nodes[0].context.chunking.chunk_bytes), 4);
-    assert_eq!(cx.stats.missing_copies(&cx.chunks), None, "the number of missing copies must be unknown, not zero");
+    assert_eq!(
+        cx.stats.total_missing_count(&cx.chunks),
+        None,
+        "the number of missing copies must be unknown, not zero"
+    );
 
     census.with_queued_repairs_max(1).step().await.expect("the index is readable");
-    assert_eq!(cx.stats.missing_copies(&cx.chunks), Some(4));
+    assert_eq!(cx.stats.total_missing_count(&cx.chunks), Some(4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,7 +179,7 @@ async fn repair_finds_last_copy_on_its_old_node_after_topology_change() {
     cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes));
     let [node_1, node_2, node_3, node_4] = &cell.nodes[..] else { panic!("the cell has four nodes") };
     let relocated_chunks: Vec<_> =
-        stored_chunks(node_1).into_iter().filter(|chunk| !node_1.context.chunks.is_placed_here(*chunk)).collect();
+        stored_chunks(node_1).into_iter().filter(|chunk| !node_1.context.chunks.belongs_on_this_node(*chunk)).collect();
     assert!(!relocated_chunks.is_empty());
     for node in [node_2, node_3] {
         node.context.chunks.local_store().free_chunks(&relocated_chunks);
@@ -218,7 +222,7 @@ async fn relocated_copies_are_freed_once_new_node_has_them() {
     }
 
     let (staying_chunks, relocated_chunks): (Vec<_>, Vec<_>) =
-        all_chunks.iter().copied().partition(|chunk| node_1.context.chunks.is_placed_here(*chunk));
+        all_chunks.iter().copied().partition(|chunk| node_1.context.chunks.belongs_on_this_node(*chunk));
     assert!(
         staying_chunks.len() > chunk_count / 5 && relocated_chunks.len() > chunk_count / 5,
         "{} stay, {} go",

@@ -2,7 +2,7 @@
 
 use super::harness::TestCell;
 use bulkhead_cell_index::{
-    logging::{LogKeyFormat, LoggingConfig},
+    access_logging::{LogKeyFormat, LoggingConfig},
     testing::account,
 };
 use bulkhead_cell_jobs::{Job as _, log_delivery::LogDelivery};

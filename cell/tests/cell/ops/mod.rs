@@ -1,6 +1,7 @@
-//! Tests of the operations on a whole cell. Three nodes run in one process, each with its replica, chunk store and peer
-//! server. A fake control plane grants bucket names.
+//! Tests of the S3 operations and background jobs on a whole cell. Its nodes run in one process, each with its Raft
+//! replica, chunk store and peer server. A fake control plane grants claims on bucket names.
 
+mod access_key_last_use;
 mod buckets;
 mod coding;
 mod encryption;
@@ -8,7 +9,6 @@ mod faults;
 mod full_disks;
 mod harness;
 mod jobs;
-mod keys;
 mod listings;
 mod logging;
 mod multipart;

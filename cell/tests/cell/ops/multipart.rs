@@ -2,8 +2,8 @@
 
 use super::harness::{TestCell, collect_body, get_request, put_request, test_data};
 use bulkhead_cell_index::{
+    checksum_hasher::ChecksumHasher,
     command::{Rejection, WriteCondition},
-    hasher::ChecksumHasher,
     record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, Etag, UploadId},
 };
 use bulkhead_cell_ops::{
@@ -60,7 +60,7 @@ async fn complete_upload(
         condition: WriteCondition::default(),
         checksum: None,
         checksum_kind: None,
-        expected_len: None,
+        declared_len: None,
         encryption: Default::default(),
     };
 
@@ -74,18 +74,18 @@ async fn parts_and_copied_parts_become_one_object() {
     let source = test_data(12 * MIB);
     put_object::run(cell.node(0), &cell.root_caller(1), put_request("source", source.clone())).await.expect("stored");
 
-    let id = create_upload(&cell, Some(CHECKSUM_ALGORITHM)).await;
-    let first_etag = put_part(&cell, id, 1, test_data(5 * MIB + 1)).await.expect("stored");
-    put_part(&cell, id, 7, test_data(3)).await.expect("stored");
+    let upload_id = create_upload(&cell, Some(CHECKSUM_ALGORITHM)).await;
+    let first_etag = put_part(&cell, upload_id, 1, test_data(5 * MIB + 1)).await.expect("stored");
+    put_part(&cell, upload_id, 7, test_data(3)).await.expect("stored");
 
-    let last_etag = put_part(&cell, id, 7, test_data(10)).await.expect("put again");
+    let last_etag = put_part(&cell, upload_id, 7, test_data(10)).await.expect("put again");
     let range = (MIB as u64 + 5, 7 * MIB as u64);
     let request = upload_part_copy::Request {
         source: SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() },
         source_range: Some(range),
         bucket: "bucket".into(),
         key: "big".into(),
-        upload_id: id,
+        upload_id,
         part_number: 4,
         encryption: Default::default(),
     };
@@ -95,7 +95,7 @@ async fn parts_and_copied_parts_become_one_object() {
     let request = list_parts::Request {
         bucket: "bucket".into(),
         key: "big".into(),
-        upload_id: id,
+        upload_id,
         start_after: 1,
         entries_max: 1,
         customer_key: None,
@@ -104,8 +104,9 @@ async fn parts_and_copied_parts_become_one_object() {
     let page = list_parts::run(cell.node(0), &cell.root_caller(1), request).await.expect("listed");
     assert_eq!((page.parts[0].number, page.parts[0].etag, page.next_marker), (4, copied_etag, Some(4)));
 
-    let completion =
-        complete_upload(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)]).await.expect("completed");
+    let completion = complete_upload(&cell, upload_id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
+        .await
+        .expect("completed");
     let copied_part_body = source.slice(range.0 as usize..=range.1 as usize);
     let expected_body = [test_data(5 * MIB + 1), copied_part_body.clone(), test_data(10)].concat();
     let mut hasher = ChecksumHasher::new(CHECKSUM_ALGORITHM);
@@ -122,12 +123,12 @@ async fn parts_and_copied_parts_become_one_object() {
     assert_eq!(part.metadata.headers.content_type.as_deref(), Some("text/plain"));
     assert!(collect_body(part.body).await == copied_part_body);
 
-    let retry_result = complete_upload(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
+    let retry_result = complete_upload(&cell, upload_id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
         .await
         .expect("a retry with the same parts succeeds");
     assert_eq!(retry_result.etag, completion.etag);
 
-    let retry_result = complete_upload(&cell, id, &[(1, first_etag)]).await;
+    let retry_result = complete_upload(&cell, upload_id, &[(1, first_etag)]).await;
     assert!(matches!(retry_result, Err(OpError::Rejected(Rejection::NoSuchUpload))), "{retry_result:?}");
 }
 
@@ -135,9 +136,9 @@ async fn parts_and_copied_parts_become_one_object() {
 async fn invalid_completions_are_rejected_and_abort_removes_upload() {
     let cell = TestCell::start().await;
     cell.create_bucket("bucket").await;
-    let id = create_upload(&cell, None).await;
-    let first_etag = put_part(&cell, id, 1, test_data(10)).await.expect("stored");
-    let second_etag = put_part(&cell, id, 2, test_data(20)).await.expect("stored");
+    let upload_id = create_upload(&cell, None).await;
+    let first_etag = put_part(&cell, upload_id, 1, test_data(10)).await.expect("stored");
+    let second_etag = put_part(&cell, upload_id, 2, test_data(20)).await.expect("stored");
 
     for (parts, expected) in [
         (vec![(2, second_etag), (1, first_etag)], Rejection::InvalidPartOrder),
@@ -145,19 +146,19 @@ async fn invalid_completions_are_rejected_and_abort_removes_upload() {
         (vec![(3, first_etag)], Rejection::InvalidPart { number: 3 }),
         (vec![(1, first_etag), (2, second_etag)], Rejection::EntityTooSmall { number: 1, len: 10, min: 5 << 20 }),
     ] {
-        let result = complete_upload(&cell, id, &parts).await;
+        let result = complete_upload(&cell, upload_id, &parts).await;
         assert!(matches!(&result, Err(OpError::Rejected(rejection)) if *rejection == expected), "{result:?}");
     }
 
-    assert!(matches!(complete_upload(&cell, id, &[]).await, Err(OpError::MalformedXml(_))));
-    let part_zero_result = put_part(&cell, id, 0, test_data(1)).await;
+    assert!(matches!(complete_upload(&cell, upload_id, &[]).await, Err(OpError::MalformedXml(_))));
+    let part_zero_result = put_part(&cell, upload_id, 0, test_data(1)).await;
     assert!(matches!(part_zero_result, Err(OpError::InvalidArgument { .. })), "{part_zero_result:?}");
 
     let request = list_multipart_uploads::Request { bucket: "bucket".into(), entries_max: 10, ..Default::default() };
     let listing = list_multipart_uploads::run(cell.node(2), &cell.root_caller(1), request).await.expect("listed");
-    assert_eq!(listing.uploads.iter().map(|upload| upload.upload_id).collect::<Vec<_>>(), [id]);
-    let request = abort_multipart_upload::Request { bucket: "bucket".into(), key: "big".into(), upload_id: id };
+    assert_eq!(listing.uploads.iter().map(|upload| upload.upload_id).collect::<Vec<_>>(), [upload_id]);
+    let request = abort_multipart_upload::Request { bucket: "bucket".into(), key: "big".into(), upload_id };
     abort_multipart_upload::run(cell.node(2), &cell.root_caller(1), request).await.expect("aborted");
-    let result = put_part(&cell, id, 1, test_data(10)).await;
+    let result = put_part(&cell, upload_id, 1, test_data(10)).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::NoSuchUpload))), "{result:?}");
 }

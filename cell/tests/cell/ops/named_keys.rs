@@ -3,7 +3,7 @@
 use super::harness::{TestCell, wait_until};
 use bulkhead_cell_index::{
     command::Command,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     index::RequestMetadata,
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     testing::account,
@@ -40,10 +40,10 @@ async fn leader_rotates_and_destroys_keys_that_are_due() {
     });
     keys[2].rotation = Some(KeyRotation { period_days: 90, period_started_at: Timestamp(1) });
 
-    let changes = keys.iter().map(|key| IdentityChange::NamedKey { id: key.id, key: Some(key.clone()) }).collect();
+    let changes = keys.iter().map(|key| AccountConfigChange::NamedKey { id: key.id, key: Some(key.clone()) }).collect();
     let index = &node.context.index;
-    let revision = index.local_view().identities_revision(owner).expect("readable");
-    let command = Command::ChangeIdentities { account: owner, revision, changes };
+    let revision = index.local_view().account_config_revision(owner).expect("readable");
+    let command = Command::ChangeAccountConfig { account: owner, revision, changes };
     index
         .execute(RequestMetadata::default(), command, cell.root_caller(1).deadline)
         .await

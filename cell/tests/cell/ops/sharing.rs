@@ -54,8 +54,8 @@ async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
     cell.put(0, "old", data.clone()).await.expect("stored");
     assert!(object_record(&cell, "old").await.manifest.is_some());
 
-    // Delete the old object when the upload asks for its last byte. By then, deduplication has found the first batches
-    // of the upload in the old object's pack.
+    // Delete the old object when the cell reads the last byte of the upload's body. By then, deduplication has found
+    // that the old object's pack already holds the earlier bytes of the upload.
     let node = cell.node(0).clone();
     let caller = cell.root_caller(1);
     let last_byte = data.slice(data.len() - 1..);

@@ -5,7 +5,7 @@
 //! starts the local nodes.
 
 use super::{GlobalOptions, recovery_text, snapshot_time};
-use crate::{CliError, Output, endpoints::recovery, limits::RECOVERY_WAIT_SECONDS};
+use crate::{CliError, Output, endpoints::recovery, limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS};
 use bulkhead_api::RecoveryStatus;
 use bulkhead_control_plane::{
     config::Config,
@@ -51,7 +51,7 @@ pub struct Recover {
     #[arg(long)]
     pub config: Option<PathBuf>,
     /// Seconds to wait for completion. The recovery continues in the background.
-    #[arg(long, value_name = "SECONDS", default_value_t = RECOVERY_WAIT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = CONTROL_PLANE_RECOVERY_WAIT_SECONDS)]
     wait: u64,
 }
 
@@ -173,7 +173,7 @@ pub fn config_path(process: &ProcessRecord) -> Option<PathBuf> {
     process.argv.get(index + 1).map(PathBuf::from)
 }
 
-/// Fails if the control plane is running or still has its directory. Called before anything is written.
+/// Fails if the control plane is running or still has its database. Called before anything is written.
 fn check_preconditions(configs: &[Config], processes: &[ProcessRecord]) -> Result<(), CliError> {
     let running_node = processes.iter().find(|process| process.is_alive()).map(|process| process.name.clone());
     let is_listening = |config: &&Config| TcpStream::connect_timeout(&config.api, NODE_CHECK_TIMEOUT).is_ok();

@@ -2,7 +2,9 @@
 //! id and, by default, the old node's addresses.
 
 use super::GlobalOptions;
-use crate::{CliError, Output, endpoints::membership, limits::RECOVERY_WAIT_SECONDS, prompt::Confirmation};
+use crate::{
+    CliError, Output, endpoints::membership, limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS, prompt::Confirmation,
+};
 use bulkhead_api::ControlPlaneStatus;
 use bulkhead_control_plane::config::Config;
 use bulkhead_hosting::{
@@ -59,11 +61,11 @@ impl ReplaceNode {
 
         let api = options.connect()?;
         let clock = Clock::system();
-        let deadline = clock.now() + Duration::from_secs(RECOVERY_WAIT_SECONDS);
+        let deadline = clock.now() + Duration::from_secs(CONTROL_PLANE_RECOVERY_WAIT_SECONDS);
 
         // Detects a mistyped node number, so that the loop below does not retry until the deadline. A replacement that
-        // is in progress is not mistaken for one: it has either removed the old node, which leaves an even number of
-        // voters, or added the new node.
+        // is in progress does not look like a typo: it has either removed the old node, which leaves an even number of
+        // voters, or already added the new node.
         let is_node_number_mistyped = |ControlPlaneStatus { nodes, leader, .. }| {
             leader.is_some() && nodes.len() % 2 == 1 && !nodes.contains(&old) && !nodes.contains(&new.node)
         };

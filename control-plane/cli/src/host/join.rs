@@ -1,7 +1,7 @@
 //! `bulkhead host check` and `bulkhead host join`: check a new machine and enrol it in a fleet as a host. Both commands
 //! run on that machine.
 
-use super::system::{self, run_as_agent_user};
+use super::agent_service::{self, run_as_agent_user};
 use crate::{CliError, Output, endpoints::hosts, limits::HOST_JOIN_TIMEOUT, node, prompt::Confirmation};
 use bulkhead_agent::{
     check::{self, CheckReport, PlannedHost},
@@ -146,8 +146,8 @@ impl EnrolmentClient {
         Ok((requirements, control_plane_ahead_ms))
     }
 
-    /// Enrols the machine and stores its credentials. The identity file is written last, because the host agent starts
-    /// as soon as that file exists.
+    /// Enrols the machine and stores its credentials. The file with the [`HostIdentity`] is written last, because the
+    /// host agent starts as soon as that file exists.
     pub async fn enrol(
         &self,
         host_dir: &HostDir,
@@ -169,13 +169,13 @@ impl EnrolmentClient {
             host_token: token,
             public_key: hex::encode(key.public_key_raw()),
             build: build::current_build().into(),
-            machine,
+            hardware: machine,
             control_plane_node_id: host_dir
                 .load_desired_state()?
-                .and_then(|desired_state| desired_state.control_plane_node),
+                .and_then(|desired_state| desired_state.control_plane_node_id),
         };
 
-        let EnrolResponse { az, certificate, ca, secrets, control_plane, region, domains } =
+        let EnrolResponse { az, certificate, ca, secrets, control_plane_addresses: control_plane, region, domains } =
             self.call(hosts::ENROL, &request).await?;
         let serves_cell_endpoint =
             host_dir.load_identity()?.is_none_or(|previous_identity| previous_identity.serves_cell_endpoint);
@@ -189,8 +189,8 @@ impl EnrolmentClient {
             serves_cell_endpoint,
         };
         run_as_agent_user(host_dir, || {
-            write_atomically(&host_dir.tls().certificate, &certificate)?;
-            write_atomically(&host_dir.tls().ca, &ca)?;
+            write_atomically(&host_dir.mutual_tls_files().certificate, &certificate)?;
+            write_atomically(&host_dir.mutual_tls_files().ca, &ca)?;
             secrets.iter().try_for_each(|(kind, secret)| write_atomically(&host_dir.secret_file(*kind), &secret.0))?;
             Ok(host_dir.save_identity(&identity)?)
         })?;
@@ -199,13 +199,14 @@ impl EnrolmentClient {
     }
 }
 
-/// Returns the host's token and key, creating them on the first call.
+/// Returns the token with which the host authenticates to the control plane, and its TLS key pair. Creates them on the
+/// first call.
 pub fn load_or_create_credentials(host_dir: &HostDir, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
     create_private_dir(&host_dir.file_path("tls"))?;
     let token = host_dir::read_text(&host_dir.token_file())?.filter(|token| token.starts_with(&format!("{name}.")));
     let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::generate_token(&Rng::from_os())));
     write_atomically(&host_dir.token_file(), &token)?;
-    let key_file = host_dir.tls().key;
+    let key_file = host_dir.mutual_tls_files().key;
     let new_key = KeyPair::generate()?.serialize_pem();
     write_if_missing(&key_file, || new_key)?;
     Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&key_file).map_err(io_error_at(&key_file))?)?))
@@ -339,14 +340,15 @@ impl Join {
         }
 
         let identity = client.enrol(host_dir, &name, address, machine).await?;
-        system::start_agent(host_dir)?;
+        agent_service::start_agent(host_dir)?;
         Ok(Output::new(format!("This machine is host {name} in {}, at {address}.\n", identity.az), &identity))
     }
 
     /// Checks that this host may join again. That is necessary if the response to its enrolment was lost, or if the
     /// control plane has lost its directory.
     fn check_can_rejoin(&self, host_dir: &HostDir, existing_identity: &HostIdentity) -> Result<(), CliError> {
-        let ca_fingerprint = host_dir::read_text(&host_dir.tls().ca)?.as_deref().and_then(tls::certificate_fingerprint);
+        let ca_fingerprint =
+            host_dir::read_text(&host_dir.mutual_tls_files().ca)?.as_deref().and_then(tls::certificate_fingerprint);
         if ca_fingerprint.is_some_and(|ca_fingerprint| !ca_fingerprint.eq_ignore_ascii_case(&self.fingerprint)) {
             return Err(CliError::Failed(format!(
                 "this machine is host {} of another fleet. Remove it there, then join with --wipe, which deletes its \
@@ -387,13 +389,13 @@ fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
         return Ok(());
     }
 
-    system::stop_agent(host_dir)?;
+    agent_service::stop_agent(host_dir)?;
     run_as_agent_user(host_dir, || {
         let nodes = host_dir.nodes()?;
-        let disks = host_dir.disks()?;
+        let disks = host_dir.mounted_disks()?;
         let node_dirs = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
 
-        // The identity is deleted last, so that an interrupted wipe can be retried.
+        // The host's identity file is deleted last, so that an interrupted wipe can be retried.
         let identity_file = host_dir.file_path("host.json");
         let preserved = [host_dir.file_path("disks"), host_dir.file_path("lost+found"), identity_file.clone()];
         let host_dir_entries =

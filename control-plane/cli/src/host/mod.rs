@@ -1,15 +1,15 @@
 //! `bulkhead host`: adds, drains and removes the servers of a self-hosted fleet.
 
+pub(super) mod agent_service;
 pub mod init;
 mod join;
-pub(super) mod system;
 
 use super::{
     CliError, Connection, GlobalOptions, Output,
     operation::WaitOption,
     output::{format_time, render_table},
     prompt::Confirmation,
-    replace,
+    replace_node,
 };
 use crate::{
     endpoints::{cells, hosts},
@@ -159,10 +159,10 @@ impl Command {
 }
 
 fn join_command(invitation: &InviteResponse) -> String {
-    let addresses: Vec<_> = invitation.control_plane.iter().map(ToString::to_string).collect();
+    let addresses: Vec<_> = invitation.control_plane_addresses.iter().map(ToString::to_string).collect();
     let addresses = addresses.join(",");
     let token = &invitation.token.0;
-    let fingerprint = &invitation.fingerprint;
+    let fingerprint = &invitation.ca_fingerprint;
     format!("sudo bulkhead host join --control-plane {addresses} --token {token} --fingerprint {fingerprint}")
 }
 
@@ -170,7 +170,7 @@ fn state_label(state: HostState) -> &'static str {
     match state {
         HostState::Serving => "serving",
         HostState::Unreachable => "silent",
-        HostState::Waiting => "waiting",
+        HostState::AwaitingPermission => "waiting",
         HostState::Starting => "starting",
         HostState::Stopping => "stopping",
         HostState::Drained => "drained",
@@ -214,7 +214,7 @@ fn describe_progress(host: &Host) -> String {
     format!("{} is {}{details}", host.name, state_label(host.state))
 }
 
-/// Returns a line that describes the progress of the named host, or `None` if the host is in one of `states`.
+/// Describes the progress of the named host. Returns `None` if the host is in one of `states` or is not listed.
 fn progress_unless_in_state(hosts: &[Host], name: &HostName, states: &[HostState]) -> Option<String> {
     hosts.iter().find(|host| host.name == *name && !states.contains(&host.state)).map(describe_progress)
 }
@@ -290,7 +290,8 @@ async fn remove(
     for node in &host.nodes {
         let cell = api.call(cells::SHOW.with_ids(&node.cell)).await?;
         if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
-            let replace_output = replace::run(api, &node.cell, node.node.node, false, wait.wait).await?;
+            let replace_output =
+                replace_node::replace_and_wait(api, &node.cell, node.node.node, false, wait.wait).await?;
             eprint!("{}", replace_output.render(false));
         }
     }

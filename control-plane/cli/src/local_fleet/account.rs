@@ -14,19 +14,19 @@ use bulkhead_model::{
 };
 use std::fs;
 
-const NAME: &str = "dev";
-const EMAIL: &str = "dev@localhost";
+const DEV_ACCOUNT_NAME: &str = "dev";
+const DEV_ACCOUNT_EMAIL: &str = "dev@localhost";
 
 pub struct DevAccount {
     pub credentials: Credentials,
     pub is_suspended: bool,
 }
 
-/// Finds or creates the `dev` account and returns its credentials. The key in `dev.env` is reused if the account still
-/// has it. Otherwise a new key is created and written to `dev.env`.
+/// Finds or creates the `dev` account and returns its credentials. The access key in the file `dev.env` is reused if
+/// the account still has it. Otherwise a new key is created and written to that file.
 pub async fn find_or_create(layout: &FleetLayout, api: &Connection) -> Result<DevAccount, CliError> {
     let is_dev_account = |account: &Account| {
-        account.email == EMAIL
+        account.email == DEV_ACCOUNT_EMAIL
             && matches!(account.state, AccountState::Active | AccountState::Suspended | AccountState::Deleted)
     };
 
@@ -56,8 +56,8 @@ pub async fn find_or_create(layout: &FleetLayout, api: &Connection) -> Result<De
 
 async fn create(api: &Connection) -> Result<Credentials, CliError> {
     let request = CreateAccount {
-        name: NAME.into(),
-        email: EMAIL.into(),
+        name: DEV_ACCOUNT_NAME.into(),
+        email: DEV_ACCOUNT_EMAIL.into(),
         limits: AccountLimits::default(),
         quota: Quota::default(),
         reserve: Reservation::default(),

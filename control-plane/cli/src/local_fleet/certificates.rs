@@ -3,9 +3,9 @@
 //!
 //! The key of a CA is never written to disk, so no further certificates can be issued.
 
-use super::{DevError, dns, layout::FleetLayout};
+use super::{LocalFleetError, dns, layout::FleetLayout};
 use crate::{CliError, limits::DEV_CERTIFICATE_VALIDITY_DAYS};
-use bulkhead_control_plane::{authority, provision::local::endpoints};
+use bulkhead_control_plane::{certificate_authority, provision::local::endpoints};
 use bulkhead_hosting::{
     files::{create_private_dir, write_atomically},
     host_dir::tls_files,
@@ -36,15 +36,15 @@ pub fn create_for_mutual_tls(layout: &FleetLayout, clock: &Clock) -> Result<(), 
         return Ok(());
     }
     if layout.port_file().is_file() {
-        return Err(DevError::SetUpWithoutMutualTls { data_dir: layout.data_dir.clone() }.into());
+        return Err(LocalFleetError::SetUpWithoutMutualTls { data_dir: layout.data_dir.clone() }.into());
     }
 
     let hosts: BTreeSet<IpAddr> =
-        layout.node_hosts.iter().copied().chain([layout.host, Ipv4Addr::LOCALHOST.into()]).collect();
+        layout.cell_node_ips.iter().copied().chain([layout.listen_ip, Ipv4Addr::LOCALHOST.into()]).collect();
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-    let ca = authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let ca = certificate_authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
     let issued_certificate =
-        authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+        certificate_authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
     let files = tls_files(&layout.data_dir);
     create_private_dir(&layout.data_dir.join("tls"))?;
     write_atomically(&files.key, &issued_certificate.key)?;
@@ -78,13 +78,15 @@ pub fn create_for_s3(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError
         return Ok(());
     }
 
-    let mut hosts = vec!["localhost".to_owned(), "*.localhost".to_owned(), layout.host.to_string()];
+    let mut hosts = vec!["localhost".to_owned(), "*.localhost".to_owned(), layout.listen_ip.to_string()];
     hosts.push(format!("*.{}", dns::ZONE));
-    // The CA's key is discarded, so the certificate must also cover the endpoints of future nodes.
+    // The CA's key is discarded, so the certificate must also cover the cell endpoint addresses of nodes that do not
+    // exist yet.
     hosts.extend((1..=u8::MAX).map(|offset| endpoints::address(offset.into()).to_string()));
 
-    let ca = authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
-    let issued_certificate = authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let ca = certificate_authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let issued_certificate =
+        certificate_authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
     let tls_path = |name: &str| layout.data_dir.join("tls").join(name);
     create_private_dir(&layout.data_dir.join("tls"))?;
     write_atomically(&tls_path("s3.key"), &issued_certificate.key)?;
@@ -115,7 +117,7 @@ mod tests {
         }
 
         let original_certificate = std::fs::read(&files.certificate).expect("written");
-        create_for_mutual_tls(&layout, &clock).expect("creating the certificates again succeeds");
+        create_for_mutual_tls(&layout, &clock).expect("a second call succeeds without replacing the certificates");
         assert_eq!(std::fs::read(&files.certificate).expect("written"), original_certificate);
         assert_eq!(std::fs::metadata(&files.key).expect("written").permissions().mode() & 0o777, 0o600);
     }

@@ -1,7 +1,7 @@
 //! The configuration files and tokens of a fleet on this machine.
 
 use super::{
-    DevError, certificates, dns,
+    LocalFleetError, certificates, dns,
     layout::{self, FleetLayout},
 };
 use bulkhead_control_plane::{
@@ -91,10 +91,10 @@ struct HeadroomConfig {
 #[derive(Debug, Clone, Copy)]
 pub struct ConfigOptions {
     /// Whether cells may accept accounts without having passed the load test that certifies them.
-    pub uncertified: bool,
+    pub waive_certification: bool,
     pub headroom_floor_percent: u64,
     /// Whether other machines may use S3 and the tenant pages of the console.
-    pub public: bool,
+    pub allow_remote_clients: bool,
 }
 
 #[derive(Serialize)]
@@ -153,16 +153,16 @@ struct ConsoleConfig {
 ///
 /// # Errors
 /// Fails if `requested` does not contain `dev.toml`.
-pub fn resolve_blueprint_dir(requested: Option<&Path>) -> Result<Option<PathBuf>, DevError> {
+pub fn resolve_blueprint_dir(requested: Option<&Path>) -> Result<Option<PathBuf>, LocalFleetError> {
     let default_dir = Path::new("blueprints");
     let Some(dir) = requested.or(default_dir.join("dev.toml").is_file().then_some(default_dir)) else {
         return Ok(None);
     };
     let file = dir.join("dev.toml");
     if !file.is_file() {
-        return Err(DevError::NoBlueprint { file });
+        return Err(LocalFleetError::BlueprintNotFound { file });
     }
-    std::path::absolute(dir).map(Some).map_err(|error| DevError::File { file: dir.into(), error })
+    std::path::absolute(dir).map(Some).map_err(|error| LocalFleetError::File { file: dir.into(), error })
 }
 
 /// Writes all configurations, and the tokens that do not exist yet.
@@ -192,8 +192,8 @@ pub fn write(
 
     // Write the number of control plane nodes before the port file, because the existence of the port file marks the
     // setup as complete.
-    write_atomically(&layout.control_plane_count_file(), &format!("{}\n", layout.control_plane_count))?;
-    write_atomically(&layout.port_file(), &format!("{}\n", layout.port))?;
+    write_atomically(&layout.control_plane_count_file(), &format!("{}\n", layout.control_plane_node_count))?;
+    write_atomically(&layout.port_file(), &format!("{}\n", layout.s3_port))?;
     for token in ["admin.token", "machine.token", "worker.token", "peer.token", "certify.key"] {
         write_if_missing(&layout.file_path(token), || secrets::generate_token(rng))?;
     }
@@ -204,7 +204,7 @@ pub fn write(
         write_atomically(&layout.file_path(&format!("{}.toml", node.file_stem)), &to_toml(&config))?;
     }
 
-    let public_or_local_address = |address: SocketAddr| match options.public {
+    let public_or_local_address = |address: SocketAddr| match options.allow_remote_clients {
         true => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()),
         false => address,
     };
@@ -227,8 +227,11 @@ pub fn write(
 
     let listen = public_or_local_address(layout.console_address());
     // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
-    let local_address =
-        if layout.host.is_ipv4() && layout.host.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { layout.host };
+    let local_address = if layout.listen_ip.is_ipv4() && layout.listen_ip.is_loopback() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        layout.listen_ip
+    };
     let console = ConsoleConfig { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [local_address] };
 
     // The console's configuration is a separate file, because after a rollback an older router would reject a
@@ -238,18 +241,19 @@ pub fn write(
     Ok(write_atomically(&layout.file_path("router.toml"), &to_toml(&router))?)
 }
 
-/// Configures the cell endpoints (the S3 listeners through which clients reach a cell without a router) of existing and
-/// future nodes.
+/// Configures the cell endpoints of existing and future nodes. These are the S3 listeners through which clients reach a
+/// cell without a router.
 fn configure_cell_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), ProvisionError> {
     let shared_config = LocalEndpointSettings {
-        router_port: layout.port,
+        router_port: layout.s3_port,
         website_domains: WEBSITE_DOMAINS.map(String::from).into(),
         certificate: certificates::find_for_s3(&layout.data_dir).map(|certificate| certificate.files),
     };
 
     // The endpoints listen on loopback addresses, so disable them if clients may be on other machines or in other
     // network namespaces.
-    let are_endpoints_reachable = !options.public && layout.host.is_loopback() && layout.node_hosts.is_empty();
+    let are_endpoints_reachable =
+        !options.allow_remote_clients && layout.listen_ip.is_loopback() && layout.cell_node_ips.is_empty();
     let cells_dir = layout.file_path("cells");
     endpoint_file::write(&cells_dir, are_endpoints_reachable.then(|| to_toml(&shared_config)).as_deref())?;
 
@@ -266,7 +270,7 @@ fn configure_cell_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Res
 }
 
 /// Returns whether the previous `dev up` allowed cells to skip certification.
-pub fn is_uncertified(layout: &FleetLayout) -> bool {
+pub fn is_certification_waived(layout: &FleetLayout) -> bool {
     let config = fs::read_to_string(layout.file_path("control-plane.toml"))
         .ok()
         .and_then(|text| text.parse::<toml::Table>().ok());
@@ -286,7 +290,7 @@ fn undelete_days(layout: &FleetLayout) -> Option<i64> {
 /// Returns whether processes must be allowed to use plain HTTP on non-loopback addresses. This is acceptable because a
 /// local fleet uses such addresses only for virtual networks within this machine.
 pub fn allows_plain_http(layout: &FleetLayout) -> bool {
-    !layout.host.is_loopback() && layout.mutual_tls_files().is_none()
+    !layout.listen_ip.is_loopback() && layout.mutual_tls_files().is_none()
 }
 
 fn control_plane_config<'a>(
@@ -302,7 +306,7 @@ fn control_plane_config<'a>(
         process_record_dir: layout.file_path("run"),
         binaries: &layout.binary_dir,
         port_base: layout.first_cell_port(),
-        hosts: &layout.node_hosts,
+        hosts: &layout.cell_node_ips,
         region: REGION,
         domains: DOMAINS,
     };
@@ -324,7 +328,10 @@ fn control_plane_config<'a>(
         api_addresses: layout.control_plane_api_addresses(),
         members: layout.control_plane_nodes().iter().map(member).collect(),
         provision: ProvisionSection { local },
-        certification: CertificationConfig { key_file: layout.file_path("certify.key"), waived: options.uncertified },
+        certification: CertificationConfig {
+            key_file: layout.file_path("certify.key"),
+            waived: options.waive_certification,
+        },
         headroom: HeadroomConfig { floor_percent: options.headroom_floor_percent },
         backup: BackupConfig { dir: layout.file_path("backups").join(&node.file_stem) },
         dns: layout.dns_spec().map(|_| dns::zone()),
@@ -341,8 +348,9 @@ mod tests {
     #[test]
     fn generated_control_plane_config_is_valid() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
-        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 50, public: false };
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
+        let options =
+            ConfigOptions { waive_certification: true, headroom_floor_percent: 50, allow_remote_clients: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
@@ -372,10 +380,11 @@ mod tests {
     #[test]
     fn new_fleet_gets_default_undelete_days_and_existing_keeps_its_own() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
         let file = layout.file_path("control-plane.toml");
         let write_and_read_undelete_days = || {
-            let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
+            let options =
+                ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
             write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
             config::load::<Config>(&file).expect("valid").undelete_days
         };
@@ -397,7 +406,8 @@ mod tests {
         let layout = FleetLayout::resolve(dir.path(), Some(9500))
             .and_then(|layout| layout.with_control_plane_count(Some(3)))
             .expect("a new directory accepts three control plane nodes");
-        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
+        let options =
+            ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let load = |name: &str| config::load::<Config>(&layout.file_path(name)).expect("valid");
@@ -416,30 +426,35 @@ mod tests {
     }
 
     #[test]
-    fn uncertified_setting_is_persisted() {
+    fn certification_waiver_is_persisted() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
-        assert!(!is_uncertified(&layout));
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
+        assert!(!is_certification_waived(&layout));
         for uncertified in [true, false] {
             write(
                 &layout,
                 None,
-                ConfigOptions { uncertified, headroom_floor_percent: 0, public: false },
+                ConfigOptions {
+                    waive_certification: uncertified,
+                    headroom_floor_percent: 0,
+                    allow_remote_clients: false,
+                },
                 &Rng::from_os(),
             )
             .expect("writable");
-            assert_eq!(is_uncertified(&layout), uncertified);
+            assert_eq!(is_certification_waived(&layout), uncertified);
         }
     }
 
     #[test]
     fn tls_certificates_appear_in_every_config() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
         certificates::create_for_mutual_tls(&layout, &Clock::system()).expect("writable");
         certificates::create_for_s3(&layout, &Clock::system()).expect("writable");
 
-        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
+        let options =
+            ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
         assert!(config.tls.is_some() && config.tls == layout.mutual_tls_files());

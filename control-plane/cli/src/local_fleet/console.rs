@@ -1,4 +1,4 @@
-//! The link that opens the console of a local fleet, signed in as the `dev` account and as an operator.
+//! Creates the link that opens the web console of a local fleet, signed in as the `dev` account and as an operator.
 //!
 //! The link contains only temporary credentials. They are in the URL's fragment, which browsers do not send.
 
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use std::{error::Error, fs, time::Duration};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
 pub struct ConsoleLink {
@@ -28,7 +28,7 @@ pub struct ConsoleLink {
     /// The console's URL with the sessions in its fragment. Equal to `url` if no session could be created.
     #[serde(rename = "link")]
     pub sign_in_url: String,
-    /// Explains each session that could not be included in the link.
+    /// One warning for each session that could not be included in the link.
     pub warnings: Vec<String>,
 }
 
@@ -63,11 +63,11 @@ struct SignInResult {
     credentials: TenantSession,
 }
 
-/// `dev console`: prints a new link.
+/// Runs `bulkhead dev console`, whose output is a new sign-in link.
 ///
 /// # Errors
 /// Fails if the fleet does not exist or its console does not respond.
-pub async fn new_console_link(options: &GlobalOptions) -> Result<Output, CliError> {
+pub async fn run_dev_console(options: &GlobalOptions) -> Result<Output, CliError> {
     let layout = FleetLayout::resolve(&options.data, None)?;
     let router = options.process_manager().find(&layout.router_spec().name)?.filter(|process| process.is_alive());
     let Some(s3_address) = router.and_then(|process| process.addresses.get("s3").copied()) else {
@@ -87,7 +87,7 @@ pub async fn new_console_link(options: &GlobalOptions) -> Result<Output, CliErro
 }
 
 /// Creates the link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
-pub async fn create_link(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
+pub async fn create_link_or_warn(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
     match check_console_responds(layout).await {
         Ok(()) => create_signed_in_link(layout, api).await,
         Err(warning) => ConsoleLink { url: url(layout), sign_in_url: url(layout), warnings: vec![warning] },
@@ -100,8 +100,9 @@ fn url(layout: &FleetLayout) -> String {
 
 async fn check_console_responds(layout: &FleetLayout) -> Result<(), String> {
     let client = Client::new(None, None);
-    let config =
-        client.call_json::<(), IgnoredAny>(Method::GET, layout.console_address(), "/api/config", None, TIMEOUT).await;
+    let config = client
+        .call_json::<(), IgnoredAny>(Method::GET, layout.console_address(), "/api/config", None, REQUEST_TIMEOUT)
+        .await;
     config.map(drop).map_err(|error| {
         format!(
             "the console does not respond ({error}); restart the fleet with `bulkhead dev down` and `bulkhead dev up`, \
@@ -141,11 +142,11 @@ async fn tenant_session(layout: &FleetLayout) -> Result<TenantSession, Box<dyn E
     let router = layout.router_s3_address();
     let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
         .header("content-type", "application/x-www-form-urlencoded");
-    let response = request.send(&signer, &client, router, Clock::system().wall_time(), TIMEOUT).await?;
+    let response = request.send(&signer, &client, router, Clock::system().wall_time(), REQUEST_TIMEOUT).await?;
 
     if !response.status().is_success() {
-        // Search for the `Message` element instead of parsing the document, because the router and the cell nest it
-        // differently.
+        // Search for the `Message` element instead of parsing the document, because it is at a different depth in the
+        // error responses of routers and of cells.
         let error_xml = String::from_utf8_lossy(response.body());
         let message = error_xml.split("<Message>").nth(1).and_then(|rest| rest.split('<').next());
         return Err(format!("{} ({})", message.unwrap_or("STS rejected the request"), response.status()).into());

@@ -1,6 +1,6 @@
 //! Checks that a data directory can hold a fleet, before anything is written there.
 
-use super::{DevError, layout::FleetLayout};
+use super::{LocalFleetError, layout::FleetLayout};
 use crate::limits::{DATABASE_UNLOCK_TIMEOUT, DEV_UP_LOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
 use bulkhead_hosting::{limits::POLL_INTERVAL, process::ProcessManager};
 use bulkhead_model::text::format_bytes;
@@ -20,13 +20,13 @@ const OTHER_DIRECTORY_HINT: &str = "choose another directory with --data";
 ///
 /// # Errors
 /// Fails if the directory is unusable.
-pub fn check(data_dir: &Path) -> Result<(), DevError> {
+pub fn check(data_dir: &Path) -> Result<(), LocalFleetError> {
     let is_set_up = data_dir.join("port").is_file();
-    let unusable_dir_error = |reason: String| DevError::UnusableDataDir { data_dir: data_dir.into(), reason };
-    let write_test_file = data_dir.join("probe");
+    let unusable_dir_error = |reason: String| LocalFleetError::UnusableDataDir { data_dir: data_dir.into(), reason };
+    let writability_test_file = data_dir.join("probe");
     let result = fs::create_dir_all(data_dir).and_then(|()| {
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&write_test_file)?;
-        fs::remove_file(&write_test_file)
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&writability_test_file)?;
+        fs::remove_file(&writability_test_file)
     });
 
     result.map_err(|error| unusable_dir_error(explain_error(data_dir, &error)))?;
@@ -97,24 +97,25 @@ fn find_file_of_other_user(data_dir: &Path, own_uid: u32) -> io::Result<Option<(
     Ok(None)
 }
 
-/// Locks the directory against other `dev up` commands until the file is dropped. Waits if it is already locked.
+/// Locks the directory against other `dev up` commands until the returned file is dropped. Waits if it is already
+/// locked.
 ///
 /// # Errors
 /// Fails if the lock is not released in time.
-pub async fn lock_exclusively(data_dir: &Path, clock: &Clock) -> Result<File, DevError> {
+pub async fn lock_for_dev_up(data_dir: &Path, clock: &Clock) -> Result<File, LocalFleetError> {
     let reason =
         || format!("another `bulkhead dev up` is using it. Wait for that command to finish, or {OTHER_DIRECTORY_HINT}");
     lock(data_dir, DEV_UP_LOCK_TIMEOUT, clock)
         .await?
-        .ok_or_else(|| DevError::UnusableDataDir { data_dir: data_dir.into(), reason: reason() })
+        .ok_or_else(|| LocalFleetError::UnusableDataDir { data_dir: data_dir.into(), reason: reason() })
 }
 
 /// Fails if the fleet is running where its processes are not visible, such as in another container. Starting it here
-/// would overwrite the records of those processes.
+/// would overwrite the files that record the PIDs of those processes.
 ///
 /// # Errors
 /// Fails if the database of a control plane node is locked although the node's process is not running here.
-pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) -> Result<(), DevError> {
+pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) -> Result<(), LocalFleetError> {
     let processes = ProcessManager::new(layout.file_path("run"));
     for node in layout.control_plane_nodes() {
         let database_dir = layout.file_path(&node.file_stem).join("directory");
@@ -127,7 +128,7 @@ pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) ->
                  {OTHER_DIRECTORY_HINT}",
                 database_dir.display()
             );
-            return Err(DevError::UnusableDataDir { data_dir: layout.data_dir.clone(), reason });
+            return Err(LocalFleetError::UnusableDataDir { data_dir: layout.data_dir.clone(), reason });
         }
     }
 
@@ -135,8 +136,8 @@ pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) ->
 }
 
 /// Locks a directory. Returns `None` if another process holds the lock for the whole timeout.
-async fn lock(dir: &Path, timeout: Duration, clock: &Clock) -> Result<Option<File>, DevError> {
-    let file_error = |error| DevError::File { file: dir.into(), error };
+async fn lock(dir: &Path, timeout: Duration, clock: &Clock) -> Result<Option<File>, LocalFleetError> {
+    let file_error = |error| LocalFleetError::File { file: dir.into(), error };
     let file = File::open(dir).map_err(file_error)?;
     let deadline = clock.now() + timeout;
     loop {
@@ -185,11 +186,11 @@ mod tests {
     async fn second_start_waits_and_fleet_running_elsewhere_is_rejected() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let clock = Clock::system();
-        let first_lock = lock_exclusively(dir.path(), &clock).await.expect("the directory is not locked");
-        let error = lock_exclusively(dir.path(), &clock).await.expect_err("the first lock is still held").to_string();
+        let first_lock = lock_for_dev_up(dir.path(), &clock).await.expect("the directory is not locked");
+        let error = lock_for_dev_up(dir.path(), &clock).await.expect_err("the first lock is still held").to_string();
         assert!(error.contains("another `bulkhead dev up`"), "{error}");
         drop(first_lock);
-        lock_exclusively(dir.path(), &clock).await.expect("the first lock was released");
+        lock_for_dev_up(dir.path(), &clock).await.expect("the first lock was released");
 
         let layout = FleetLayout::resolve(dir.path(), None).expect("a valid layout");
         check_not_running_elsewhere(&layout, &clock).await.expect("there is no fleet yet");

@@ -1,7 +1,7 @@
 //! `dev up --dns`: configures the DNS server of a local fleet. The existence of `dns.toml` records that the fleet has
 //! one.
 
-use super::{DevError, layout::FleetLayout};
+use super::{LocalFleetError, layout::FleetLayout};
 use bulkhead_hosting::{
     files::{create_private_dir, to_toml, write_atomically},
     process::ProcessManager,
@@ -25,13 +25,13 @@ struct Config {
     tls: Option<TlsConfig>,
 }
 
-/// The control plane's `[dns]` table.
+/// Returns the `[dns]` table of the control plane's configuration.
 pub fn zone() -> DnsZone {
     DnsZone { zone: ZONE.into(), name_servers: vec!["localhost".into()] }
 }
 
 /// Writes the DNS server's configuration if `is_requested` is set or the fleet already has a DNS server.
-pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevError> {
+pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), LocalFleetError> {
     if layout.dns_spec().is_none() {
         if !is_requested {
             return Ok(());
@@ -41,7 +41,7 @@ pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevErro
         // startup.
         let processes = ProcessManager::new(layout.file_path("run")).list()?;
         if processes.iter().any(|process| process.role == ProcessRole::ControlPlane && process.is_alive()) {
-            return Err(DevError::AlreadyRunningWithoutDns { data_dir: layout.data_dir.clone() });
+            return Err(LocalFleetError::AlreadyRunningWithoutDns { data_dir: layout.data_dir.clone() });
         }
     }
 

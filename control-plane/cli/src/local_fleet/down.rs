@@ -13,9 +13,9 @@ use std::path::Path;
 /// # Errors
 /// Fails if a process does not exit.
 pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
-    let processes = ProcessManager::new(data_dir.join("run"));
+    let process_manager = ProcessManager::new(data_dir.join("run"));
     let clock = Clock::system();
-    let mut running_processes = processes.list()?;
+    let mut running_processes = process_manager.list()?;
     running_processes.retain(|process| process.is_alive());
 
     let stopped_count = running_processes.len();
@@ -24,7 +24,7 @@ pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
     while let Some(role) = running_processes.first().map(|process| process.role) {
         let names: Vec<_> =
             running_processes.extract_if(.., |process| process.role == role).map(|process| process.name).collect();
-        futures::future::try_join_all(names.iter().map(|name| processes.stop(name, StopMode::Graceful, &clock)))
+        futures::future::try_join_all(names.iter().map(|name| process_manager.stop(name, StopMode::Graceful, &clock)))
             .await?;
     }
 

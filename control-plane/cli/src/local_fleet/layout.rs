@@ -1,7 +1,7 @@
 //! The files and ports of a fleet on this machine. All files are in the data directory, and all ports are offsets from
 //! the router's S3 port.
 
-use super::{DevError, certificates};
+use super::{LocalFleetError, certificates};
 use bulkhead_hosting::{
     process::{ProcessSpec, listener_addresses},
     process_record::ProcessRole,
@@ -29,16 +29,16 @@ pub struct FleetLayout {
     /// The absolute path of the data directory.
     pub data_dir: PathBuf,
     /// The router's S3 port.
-    pub port: u16,
+    pub s3_port: u16,
     /// The absolute path of the directory that contains the server binaries.
     pub binary_dir: PathBuf,
-    /// The address that router and control plane listen on.
-    pub host: IpAddr,
+    /// The address that the router and the control plane listen on.
+    pub listen_ip: IpAddr,
     /// The addresses that a cell's nodes listen on, assigned round-robin. If empty, all nodes listen on the loopback
     /// interface.
-    pub node_hosts: Vec<IpAddr>,
+    pub cell_node_ips: Vec<IpAddr>,
     /// The number of control plane nodes: one or three.
-    pub control_plane_count: u64,
+    pub control_plane_node_count: u64,
 }
 
 impl FleetLayout {
@@ -47,45 +47,55 @@ impl FleetLayout {
     ///
     /// # Errors
     /// Fails if the directory was set up with another port, or a path cannot be resolved.
-    pub fn resolve(data_dir: &Path, port: Option<u16>) -> Result<Self, DevError> {
+    pub fn resolve(data_dir: &Path, port: Option<u16>) -> Result<Self, LocalFleetError> {
         let to_absolute_path =
-            |path: &Path| std::path::absolute(path).map_err(|error| DevError::File { file: path.into(), error });
+            |path: &Path| std::path::absolute(path).map_err(|error| LocalFleetError::File { file: path.into(), error });
         let data_dir = to_absolute_path(data_dir)?;
         let existing_port = read_number(&data_dir.join("port"))?;
         let port = match (existing_port, port) {
             (Some(existing), Some(requested)) if existing != requested => {
-                return Err(DevError::PortMismatch { data_dir, existing, requested });
+                return Err(LocalFleetError::PortMismatch { data_dir, existing, requested });
             }
             (Some(port), _) | (None, Some(port)) => port,
             (None, None) => DEFAULT_PORT,
         };
 
         if port > u16::MAX - RESERVED_PORT_COUNT {
-            return Err(DevError::PortTooHigh { port, max: u16::MAX - RESERVED_PORT_COUNT });
+            return Err(LocalFleetError::PortTooHigh { port, max: u16::MAX - RESERVED_PORT_COUNT });
         }
 
-        let program = std::env::current_exe().map_err(|error| DevError::File { file: "bulkhead".into(), error })?;
+        let program =
+            std::env::current_exe().map_err(|error| LocalFleetError::File { file: "bulkhead".into(), error })?;
         let binary_dir = program.parent().map(Path::to_owned).unwrap_or_default();
         let control_plane_count = read_number(&data_dir.join("control-planes"))?.unwrap_or(1);
         let host = Ipv4Addr::LOCALHOST.into();
-        Ok(Self { data_dir, port, binary_dir, host, node_hosts: Vec::new(), control_plane_count })
+        Ok(Self {
+            data_dir,
+            s3_port: port,
+            binary_dir,
+            listen_ip: host,
+            cell_node_ips: Vec::new(),
+            control_plane_node_count: control_plane_count,
+        })
     }
 
     /// Sets the number of control plane nodes, if one is given.
     ///
     /// # Errors
     /// Fails if the directory was set up with another number.
-    pub fn with_control_plane_count(mut self, count: Option<u64>) -> Result<Self, DevError> {
-        let Some(requested) = count.filter(|requested| *requested != self.control_plane_count) else { return Ok(self) };
+    pub fn with_control_plane_count(mut self, count: Option<u64>) -> Result<Self, LocalFleetError> {
+        let Some(requested) = count.filter(|requested| *requested != self.control_plane_node_count) else {
+            return Ok(self);
+        };
         if self.port_file().is_file() {
-            return Err(DevError::ControlPlaneCountMismatch {
+            return Err(LocalFleetError::ControlPlaneCountMismatch {
                 data_dir: self.data_dir,
-                existing: self.control_plane_count,
+                existing: self.control_plane_node_count,
                 requested,
             });
         }
 
-        self.control_plane_count = requested;
+        self.control_plane_node_count = requested;
         Ok(self)
     }
 
@@ -94,8 +104,8 @@ impl FleetLayout {
     #[must_use]
     pub fn with_hosts(mut self, hosts: &[IpAddr]) -> Self {
         if let Some((host, node_hosts)) = hosts.split_first() {
-            self.host = *host;
-            self.node_hosts = node_hosts.to_vec();
+            self.listen_ip = *host;
+            self.cell_node_ips = node_hosts.to_vec();
         }
         self
     }
@@ -115,28 +125,28 @@ impl FleetLayout {
         self.data_dir.join(name)
     }
 
-    /// The fleet's certificates, if it was set up with mutual TLS.
+    /// The fleet's TLS certificates, if it was set up with mutual TLS.
     pub fn mutual_tls_files(&self) -> Option<TlsConfig> {
         certificates::find_for_mutual_tls(&self.data_dir)
     }
 
     /// The address for S3 requests.
     pub fn router_s3_address(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port)
+        SocketAddr::new(self.listen_ip, self.s3_port)
     }
 
     /// The address for S3 requests over TLS.
     pub fn router_s3_tls_address(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port + 8)
+        SocketAddr::new(self.listen_ip, self.s3_port + 8)
     }
 
     /// The address of the web console.
     pub fn console_address(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port + 9)
+        SocketAddr::new(self.listen_ip, self.s3_port + 9)
     }
 
     pub fn router_admin_address(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port + 1)
+        SocketAddr::new(self.listen_ip, self.s3_port + 1)
     }
 
     /// The address for DNS queries. There is only one reserved port left for the DNS server, so this listener uses the
@@ -146,12 +156,12 @@ impl FleetLayout {
     }
 
     pub fn dns_admin_address(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port + RESERVED_PORT_COUNT - 1)
+        SocketAddr::new(self.listen_ip, self.s3_port + RESERVED_PORT_COUNT - 1)
     }
 
     /// Every node of the control plane.
     pub fn control_plane_nodes(&self) -> Vec<ControlPlaneNode> {
-        let address_at_offset = |offset: u16| SocketAddr::new(self.host, self.port + offset);
+        let address_at_offset = |offset: u16| SocketAddr::new(self.listen_ip, self.s3_port + offset);
         let node_layouts = (1..).zip(["az-a", "az-b", "az-c"]).zip([2, 4, 6]);
         let build_node = |((number, az), offset): ((u64, &str), u16)| {
             let file_stem = if number == 1 { "control-plane".into() } else { format!("control-plane-{number}") };
@@ -166,7 +176,7 @@ impl FleetLayout {
             }
         };
 
-        node_layouts.filter(|((number, _), _)| *number <= self.control_plane_count).map(build_node).collect()
+        node_layouts.filter(|((number, _), _)| *number <= self.control_plane_node_count).map(build_node).collect()
     }
 
     /// The API address of each control plane node.
@@ -176,13 +186,13 @@ impl FleetLayout {
 
     /// The first port that is assigned to cell nodes.
     pub fn first_cell_port(&self) -> u16 {
-        self.port + CELL_PORTS_OFFSET
+        self.s3_port + CELL_PORTS_OFFSET
     }
 
     /// Returns the process specification of a control plane node.
     pub fn control_plane_spec(&self, node: &ControlPlaneNode) -> ProcessSpec {
         let listeners = listener_addresses([("api", node.api), ("peer", node.peer)]);
-        let spec = self.spec(ProcessRole::ControlPlane, &node.file_stem, "bulkhead-control-plane", listeners);
+        let spec = self.process_spec(ProcessRole::ControlPlane, &node.file_stem, "bulkhead-control-plane", listeners);
         ProcessSpec { name: format!("control-plane-{}", node.node), node: node.node, ..spec }
     }
 
@@ -196,27 +206,29 @@ impl FleetLayout {
         if certificates::find_for_s3(&self.data_dir).is_some() {
             listeners.insert("s3-tls".into(), self.router_s3_tls_address());
         }
-        self.spec(ProcessRole::Router, "router", "bulkhead-router", listeners)
+        self.process_spec(ProcessRole::Router, "router", "bulkhead-router", listeners)
     }
 
     /// Returns the process specification of the DNS server, if the fleet has one.
     pub fn dns_spec(&self) -> Option<ProcessSpec> {
         let listeners = listener_addresses([("dns", self.dns_query_address()), ("admin", self.dns_admin_address())]);
-        self.file_path("dns.toml").is_file().then(|| self.spec(ProcessRole::Dns, "dns", "bulkhead-dns", listeners))
+        self.file_path("dns.toml")
+            .is_file()
+            .then(|| self.process_spec(ProcessRole::Dns, "dns", "bulkhead-dns", listeners))
     }
 
-    /// The ports that the transfer worker may use, in order of preference. The first one is in the range for cell
-    /// nodes, but it is assigned to a node only in a fleet with eleven cells.
+    /// The ports that the transfer worker may use, in order of preference. The first one is in the range that is
+    /// reserved for cell nodes, but nodes reach it only if the fleet has its maximum of eleven cells.
     pub fn worker_ports(&self) -> impl Iterator<Item = u16> {
-        [self.port + RESERVED_PORT_COUNT - 2].into_iter().chain(self.port + RESERVED_PORT_COUNT..=u16::MAX)
+        [self.s3_port + RESERVED_PORT_COUNT - 2].into_iter().chain(self.s3_port + RESERVED_PORT_COUNT..=u16::MAX)
     }
 
     /// Returns the process specification of the transfer worker.
     pub fn worker_spec(&self, admin: SocketAddr) -> ProcessSpec {
-        self.spec(ProcessRole::Worker, "worker", "bulkhead-worker", listener_addresses([("admin", admin)]))
+        self.process_spec(ProcessRole::Worker, "worker", "bulkhead-worker", listener_addresses([("admin", admin)]))
     }
 
-    fn spec(
+    fn process_spec(
         &self,
         role: ProcessRole,
         name: &str,
@@ -258,14 +270,14 @@ fn configured_node_id(file: &Path) -> Option<NodeId> {
     config.get("node")?.as_integer().and_then(|node| u64::try_from(node).ok()).map(NodeId)
 }
 
-fn read_number<N: FromStr>(file: &Path) -> Result<Option<N>, DevError> {
+fn read_number<N: FromStr>(file: &Path) -> Result<Option<N>, LocalFleetError> {
     match fs::read_to_string(file) {
-        Ok(text) => without_bom(&text).trim().parse().map(Some).map_err(|_| DevError::File {
+        Ok(text) => without_bom(&text).trim().parse().map(Some).map_err(|_| LocalFleetError::File {
             file: file.into(),
             error: io::Error::new(io::ErrorKind::InvalidData, format!("{text:?} is not a valid number")),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(DevError::File { file: file.into(), error }),
+        Err(error) => Err(LocalFleetError::File { file: file.into(), error }),
     }
 }
 
@@ -277,18 +289,24 @@ mod tests {
     fn data_directory_keeps_its_port() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(
-            FleetLayout::resolve(dir.path(), None).expect("a new directory uses the default port").port,
+            FleetLayout::resolve(dir.path(), None).expect("a new directory uses the default port").s3_port,
             DEFAULT_PORT
         );
 
-        assert_eq!(FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory accepts any port").port, 9500);
+        assert_eq!(
+            FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory accepts any port").s3_port,
+            9500
+        );
         fs::write(dir.path().join("port"), "9500\n").expect("writable");
-        assert_eq!(FleetLayout::resolve(dir.path(), None).expect("the saved port is used").port, 9500);
+        assert_eq!(FleetLayout::resolve(dir.path(), None).expect("the saved port is used").s3_port, 9500);
 
         let error =
             FleetLayout::resolve(dir.path(), Some(9000)).expect_err("the port differs from the saved port").to_string();
         assert!(error.contains("was set up with port 9500, but --port is 9000"), "{error}");
-        assert!(matches!(FleetLayout::resolve(&dir.path().join("x"), Some(65_500)), Err(DevError::PortTooHigh { .. })));
+        assert!(matches!(
+            FleetLayout::resolve(&dir.path().join("x"), Some(65_500)),
+            Err(LocalFleetError::PortTooHigh { .. })
+        ));
     }
 
     #[test]

@@ -13,13 +13,13 @@ mod dns;
 mod down;
 mod env_file;
 mod layout;
+mod moved_data_dir;
 mod probe;
-mod relocation;
 mod up;
 mod upgrade;
 mod worker;
 
-pub use console::new_console_link;
+pub use console::run_dev_console;
 pub use down::down;
 pub use up::{UpOptions, up};
 
@@ -30,7 +30,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// The reasons that the fleet can fail to start. Each message tells the user what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum DevError {
+pub enum LocalFleetError {
     #[error(
         "{} was set up with port {existing}, but --port is {requested}. Use port {existing} or another data directory: \
          a fleet's ports cannot be changed.",
@@ -65,10 +65,10 @@ pub enum DevError {
     #[error("--port {port} leaves no room for the fleet's other ports above it; choose one below {max}")]
     PortTooHigh { port: u16, max: u16 },
     #[error("blueprint {} not found; specify its directory with --blueprints DIR", file.display())]
-    NoBlueprint { file: PathBuf },
+    BlueprintNotFound { file: PathBuf },
     #[error("{} not found. Install all Bulkhead programs in the same directory, or run `cargo build -p \
         bulkhead`.", file.display())]
-    NoBinary { file: PathBuf },
+    BinaryNotFound { file: PathBuf },
     #[error("cannot use data directory {}: {reason}", data_dir.display())]
     UnusableDataDir { data_dir: PathBuf, reason: String },
     #[error("{name} failed to start. Its log ends with:\n{log_tail}")]
@@ -76,7 +76,7 @@ pub enum DevError {
     #[error("{name} is not ready after {} ({reason}); check {}", format_duration(Duration::from_secs(*seconds)), log.display())]
     NotReady { name: String, seconds: u64, reason: String, log: PathBuf },
     #[error("the router is still not serving S3 requests after {}: {reason}", format_duration(Duration::from_secs(*seconds)))]
-    NotServing { seconds: u64, reason: String },
+    RouterNotServing { seconds: u64, reason: String },
     #[error("{}: {error}", file.display())]
     File { file: PathBuf, error: std::io::Error },
     #[error(

@@ -7,7 +7,7 @@ use bulkhead_service::client::Client;
 use http::{Method, StatusCode};
 use std::{net::SocketAddr, time::Duration};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lists the account's buckets. Any status other than `200` is returned as an error that includes the status and body.
 pub async fn list_buckets(
@@ -20,7 +20,7 @@ pub async fn list_buckets(
     let client = Client::new(None, None);
     let Credentials { access_key_id, secret_access_key } = credentials.clone();
     let signer = Signer { region: region.to_owned(), access_key_id, secret_access_key };
-    let result = Request::new(Method::GET, "", "").send(&signer, &client, router, now, TIMEOUT).await;
+    let result = Request::new(Method::GET, "", "").send(&signer, &client, router, now, REQUEST_TIMEOUT).await;
     let response = result.map_err(|error| error.to_string())?;
     if response.status() == StatusCode::OK {
         return Ok(());

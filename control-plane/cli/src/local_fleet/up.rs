@@ -1,18 +1,18 @@
 //! `dev up`: starts the fleet and waits until it serves a signed request.
 
 use super::{
-    DevError, account, certificates,
+    LocalFleetError, account, certificates,
     configs::{self, ConfigOptions, REGION},
     console::{self, ConsoleLink},
     data_dir, dns,
     env_file::Credentials,
     layout::FleetLayout,
-    probe, relocation, upgrade, worker,
+    moved_data_dir, probe, upgrade, worker,
 };
 use crate::{
     CliError, Connection, Output, WaitOption,
     endpoints::{cells, rollouts},
-    limits::{DEV_NODE_EXITS_MAX, DEV_READY_TIMEOUT, DEV_STAMP_TIMEOUT},
+    limits::{DEV_NODE_EXITS_MAX, DEV_OPERATION_TIMEOUT, DEV_READY_TIMEOUT},
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
@@ -64,52 +64,56 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError> {
     data_dir::check(data_path)?;
     let env = Env::system();
-    let _lock = data_dir::lock_exclusively(data_path, &env.clock).await?;
+    let _lock = data_dir::lock_for_dev_up(data_path, &env.clock).await?;
     let layout = FleetLayout::resolve(data_path, options.port)?
         .with_hosts(&options.hosts)
         .with_control_plane_count(options.control_planes)?;
     let blueprint_dir = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
-    let uncertified = options.uncertified || (!options.certified && configs::is_uncertified(&layout));
-    let loadtest_binary = (!uncertified).then_some("bulkhead-loadtest");
+    let waive_certification = options.uncertified || (!options.certified && configs::is_certification_waived(&layout));
+    let loadtest_binary = (!waive_certification).then_some("bulkhead-loadtest");
 
     for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(loadtest_binary) {
         let file = layout.binary_dir.join(binary);
         if !file.is_file() {
-            return Err(DevError::NoBinary { file }.into());
+            return Err(LocalFleetError::BinaryNotFound { file }.into());
         }
     }
 
-    // Uncertified fleets (those that skip the load test) are used by tests. By default they create no additional cells,
-    // because tests have little disk space and check the number of cells.
-    let floor_percent = options.floor.unwrap_or(if uncertified { 0 } else { HEADROOM_FLOOR_PERCENT });
+    // Fleets that skip certification (the load test of new cells) are used by tests. By default they create no
+    // additional cells, because tests have little disk space and check the number of cells.
+    let floor_percent = options.floor.unwrap_or(if waive_certification { 0 } else { HEADROOM_FLOOR_PERCENT });
     create_tls_certificates(&layout, &options, &env)?;
     data_dir::check_not_running_elsewhere(&layout, &env.clock).await?;
-    relocation::update_paths(&layout)?;
+    moved_data_dir::update_paths(&layout)?;
     dns::configure(&layout, options.dns)?;
 
-    let config_options = ConfigOptions { uncertified, headroom_floor_percent: floor_percent, public: options.public };
+    let config_options = ConfigOptions {
+        waive_certification,
+        headroom_floor_percent: floor_percent,
+        allow_remote_clients: options.public,
+    };
     configs::write(&layout, blueprint_dir.as_deref(), config_options, &env.rng)?;
     for node in layout.control_plane_nodes() {
-        BootstrapMode::check_can_start(&layout.file_path(&node.file_stem)).map_err(DevError::from)?;
+        BootstrapMode::check_can_start(&layout.file_path(&node.file_stem)).map_err(LocalFleetError::from)?;
     }
 
     let mutual_tls = layout.mutual_tls_files().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
-    let fleet = Fleet { processes: ProcessManager::new(layout.file_path("run")), layout, mutual_tls, env };
+    let fleet = LocalFleet { process_manager: ProcessManager::new(layout.file_path("run")), layout, mutual_tls, env };
     fleet.start_existing_cells()?;
 
     let control_plane_nodes = fleet.layout.control_plane_nodes();
     let mut specs: Vec<ProcessSpec> =
         control_plane_nodes.iter().map(|node| fleet.layout.control_plane_spec(node)).collect();
     specs.extend([fleet.layout.router_spec()].into_iter().chain(fleet.layout.dns_spec()));
-    if fleet.processes.find(worker::NAME)?.is_some() {
-        specs.push(worker::configure(&fleet.layout, &fleet.processes)?);
+    if fleet.process_manager.find(worker::NAME)?.is_some() {
+        specs.push(worker::configure(&fleet.layout, &fleet.process_manager)?);
     }
 
     // Check all ports first, so that a conflict does not leave only some of these processes running.
     specs.iter().try_for_each(|spec| fleet.check_ports_free(spec))?;
     for spec in specs {
-        fleet.processes.start(
-            &upgrade::spec_with_assigned_build(&fleet.layout, &fleet.processes, spec).await?,
+        fleet.process_manager.start(
+            &upgrade::spec_with_assigned_build(&fleet.layout, &fleet.process_manager, spec).await?,
             OperatorStopPolicy::StartAnyway,
         )?;
     }
@@ -119,12 +123,12 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
     let cell_names = if options.one_cell { &CELL_NAMES[..1] } else { &CELL_NAMES[..] };
     let mut cells = stamp_missing_cells(&api, cell_names, options.blueprint.as_deref()).await?;
 
-    // Wait only for the current members of these cells, because other nodes may have failed or may be in the process of
-    // being removed.
+    // Wait only for the nodes that are currently members of these cells. Other recorded nodes may have failed or may be
+    // in the process of being removed.
     let admin_addresses: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
     for process in fleet.cell_processes()? {
         if let Some(admin) = process.addresses.get("admin").filter(|admin| admin_addresses.contains(admin)) {
-            fleet.wait_for_node(&process, *admin).await?;
+            fleet.wait_for_cell_node(&process, *admin).await?;
         }
     }
 
@@ -141,11 +145,11 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
     if is_suspended {
         eprintln!("Warning: S3 was not checked, because account dev is suspended; run `bulkhead account resume dev`.");
     } else {
-        fleet.wait_until_serving(&credentials).await?;
+        fleet.wait_until_s3_responds(&credentials).await?;
     }
 
     fleet.ensure_worker_ready(&api).await?;
-    let console = console::create_link(&fleet.layout, &api).await;
+    let console = console::create_link_or_warn(&fleet.layout, &api).await;
     Ok(format_report(&fleet.layout, &credentials, &cells, console))
 }
 
@@ -157,7 +161,7 @@ fn create_tls_certificates(layout: &FleetLayout, options: &UpOptions, env: &Env)
     if options.tls && certificates::find_for_s3(&layout.data_dir).is_none() {
         let router = ProcessManager::new(layout.file_path("run")).find(&layout.router_spec().name)?;
         if router.is_some_and(|process| process.is_alive()) {
-            return Err(DevError::AlreadyRunningWithoutTls { data_dir: layout.data_dir.clone() }.into());
+            return Err(LocalFleetError::AlreadyRunningWithoutTls { data_dir: layout.data_dir.clone() }.into());
         }
         certificates::create_for_s3(layout, &env.clock)?;
     }
@@ -233,23 +237,23 @@ pub struct UpOptions {
     pub control_planes: Option<u64>,
 }
 
-struct Fleet {
+struct LocalFleet {
     layout: FleetLayout,
-    processes: ProcessManager,
+    process_manager: ProcessManager,
     /// The credentials for calls to the fleet's processes, if they use mutual TLS.
     mutual_tls: Option<MutualTls>,
     env: Env,
 }
 
-impl Fleet {
+impl LocalFleet {
     fn cell_processes(&self) -> Result<Vec<ProcessRecord>, CliError> {
-        Ok(self.processes.list()?.into_iter().filter(|process| process.role == ProcessRole::Cell).collect())
+        Ok(self.process_manager.list()?.into_iter().filter(|process| process.role == ProcessRole::Cell).collect())
     }
 
     /// Starts the nodes of all existing cells. Cell nodes can start without the control plane.
     fn start_existing_cells(&self) -> Result<(), CliError> {
         for process in self.cell_processes()? {
-            self.processes.force_start(upgrade::record_with_assigned_build(&self.layout, process))?;
+            self.process_manager.force_start(upgrade::record_with_assigned_build(&self.layout, process))?;
         }
         Ok(())
     }
@@ -263,10 +267,10 @@ impl Fleet {
 
     /// Adds the transfer worker if the fleet has none yet, and waits until it has connected to the control plane.
     async fn ensure_worker_ready(&self, api: &Connection) -> Result<(), CliError> {
-        let spec = worker::configure(&self.layout, &self.processes)?;
-        if self.processes.find(worker::NAME)?.is_none() {
+        let spec = worker::configure(&self.layout, &self.process_manager)?;
+        if self.process_manager.find(worker::NAME)?.is_none() {
             // Do not add the worker while a rollout can still be rolled back, because a build that predates transfer
-            // workers could not read the worker's process record.
+            // workers could not read the file in which the worker's process is recorded.
             let rollout = api.call(rollouts::STATUS).await?.rollout;
             if rollout.is_some_and(|rollout| rollout.has_new_data_format && rollout.trial_build().is_some()) {
                 return Ok(());
@@ -276,37 +280,37 @@ impl Fleet {
                 eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
                 return Ok(());
             }
-            self.processes.start(&spec, OperatorStopPolicy::StartAnyway)?;
+            self.process_manager.start(&spec, OperatorStopPolicy::StartAnyway)?;
         }
 
         self.wait_until_ready(&spec, spec.addresses["admin"]).await
     }
 
-    /// Upgrades the fleet to this build and returns the updated cells.
+    /// Upgrades the fleet to the build of this executable, and returns the cells in their new state.
     async fn upgrade(&self, api: &Connection, cell_names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
         // A control plane that predates rollouts cannot run one, so it is upgraded first.
         if !api.supports(&rollouts::STATUS.spec).await? {
             for node in self.layout.control_plane_nodes() {
                 let name = self.layout.control_plane_spec(&node).name;
-                local::rollouts::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
+                local::rollouts::switch_build(&self.process_manager, &name, &self.layout.binary_dir, &self.env.clock).await?;
                 self.wait_for_control_plane().await?;
             }
         }
 
-        if !upgrade::upgrade(&self.layout, api).await? {
+        if !upgrade::upgrade_if_needed(&self.layout, api).await? {
             return Ok(cells);
         }
 
-        let is_not_awaiting_certificate =
+        let is_not_awaiting_certification =
             |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
-        // After an upgrade, a cell is closed to new accounts until the control plane accepts the cell's certificate for
-        // the new build, which normally takes a few seconds. Wait for that. If a cell stays closed, the output shows
-        // the reason.
+        // After an upgrade, a cell is closed to new accounts until the control plane accepts the cell's certificate
+        // (its signed load test result) for the new build, which normally takes a few seconds. Wait for that. If a cell
+        // stays closed, the output shows the reason.
         let deadline = self.env.clock.now() + CELL_OBSERVATION_AGE_MAX;
 
         loop {
             let cells = stamp_missing_cells(api, cell_names, None).await?;
-            if cells.iter().all(is_not_awaiting_certificate) || self.env.clock.now() > deadline {
+            if cells.iter().all(is_not_awaiting_certification) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -315,11 +319,11 @@ impl Fleet {
 
     /// Checks that the ports of a process are free, unless the process is already running.
     fn check_ports_free(&self, spec: &ProcessSpec) -> Result<(), CliError> {
-        let is_running = self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive());
+        let is_running = self.process_manager.find(&spec.name)?.is_some_and(|process| process.is_alive());
         if !is_running {
             let busy_address = spec.addresses.values().find(|address| !plan::is_port_free(address.port()));
             if let Some(address) = busy_address {
-                return Err(DevError::PortInUse { port: address.port() }.into());
+                return Err(LocalFleetError::PortInUse { port: address.port() }.into());
             }
         }
         Ok(())
@@ -338,10 +342,10 @@ impl Fleet {
     /// Waits until a process reports that it is ready. Fails if the process exits, because nothing restarts it.
     async fn wait_until_ready(&self, spec: &ProcessSpec, address: SocketAddr) -> Result<(), CliError> {
         let wait_for_exit = async {
-            while self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive()) {
+            while self.process_manager.find(&spec.name)?.is_some_and(|process| process.is_alive()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Err(DevError::ProcessExited { name: spec.name.clone(), log_tail: log_tail(&spec.log_file) }.into())
+            Err(LocalFleetError::ProcessExited { name: spec.name.clone(), log_tail: log_tail(&spec.log_file) }.into())
         };
 
         tokio::select! {
@@ -351,15 +355,15 @@ impl Fleet {
     }
 
     /// Waits until a cell node reports that it is ready. Fails if the node exits too many times.
-    async fn wait_for_node(&self, node: &ProcessRecord, admin: SocketAddr) -> Result<(), CliError> {
+    async fn wait_for_cell_node(&self, node: &ProcessRecord, admin: SocketAddr) -> Result<(), CliError> {
         let wait_for_repeated_exits = async {
             let mut exited_pids = BTreeSet::new();
             while exited_pids.len() < DEV_NODE_EXITS_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                let instance = self.processes.find(&node.name)?.and_then(|process| process.instance);
+                let instance = self.process_manager.find(&node.name)?.and_then(|process| process.instance);
                 exited_pids.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
             }
-            Err(DevError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log_file) }.into())
+            Err(LocalFleetError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log_file) }.into())
         };
 
         tokio::select! {
@@ -373,15 +377,16 @@ impl Fleet {
         let seconds = DEV_READY_TIMEOUT.as_secs();
         let client = self.client(None);
         let result = self.retry_until_timeout(|| check_ready(&client, address)).await;
-        let not_ready = |reason| DevError::NotReady { name: name.into(), seconds, reason, log: log.into() };
+        let not_ready = |reason| LocalFleetError::NotReady { name: name.into(), seconds, reason, log: log.into() };
         Ok(result.map_err(not_ready)?)
     }
 
-    async fn wait_until_serving(&self, credentials: &Credentials) -> Result<(), CliError> {
+    async fn wait_until_s3_responds(&self, credentials: &Credentials) -> Result<(), CliError> {
         let router = self.layout.router_s3_address();
         let now = || -> Timestamp { self.env.clock.wall_time() };
         let result = self.retry_until_timeout(|| probe::list_buckets(router, REGION, credentials, now())).await;
-        Ok(result.map_err(|reason| DevError::NotServing { seconds: DEV_READY_TIMEOUT.as_secs(), reason })?)
+        Ok(result
+            .map_err(|reason| LocalFleetError::RouterNotServing { seconds: DEV_READY_TIMEOUT.as_secs(), reason })?)
     }
 
     /// Retries `attempt` until it succeeds. Returns its last error once [`DEV_READY_TIMEOUT`] has elapsed.
@@ -448,7 +453,7 @@ async fn stamp_missing_cells(
         let operation = api.call_with_body(cells::STAMP, &request).await?;
         let hint =
             format!("\nRun the same command again to continue, or inspect the cell with `bulkhead cell show {name}`.");
-        crate::watch(api, operation, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() }, &hint).await?;
+        crate::watch(api, operation, WaitOption { wait: DEV_OPERATION_TIMEOUT.as_secs() }, &hint).await?;
         api.call(cells::SHOW.with_ids(&name)).await
     };
 
@@ -463,7 +468,7 @@ struct Report<'a> {
     secret_access_key: &'a str,
     region: &'a str,
     env_file: PathBuf,
-    /// The endpoint with TLS, and the CA that its clients must trust.
+    /// The HTTPS endpoint, and the CA that its clients must trust.
     #[serde(skip_serializing_if = "Option::is_none")]
     tls: Option<TlsReport>,
     console: ConsoleLink,
@@ -499,7 +504,7 @@ fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell]
          secret access key  {}\n  region             {REGION}\n\nTry:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 \
          cp README.md s3://first-bucket/\n\n{tls_hint}{dns_hint}To list the fleet's processes:\n  bulkhead --data {} \
          node list\n\nTo open the web console:\n  {}\n{warnings}",
-        if layout.control_plane_count == 1 { "one control plane" } else { "a control plane of three nodes" },
+        if layout.control_plane_node_count == 1 { "one control plane" } else { "a control plane of three nodes" },
         if cells.len() == 1 { "cell" } else { "cells" },
         cells.iter().map(|cell| cell.cell.as_str()).collect::<Vec<_>>().join(" and "),
         format_cell_certificates(cells),

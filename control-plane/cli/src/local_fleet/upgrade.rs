@@ -1,10 +1,10 @@
 //! Upgrades an existing local fleet with a short rollout when `dev up` runs from a new build.
 
-use super::{DevError, layout::FleetLayout};
+use super::{LocalFleetError, layout::FleetLayout};
 use crate::{
     CliError, Connection, WaitOption,
     endpoints::rollouts,
-    limits::{DEV_BAKE_REQUESTS, DEV_BAKE_SECONDS, DEV_STAMP_TIMEOUT},
+    limits::{DEV_BAKE_REQUESTS, DEV_BAKE_SECONDS, DEV_OPERATION_TIMEOUT},
     rollout,
 };
 use bulkhead_control_plane::directory::record::rollout::RolloutCriteria;
@@ -22,8 +22,8 @@ use tokio::time::timeout;
 /// the result of a manual `bulkhead rollout` is not undone.
 const LAST_BUILD_FILE: &str = "build";
 
-/// Returns `process_record` with the program that the process should run: the build that a rollout assigned to it, or
-/// else the binary next to this executable.
+/// Returns `process_record` with its program set to the build that a rollout assigned to the process, or else to the
+/// binary next to this executable.
 pub fn record_with_assigned_build(layout: &FleetLayout, process_record: ProcessRecord) -> ProcessRecord {
     if uses_rollout_build(layout, &process_record) {
         process_record
@@ -32,8 +32,8 @@ pub fn record_with_assigned_build(layout: &FleetLayout, process_record: ProcessR
     }
 }
 
-/// Like [`record_with_assigned_build`], but for a router or a control plane node. The assigned build is not used if it
-/// cannot read the configuration that this build has written.
+/// Like [`record_with_assigned_build`], but for the specification of a process other than a cell node. The assigned
+/// build is not used if it cannot read the configuration that this executable has written.
 pub async fn spec_with_assigned_build(
     layout: &FleetLayout,
     processes: &ProcessManager,
@@ -62,31 +62,36 @@ fn uses_rollout_build(layout: &FleetLayout, process_record: &ProcessRecord) -> b
 }
 
 /// Whether this is the first time that this build runs `dev up` for this fleet.
-pub fn is_new_build(layout: &FleetLayout) -> Result<bool, DevError> {
+pub fn is_new_build(layout: &FleetLayout) -> Result<bool, LocalFleetError> {
     let file = layout.file_path(LAST_BUILD_FILE);
     match fs::read_to_string(&file) {
         Ok(last_build) => Ok(last_build != build::current_build()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(DevError::File { file, error }),
+        Err(error) => Err(LocalFleetError::File { file, error }),
     }
 }
 
 /// Rolls out this build, unless all processes already run it and it has been tested with the blueprint of every cell.
 /// Returns whether a rollout was needed.
-pub async fn upgrade(layout: &FleetLayout, api: &Connection) -> Result<bool, CliError> {
+pub async fn upgrade_if_needed(layout: &FleetLayout, api: &Connection) -> Result<bool, CliError> {
     let status = api.call(rollouts::STATUS).await?;
-    let is_needed = status.processes_by_build.keys().any(|build| build != build::current_build())
+    let is_rollout_needed = status.processes_by_build.keys().any(|build| build != build::current_build())
         || !status.unproven_cells.is_empty();
-    if is_needed {
+    if is_rollout_needed {
         eprintln!("Upgrading the fleet to build {}.", build::current_build());
         let criteria = RolloutCriteria {
             bake_seconds: DEV_BAKE_SECONDS,
             requests_min: DEV_BAKE_REQUESTS,
             finishes_automatically: true,
         };
-        let status =
-            rollout::start(api, &layout.binary_dir, criteria, false, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() })
-                .await?;
+        let status = rollout::start(
+            api,
+            &layout.binary_dir,
+            criteria,
+            false,
+            WaitOption { wait: DEV_OPERATION_TIMEOUT.as_secs() },
+        )
+        .await?;
 
         if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_in_progress()) {
             let reason =
@@ -96,5 +101,5 @@ pub async fn upgrade(layout: &FleetLayout, api: &Connection) -> Result<bool, Cli
     }
 
     files::write_atomically(&layout.file_path(LAST_BUILD_FILE), build::current_build())?;
-    Ok(is_needed)
+    Ok(is_rollout_needed)
 }

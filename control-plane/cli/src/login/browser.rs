@@ -2,7 +2,7 @@
 
 use crate::{
     CliError,
-    limits::{LOGIN_PAGE_TIMEOUT, LOGIN_TIMEOUT},
+    limits::{LOGIN_RESULT_PAGE_TIMEOUT, LOGIN_TIMEOUT},
 };
 use axum::{Router, extract::Query, routing::get};
 use bulkhead_service::{
@@ -16,7 +16,7 @@ use tokio::{process::Command, sync::mpsc, time::timeout};
 
 const DEFAULT_OPEN_COMMAND: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
-/// The parameters of the redirect.
+/// The query parameters with which the identity provider redirects the browser after a sign-in.
 #[derive(Deserialize)]
 pub struct Redirect {
     state: String,
@@ -60,7 +60,7 @@ impl RedirectListener {
         let redirect = timeout(LOGIN_TIMEOUT, self.redirects.recv()).await;
         // Stop the server gracefully so that the browser receives the response to the redirect. The timeout is needed
         // because browsers open connections in advance and leave them idle.
-        let _ = timeout(LOGIN_PAGE_TIMEOUT, self.server.stop()).await;
+        let _ = timeout(LOGIN_RESULT_PAGE_TIMEOUT, self.server.stop()).await;
         redirect.ok().flatten().ok_or_else(|| {
             let minutes = LOGIN_TIMEOUT.as_secs() / 60;
             CliError::Failed(format!("the sign-in was not completed within {minutes} minutes; run the command again"))

@@ -1,4 +1,4 @@
-//! The HTTP client for a fleet's console.
+//! The HTTP client for a fleet's web console.
 
 use crate::{
     CliError,
@@ -79,7 +79,8 @@ impl ConsoleConnectionSettings {
         Ok(ConsoleClient { settings: self, pool: Pool::new(Connector::external(tls_config), None) })
     }
 
-    /// Returns the start of the command that signs in to this console.
+    /// Returns the `bulkhead login` command for this console, without the options that select an account or the
+    /// operator role.
     pub fn login_command(&self) -> String {
         let ca_bundle = self.ca_bundle.as_ref().map(|file| format!(" --ca-bundle {file:?}"));
         format!("bulkhead login --console {}{}", self.url, ca_bundle.unwrap_or_default())
@@ -160,7 +161,7 @@ fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, Clien
     serde_json::from_slice(response.body()).map_err(|error| ClientError::MalformedResponse(error.to_string()))
 }
 
-/// Extracts the error from a response that the console itself generated.
+/// Extracts the error from a response that the console generated itself, as opposed to one that it forwarded.
 pub fn parse_error_response(response: &Response<Bytes>) -> ClientError {
     let unknown_error =
         |_| ApiError::new(UNKNOWN_ERROR_CODE, "the response is not from a Bulkhead console; check --console");

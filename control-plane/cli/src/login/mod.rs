@@ -1,11 +1,11 @@
-//! `bulkhead login` and `bulkhead logout`: single sign-on through a fleet's console.
+//! `bulkhead login` and `bulkhead logout`: single sign-on through a fleet's web console.
 //!
-//! Every saved login records its console, and its secrets are only ever sent there.
+//! Every saved login records the URL of its console, and the login's secrets are sent only to that URL.
 
 mod browser;
 mod console;
+mod identity_provider;
 pub mod operator;
-mod provider;
 mod store;
 mod sts;
 mod tenant;
@@ -67,8 +67,9 @@ impl Login {
 
         let console = ConsoleClient::new(self.console.clone(), self.ca_bundle.as_deref())?;
         let user_kind = if self.account.is_some() { "tenant" } else { "operator" };
-        let provider = choose("provider", self.provider.as_deref(), &provider::list_names(&console, user_kind).await?)?;
-        let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
+        let provider =
+            choose("provider", self.provider.as_deref(), &identity_provider::list_names(&console, user_kind).await?)?;
+        let tokens = identity_provider::sign_in(&env, &console, &provider, &self).await?;
         match self.account {
             Some(account) => tenant::log_in(&store, &console, (account, self.role.as_deref()), provider, tokens).await,
             None => operator::log_in(&store, &console, tokens, global_options).await,
@@ -93,26 +94,26 @@ impl Logout {
         let operator_login = locked_store.logins.operator.take_if(|login| is_selected(&login.console.url));
         locked_store.save()?;
 
-        let mut revocations = Vec::new();
+        let mut revocation_results = Vec::new();
         for login in tenant_logins {
-            revocations.push(login.credentials.revoke(login.console, Env::system().clock.wall_time()).await);
+            revocation_results.push(login.credentials.revoke(login.console, Env::system().clock.wall_time()).await);
         }
         if let Some(login) = operator_login {
-            revocations.push(operator::revoke(login).await);
+            revocation_results.push(operator::revoke(login).await);
         }
-        for error in revocations.iter().filter_map(|result| result.as_ref().err()) {
+        for error in revocation_results.iter().filter_map(|result| result.as_ref().err()) {
             eprintln!("Warning: a session stays valid until it expires: {error}");
         }
 
-        Ok(Output::message(match revocations.len() {
+        Ok(Output::message(match revocation_results.len() {
             0 => "There is no saved login to remove.".to_owned(),
             removed_count => format!("Removed {} from this machine.", format_count(removed_count, "login")),
         }))
     }
 }
 
-/// Returns the value of `--{flag}` if it is in `choices`. Without the flag, returns the only choice or prompts the user
-/// to choose.
+/// Returns the value of the option `--{flag}`, which must be in `choices`. If the option was omitted, returns the only
+/// choice or prompts the user to choose.
 fn choose(flag: &str, flag_value: Option<&str>, choices: &[String]) -> Result<String, CliError> {
     let choice_list = choices.join(", ");
     let selection = match (flag_value, choices) {

@@ -1,8 +1,8 @@
-//! An operator's login: obtains a session, and sends later commands through the console that issued it.
+//! An operator's login: obtains a session, and sends later commands through the web console that issued it.
 
 use super::{
     console::{ConsoleClient, parse_error_response, post_request},
-    provider::Tokens,
+    identity_provider::Tokens,
     store::{LoginStore, OperatorLogin},
 };
 use crate::{CliError, GlobalOptions, Output, output::format_time};
@@ -78,7 +78,7 @@ struct LoginReport<'r> {
 pub struct OperatorSession {
     /// Sends every request to the session's console, regardless of the request's address.
     pub client: Client,
-    pub file: PathBuf,
+    pub logins_file: PathBuf,
     console_url: String,
     login_command: String,
 }
@@ -97,7 +97,7 @@ impl OperatorSession {
         // Print the console's URL, because the command line does not show which fleet the command affects.
         CONSOLE_URL_PRINTED.call_once(|| eprintln!("Using {console_url} as {}", session.name));
         let client = Client::with_transport(Arc::new(ConsoleTransport(settings.into_client()?)), Some(&token));
-        Ok(Some(Self { client, file: store.file(), console_url, login_command }))
+        Ok(Some(Self { client, logins_file: store.file(), console_url, login_command }))
     }
 
     pub fn to_cli_error(&self, error: ClientError) -> CliError {
@@ -111,7 +111,7 @@ impl OperatorSession {
                 status: status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT), ..
             } => CliError::OutcomeUnknown { addresses: console_url, reason: status.to_string() },
             ClientError::Unreachable(reason) => CliError::ConsoleUnreachable { console: console_url, reason },
-            other => CliError::from_client_error(&[console_url], &self.file, other),
+            other => CliError::from_client_error(&[console_url], &self.logins_file, other),
         }
     }
 }

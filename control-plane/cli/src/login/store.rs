@@ -1,6 +1,7 @@
 //! The file of saved logins, which only its owner can read.
 //!
-//! The file is replaced atomically, so readers need no lock. Writers hold a lock from reading to saving.
+//! The file is replaced atomically, so readers need no lock. A writer takes a lock before it reads the file, and holds
+//! it until it has saved its changes.
 
 use super::{console::ConsoleConnectionSettings, sts::RoleCredentials};
 use crate::{
@@ -115,10 +116,10 @@ impl LockedStore<'_> {
 
     /// Saves a tenant's login, replacing any earlier login for the same console, account and role.
     pub fn save_tenant(&mut self, login: &TenantLogin) -> Result<(), CliError> {
-        let is_same_role = |other: &TenantLogin| {
+        let is_same_login = |other: &TenantLogin| {
             other.console.url == login.console.url && other.account == login.account && other.role == login.role
         };
-        self.logins.tenants.retain(|other| !is_same_role(other));
+        self.logins.tenants.retain(|other| !is_same_login(other));
         self.logins.tenants.push(login.clone());
         self.save()
     }

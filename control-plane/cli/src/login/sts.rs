@@ -53,7 +53,7 @@ impl RoleCredentials {
     }
 }
 
-/// Calls STS as the user whom an ID token identifies.
+/// An STS client that authenticates with a user's OpenID Connect ID token.
 pub struct StsClient<'s> {
     pub console: &'s ConsoleClient,
     pub id_token: &'s str,

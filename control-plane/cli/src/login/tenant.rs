@@ -3,7 +3,7 @@
 use super::{
     Login, choose,
     console::ConsoleClient,
-    provider::{self, Tokens},
+    identity_provider::{self, Tokens},
     store::{LockedStore, LoginStore, Logins, TenantLogin},
     sts::{RoleCredentials, StsClient},
 };
@@ -98,7 +98,7 @@ fn login_command(login: &TenantLogin) -> String {
     format!("{} --account {} --role {}", login.console.login_command(), login.account, login.role)
 }
 
-/// Prints saved credentials, after renewing them if they expire soon.
+/// Returns the saved credentials in the format of AWS's `credential_process`, after renewing them if they expire soon.
 pub async fn credential_process(
     env: &Env,
     store: &LoginStore,
@@ -113,7 +113,7 @@ pub async fn credential_process(
     }
 
     // Identity providers revoke a refresh token that is used twice. Take the lock and read the login again, so that
-    // only one process renews it and the others use the result.
+    // only one process renews the login and the others use the result.
     let mut locked_store = store.lock().await?;
     let mut login = find_login(&locked_store.logins, options, account)?;
     if !is_valid_without_renewal(&login)
@@ -163,7 +163,7 @@ async fn renew(store: &mut LockedStore<'_>, login: &mut TenantLogin) -> Result<(
         _ => console.request_error("renew the login", &error),
     };
 
-    let tokens = provider::refresh(&console, &login.provider, refresh_token).await.map_err(renewal_error)?;
+    let tokens = identity_provider::refresh(&console, &login.provider, refresh_token).await.map_err(renewal_error)?;
     if tokens.refresh_token.is_some() {
         // The provider may have invalidated the old refresh token, so save the new one now, in case the STS call fails.
         login.refresh_token = tokens.refresh_token;

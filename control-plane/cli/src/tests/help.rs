@@ -5,16 +5,16 @@ use crate::{Arguments, help};
 use clap::{CommandFactory as _, FromArgMatches as _, error::ErrorKind};
 use std::path::Path;
 
-const COLUMNS: usize = 120;
+const TERMINAL_COLUMNS: usize = 120;
 const OVERVIEW_LINES_MAX: usize = 55;
 const PAGE_LINES_MAX: usize = 40;
 
 /// Returns each command's path and its `--help` output. The first page is the overview, which `bulkhead --help` prints.
-fn pages() -> Vec<(String, String)> {
+fn help_pages() -> Vec<(String, String)> {
     let mut commands = vec![("bulkhead".to_owned(), Arguments::command())];
     collect_subcommands(&Arguments::command(), "bulkhead", &mut commands);
 
-    let mut parser = help::with_compact_help(Arguments::command()).term_width(COLUMNS);
+    let mut parser = help::with_compact_help(Arguments::command()).term_width(TERMINAL_COLUMNS);
     let mut pages = Vec::new();
     for (path, _) in commands {
         let response = parser.try_get_matches_from_mut(path.split(' ').chain(["--help"])).expect_err(&path);
@@ -27,7 +27,7 @@ fn pages() -> Vec<(String, String)> {
 #[test]
 fn help_matches_its_snapshot() {
     let mut text = String::new();
-    for (path, page) in pages() {
+    for (path, page) in help_pages() {
         for line in format!("$ {path} --help\n{page}\n").lines() {
             text.push_str(line.trim_end());
             text.push('\n');
@@ -38,7 +38,7 @@ fn help_matches_its_snapshot() {
 
 #[test]
 fn every_help_page_fits_on_a_screen() {
-    for (path, page) in pages() {
+    for (path, page) in help_pages() {
         let lines_max = if path == "bulkhead" { OVERVIEW_LINES_MAX } else { PAGE_LINES_MAX };
         assert!(page.lines().count() <= lines_max, "`{path} --help` has more than {lines_max} lines:\n{page}");
     }
@@ -59,7 +59,7 @@ fn every_command_is_in_exactly_one_group() {
 
 #[test]
 fn only_the_overview_lists_the_global_options() {
-    for (path, page) in pages() {
+    for (path, page) in help_pages() {
         let is_overview = path == "bulkhead";
         assert_eq!(page.contains("--idempotency-key <KEY>"), is_overview, "{page}");
         assert_eq!(page.contains("see `bulkhead --help`"), !is_overview, "{page}");

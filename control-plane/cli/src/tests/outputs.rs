@@ -1,7 +1,7 @@
-//! Runs commands against a control plane that serves the fixed responses in `responses.json`.
+//! Runs commands against a mock control plane that serves the fixed responses in `responses.json`.
 
 use super::assert_snapshot;
-use crate::{Arguments, GlobalOptions, error_report, run};
+use crate::{Arguments, GlobalOptions, format_error_message, run};
 use axum::{Json, Router, extract::Query, routing::get};
 use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::provision::local::plan::loopback;
@@ -59,12 +59,14 @@ impl Fixture {
         let failure_status = arguments.failure_exit_status();
         match run(arguments).await {
             Ok(output) => (output.exit_status, output.render(json)),
-            Err(error) => (failure_status, error_report(&error, Some(self.global_options.clone()), json).await + "\n"),
+            Err(error) => {
+                (failure_status, format_error_message(&error, Some(self.global_options.clone()), json).await + "\n")
+            }
         }
     }
 }
 
-async fn respond(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (StatusCode, Json<Value>) {
+async fn serve_fixed_response(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (StatusCode, Json<Value>) {
     let responses: Value = serde_json::from_str(include_str!("responses.json")).expect("valid JSON");
     let path = uri.path().trim_start_matches("/v1/").replace("team-a", "123456789012");
     let body = match path.as_str() {
@@ -82,7 +84,7 @@ async fn respond(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (St
 
 #[tokio::test]
 async fn outputs_match_their_snapshot() {
-    let fixture = Fixture::with_routes(Router::new().fallback(respond)).await;
+    let fixture = Fixture::with_routes(Router::new().fallback(serve_fixed_response)).await;
     let mut text = String::new();
     let mut status_mismatches = Vec::new();
     for (line, expected_status) in [
@@ -117,7 +119,8 @@ async fn outputs_match_their_snapshot() {
     assert_snapshot("outputs.txt", &text);
 }
 
-/// Serves an audit log of 1,200 entries, of which the first 600 are the control plane's internal steps.
+/// Serves an audit log of 1,200 entries. The first 600 were made by the control plane itself, and `audit` hides them by
+/// default.
 async fn long_audit_log(Query(query): Query<BTreeMap<String, String>>) -> Json<Vec<AuditEntry>> {
     let after: u64 = query["after"].parse().expect("a number");
     let entry = |sequence: u64| AuditEntry {
@@ -152,7 +155,7 @@ async fn name_lookups_are_bounded_and_fall_back_to_the_id() {
     let counter = Arc::clone(&request_count);
     let counting_handler = move |uri: Uri, query: Query<BTreeMap<String, String>>| {
         counter.fetch_add(1, Ordering::Relaxed);
-        respond(uri, query)
+        serve_fixed_response(uri, query)
     };
 
     let fixture = Fixture::with_routes(Router::new().fallback(counting_handler)).await;

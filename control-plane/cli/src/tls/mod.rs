@@ -7,7 +7,7 @@ pub use renew::fuzz;
 
 use super::{CliError, Output};
 use crate::limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS};
-use bulkhead_control_plane::authority;
+use bulkhead_control_plane::certificate_authority;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::text::format_count;
 use bulkhead_service::env::Clock;
@@ -78,7 +78,7 @@ impl Command {
                     return Err(CliError::Failed(format!("{} already exists, and {reason}", key_file.display())));
                 }
 
-                write_key_pair(&out, "ca", &authority::create_ca(days, clock)?)?;
+                write_certificate_and_key(&out, "ca", &certificate_authority::create_ca(days, clock)?)?;
                 Ok(Output::message(format!(
                     "Created a CA in {}. Give every process a copy of ca.crt, and keep ca.key secret.",
                     out.display()
@@ -101,8 +101,9 @@ impl Command {
 
                 let hosts: Vec<String> = address.iter().map(ToString::to_string).collect();
                 let pem = fs::read_to_string(&key_file).map_err(read_error)?;
-                let certified_key = authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
-                write_key_pair(&out, &name, &certified_key)?;
+                let certificate_and_key =
+                    certificate_authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
+                write_certificate_and_key(&out, &name, &certificate_and_key)?;
 
                 let output_stem = out.join(&name);
                 Ok(Output::message(format!(
@@ -115,10 +116,14 @@ impl Command {
     }
 }
 
-fn write_key_pair(out_dir: &Path, name: &str, certified_key: &authority::CertifiedKey) -> Result<(), CliError> {
+fn write_certificate_and_key(
+    out_dir: &Path,
+    name: &str,
+    certificate_and_key: &certificate_authority::CertificateAndKey,
+) -> Result<(), CliError> {
     create_private_dir(out_dir)?;
-    write_atomically(&out_dir.join(format!("{name}.key")), &certified_key.key)?;
-    Ok(write_atomically(&out_dir.join(format!("{name}.crt")), &certified_key.certificate)?)
+    write_atomically(&out_dir.join(format!("{name}.key")), &certificate_and_key.key)?;
+    Ok(write_atomically(&out_dir.join(format!("{name}.crt")), &certificate_and_key.certificate)?)
 }
 
 #[cfg(test)]
@@ -162,7 +167,8 @@ mod tests {
         fs::create_dir(&config_dir).and_then(|()| fs::write(config_dir.join("config.toml"), "")).expect("writable");
 
         let script = "../../terraform/modules/machine/certificate.sh";
-        // Mocks Secrets Manager, which stores the certificate and the key in one secret, as documented.
+        // Replaces the `aws` command with a mock of AWS Secrets Manager, which returns the CA's certificate and key as
+        // one secret.
         let mock_script = "aws() { cat \"$CA/ca.crt\" \"$CA/ca.key\"; }; export -f aws; bash \"$0\" \"$@\"";
         for _ in 0..2 {
             let mut command = std::process::Command::new("bash");

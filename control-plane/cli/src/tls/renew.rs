@@ -3,7 +3,7 @@
 
 use super::{CliError, Output};
 use crate::limits::CERTIFICATE_VALIDITY_DAYS;
-use bulkhead_control_plane::authority::CertificateRenewer;
+use bulkhead_control_plane::certificate_authority::CertificateRenewer;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,
@@ -41,7 +41,7 @@ pub struct Renew {
     days: u32,
 }
 
-/// The result for one file.
+/// The result of the renewal of one certificate file.
 #[derive(Debug, Serialize)]
 struct RenewalOutcome {
     file: PathBuf,
@@ -60,7 +60,7 @@ enum RenewalStatus {
     /// The certificate does not expire within the requested period.
     #[serde(rename = "valid")]
     NotDue,
-    /// The certificate is not a process certificate issued by this CA.
+    /// The certificate was issued by another CA, or is itself a CA's certificate.
     #[serde(rename = "foreign")]
     NotIssuedByThisCa,
     Failed,
@@ -188,7 +188,7 @@ fn certificate_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the byte range and DER encoding of the first certificate in a PEM file, which is the process's own. CA
+/// Returns the byte range and DER encoding of the first certificate in a PEM file. That is the leaf certificate; CA
 /// certificates or the key may follow it.
 fn first_certificate(text: &str) -> Option<(Range<usize>, Vec<u8>)> {
     const END: &str = "-----END CERTIFICATE-----";
@@ -367,7 +367,7 @@ mod tests {
         assert!(output.contains("tls/c1-1.key: FAILED: no certificate found"), "{output}");
         assert!(fixture.renew("ca", "nothing", true).is_err_and(|output| output.contains("nothing cannot be read")));
 
-        // The certificate and the key belong to different CAs.
+        // Make `ca.key` belong to a different CA than `ca.crt`.
         fs::copy(fixture.path("other/ca.key"), fixture.path("ca/ca.key")).expect("writable");
         let original_certificate = fixture.read("tls/c1-1.crt");
         let output = fixture.renew("ca", "tls", true).expect_err("the key does not belong to the CA certificate");

@@ -27,14 +27,17 @@ fn temp_dir() -> TempDir {
 }
 
 #[tokio::test]
-async fn process_is_started_once_and_found_again_by_later_caller() {
+async fn process_is_started_once_and_found_by_another_manager() {
     let dir = temp_dir();
-    let (processes, spec) = manager_and_sleep_spec(&dir);
-    assert_eq!(processes.start(&spec, OperatorStopPolicy::Respect).expect("started"), StartOutcome::Started);
+    let (manager, spec) = manager_and_sleep_spec(&dir);
+    assert_eq!(manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started"), StartOutcome::Started);
 
-    let original = processes.get("c1-1").expect("recorded");
+    let original = manager.get("c1-1").expect("recorded");
     let second_manager = ProcessManager::new(dir.path().join("run"));
-    assert_eq!(second_manager.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    assert_eq!(
+        second_manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("found"),
+        StartOutcome::AlreadyRunning
+    );
     assert_eq!(second_manager.get("c1-1").expect("recorded"), original);
     assert!(original.is_alive());
     second_manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
@@ -44,70 +47,70 @@ async fn process_is_started_once_and_found_again_by_later_caller() {
 #[tokio::test]
 async fn process_without_recorded_pid_is_found_and_stopped() {
     let dir = temp_dir();
-    let (processes, spec) = manager_and_sleep_spec(&dir);
-    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
+    let (manager, spec) = manager_and_sleep_spec(&dir);
+    manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
-    let original = processes.get("c1-1").expect("recorded");
-    processes.save(&ProcessRecord { instance: None, ..original.clone() }).expect("written");
-    assert_eq!(processes.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    let original = manager.get("c1-1").expect("recorded");
+    manager.save(&ProcessRecord { instance: None, ..original.clone() }).expect("written");
+    assert_eq!(manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("found"), StartOutcome::AlreadyRunning);
 
     // A process with the same command line but another log is not mistaken for this one.
     let other_spec = ProcessSpec { name: "c1-2".into(), log_file: dir.path().join("logs/c1-2"), ..spec };
-    processes.start(&other_spec, OperatorStopPolicy::Respect).expect("started");
+    manager.start(&other_spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
-    let other = processes.get("c1-2").expect("recorded");
-    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    let other = manager.get("c1-2").expect("recorded");
+    manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
     assert!(!original.is_alive() && other.is_alive());
-    processes.stop("c1-2", StopMode::Kill, &Clock::system()).await.expect("killed");
+    manager.stop("c1-2", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn process_stopped_by_operator_stays_stopped_until_started() {
     let dir = temp_dir();
-    let (processes, spec) = manager_and_sleep_spec(&dir);
-    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
-    processes.stop("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
+    let (manager, spec) = manager_and_sleep_spec(&dir);
+    manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
+    manager.stop("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
     assert_eq!(
-        processes
-            .start(&spec, OperatorStopPolicy::Respect)
+        manager
+            .start(&spec, OperatorStopPolicy::LeaveStopped)
             .expect("a process that an operator stopped is not an error"),
         StartOutcome::StoppedByOperator
     );
 
-    let record = processes.get("c1-1").expect("recorded");
+    let record = manager.get("c1-1").expect("recorded");
     assert!(record.is_stopped_by_operator && !record.is_alive());
-    assert_eq!(processes.force_start(record).expect("started"), StartOutcome::Started);
-    assert!(!processes.get("c1-1").expect("recorded").is_stopped_by_operator);
-    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert_eq!(manager.force_start(record).expect("started"), StartOutcome::Started);
+    assert!(!manager.get("c1-1").expect("recorded").is_stopped_by_operator);
+    manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn other_process_with_reused_pid_is_never_signalled() {
     let dir = temp_dir();
-    let (processes, spec) = manager_and_sleep_spec(&dir);
-    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
+    let (manager, spec) = manager_and_sleep_spec(&dir);
+    manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
-    let record = processes.get("c1-1").expect("recorded");
+    let record = manager.get("c1-1").expect("recorded");
     let instance = record.instance.clone().expect("the process is running");
     let stale_instance = ProcessInstance { start_ticks: instance.start_ticks - 1, ..instance };
-    processes.save(&ProcessRecord { instance: Some(stale_instance), ..record.clone() }).expect("written");
-    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
+    manager.save(&ProcessRecord { instance: Some(stale_instance), ..record.clone() }).expect("written");
+    manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
     assert!(record.is_alive(), "a process with a different start time was killed");
-    processes.save(&record).expect("written");
-    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    manager.save(&record).expect("written");
+    manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn errors_name_missing_program_and_list_known_processes() {
     let dir = temp_dir();
-    let (processes, spec) = manager_and_sleep_spec(&dir);
+    let (manager, spec) = manager_and_sleep_spec(&dir);
     let missing_program = ProcessSpec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
-    let error = processes.start(&missing_program, OperatorStopPolicy::Respect).expect_err("absent").to_string();
+    let error = manager.start(&missing_program, OperatorStopPolicy::LeaveStopped).expect_err("absent").to_string();
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");
-    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
+    manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
-    let error = processes.get("c9-9").expect_err("unknown").to_string();
+    let error = manager.get("c9-9").expect_err("unknown").to_string();
     assert!(error.contains("process \"c9-9\" not found") && error.contains("c1-1"), "{error}");
-    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
     assert!(fs::metadata(&spec.log_file).is_ok(), "the log file was not created");
 }

@@ -5,9 +5,10 @@ use crate::{
     context::Context,
     directory::{self, read, record::AuditRecord},
     http::{
+        account_names,
         error::{ApiResult, HttpError},
         extract::QueryParams,
-        names, periods,
+        periods,
     },
     limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
@@ -55,7 +56,7 @@ impl Filter {
         let parse_time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::parse_time(name, &text))
         };
-        let account = query.account.map(|name| names::resolve_account(&cx.directory, &name));
+        let account = query.account.map(|name| account_names::resolve_account(&cx.directory, &name));
         Ok(Self {
             after: query.after,
             before: query.before.unwrap_or(u64::MAX),
@@ -68,8 +69,8 @@ impl Filter {
     }
 
     fn matches(&self, record: &AuditRecord) -> bool {
-        // Search the text of the target and of both records, because keys, bucket name claims and operations also
-        // contain the id of their account.
+        // Search the text of the target and of the records before and after the change, because keys, bucket name
+        // claims and operations also contain the id of their account.
         let mentions_account = |account: AccountId| {
             let id = account.to_string();
             [Some(&record.target), record.before.as_ref(), record.after.as_ref()]
@@ -133,7 +134,8 @@ fn search_oldest_first(
     Ok(entries)
 }
 
-/// Searches backwards. Sequence numbers are consecutive, so an empty range means that all older entries have expired.
+/// Searches backwards until at least `limit` entries match. Sequence numbers are consecutive, so an empty page means
+/// that all older entries have expired.
 fn search_newest_first(
     view: &dyn StateReader,
     filter: &Filter,
@@ -155,9 +157,9 @@ fn search_newest_first(
     Ok(entries)
 }
 
-/// Returns the name of a change, which is normally the stored name of its directory command. The stored name
-/// "MoveAccount" covers three different changes of an account's state, so such a change is named after the new state.
-/// The name is derived on read so that this also applies to existing entries.
+/// Returns the name of a change, which is normally the stored name of its directory command. The command that is stored
+/// as "MoveAccount" does not move an account between cells: it suspends, resumes or purges one. Such a change is named
+/// after the account's new state. The name is derived on read so that this also applies to existing entries.
 fn action_name(entry: &AuditRecord) -> String {
     if entry.action != "MoveAccount" {
         return entry.action.clone();

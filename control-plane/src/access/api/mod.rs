@@ -1,8 +1,8 @@
 //! The routes for tokens, sessions and the audit log.
 
 pub mod audit;
-pub mod requests;
 pub mod sessions;
+pub mod tenant_changes;
 pub mod tokens;
 
 use super::endpoints;
@@ -10,7 +10,7 @@ use crate::http::routes::Routes;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::LIST_TENANT_CHANGES, requests::find)
+        .add(endpoints::LIST_TENANT_CHANGES, tenant_changes::search)
         .add(endpoints::AUDIT_LOG, audit::list)
         .add(endpoints::CREATE_SESSION, sessions::create)
         .add(endpoints::SIGN_OUT, sessions::sign_out)

@@ -1,4 +1,5 @@
-//! `/v1/sessions`: exchanges an API token or an ID token for a session, and revokes sessions.
+//! `/v1/sessions`: exchanges an API token or an OpenID Connect ID token for a short-lived operator session, and revokes
+//! sessions.
 
 use crate::{
     accounts::command::MergeRestrictions,
@@ -25,7 +26,7 @@ use http::{HeaderMap, StatusCode, header};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// Creates a session. This handler authenticates the caller itself.
+/// Creates a session. The endpoint allows anonymous requests, so this handler authenticates the caller itself.
 pub async fn create(
     State(cx): State<Context>,
     Extension(authenticator): Extension<Arc<Authenticator>>,
@@ -34,14 +35,15 @@ pub async fn create(
 ) -> Result<(StatusCode, Json<CreatedSession>), HttpError> {
     let deadline = cx.env.clock.now() + SIGN_IN_TIMEOUT;
     let session = match read_request(body, deadline).await?.id_token {
-        None => authenticator.exchange_token(&headers)?,
+        None => authenticator.exchange_token_for_session(&headers)?,
         Some(_) if headers.contains_key(header::AUTHORIZATION) => {
             return Err(HttpError::bad_request("send either an Authorization header or id_token, but not both"));
         }
         Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, deadline).await?,
     };
 
-    // Sessions require directory format 12, because control plane nodes of an older build would reject them.
+    // Sessions require version 12 of the directory's data format, because control plane nodes of an older build would
+    // reject them.
     if !cx.directory.wait_until_format_supported(V12).await {
         return Err(HttpError::unavailable("sessions are not available until all control plane nodes are upgraded"));
     }
@@ -58,7 +60,8 @@ pub async fn sign_out(State(cx): State<Context>, headers: HeaderMap) -> Result<S
     revoke(&cx, sessions::restriction_revoking_session(token), REVOKED_SESSIONS_MAX / 2).await
 }
 
-/// Revokes the session or sessions that `restriction` identifies. Fails if `max_revoked` sessions are already revoked.
+/// Revokes one session, or all sessions of an operator, by recording `restriction`. Fails if `max_revoked` sessions are
+/// already revoked.
 pub(super) async fn revoke(
     cx: &Context,
     restriction: Restriction,

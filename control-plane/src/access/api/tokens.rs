@@ -24,7 +24,7 @@ pub async fn create(
     State(cx): State<Context>,
     JsonBody(request): JsonBody<CreateToken>,
 ) -> Result<(StatusCode, Json<CreatedToken>), HttpError> {
-    // Token names follow the same label syntax as cell names.
+    // Token names have the same syntax as cell names, so they are parsed as a `CellId`.
     let invalid_name = || {
         HttpError::bad_request(format!(
             "{:?} is not a valid token name; use 1 to 32 characters of a-z, 0-9 and '-'",
@@ -60,7 +60,7 @@ pub async fn list(
         created_at: record.created_at,
     });
 
-    let created_at = read::fleet(&view)?.map(|fleet| fleet.since).unwrap_or_default();
+    let created_at = read::fleet(&view)?.map(|fleet| fleet.id_assigned_at).unwrap_or_default();
     let is_initial_token_valid = !read::is_token_revoked(&view, &initial_token.digest)?;
     Ok(Json(
         tokens

@@ -1,7 +1,7 @@
 //! Handlers that delete an account together with its data, and undelete it.
 
 use crate::{
-    accounts::plan::{self, locks},
+    accounts::plan::{self, object_locks},
     context::Context,
     directory::{command::Command, read, rules::account},
     http::{
@@ -44,7 +44,7 @@ pub async fn purge(
     let undelete_window_days = if immediate { 0 } else { cx.undelete_window_days };
     let new_state = if undelete_window_days == 0 { AccountState::Purging } else { AccountState::Deleted };
     if account::is_valid_transition(record.state, new_state) {
-        locks::check_no_object_locks(&cx, &record.cell, id).await?;
+        object_locks::check_no_object_locks(&cx, &record.cell, id).await?;
     }
 
     if undelete_window_days == 0 {
@@ -52,7 +52,8 @@ pub async fn purge(
         return operations::api::accepted_response(&cx, outcome).await;
     }
 
-    let command = Command::SoftDeleteAccount { account: id, retention_seconds: undelete_window_days * DAY_SECONDS };
+    let command =
+        Command::SoftDeleteAccount { account: id, undelete_window_seconds: undelete_window_days * DAY_SECONDS };
     let outcome = cx.directory.propose(command).await?;
     super::send_account_to_cell(&cx, id).await?;
     operations::api::accepted_response(&cx, outcome).await
@@ -68,7 +69,7 @@ pub async fn undelete(State(cx): State<Context>, PathId(id): PathId<AccountId>) 
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
     use crate::{accounts::controller::purge::Purger, testing::ControlPlaneFixture};
@@ -109,11 +110,11 @@ mod tests {
         fixture.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
     }
 
-    /// Runs one pass of the purge controller, as on a control plane that has just started.
+    /// Runs one pass of a newly created purge controller, as after a restart of the control plane.
     async fn run_purge_controller(fixture: &ControlPlaneFixture) {
         let directory = fixture.cx.directory.clone();
         let cell_admin = fixture.cx.cell_admin.clone();
-        crate::context::rounds::run_once(&mut Purger::new(directory, cell_admin, fixture.cx.env.clone()))
+        crate::context::per_cell_controller::run_once(&mut Purger::new(directory, cell_admin, fixture.cx.env.clone()))
             .await
             .expect("readable");
     }
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cell_purges_account_without_an_access_key() {
+    async fn cell_purges_account_itself_without_a_purge_access_key() {
         let (fixture, account) = fixture_with_account().await;
         let purge_progress = |deleted, buckets, locked| {
             Some(AccountPurgeStatus {

@@ -109,8 +109,8 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
     };
 
     let mut target = format!("user {user} of account {account}");
-    // Include the key's id. If the directory is later recovered and the caller's token turns out to have been revoked,
-    // the recovery uses this audit entry to disable the key.
+    // Include the key's id. If the control plane's database is later recovered from an older state, and the caller's
+    // token turns out to have been revoked, the recovery uses this audit entry to disable the key.
     if let UserChangeResult::Key(key) = &result {
         target = format!("key {} of {target}", key.access_key_id);
     }
@@ -118,7 +118,7 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
 
     if matches!(result, UserChangeResult::Deleted) {
         restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &cell).await.map_err(|error| {
-            HttpError::failed(format!(
+            HttpError::execution_failed(format!(
                 "the deletion is in effect, but only cell {cell} has recorded it so far: {error}; repeat it if the \
                  account has to fail over"
             ))
@@ -129,7 +129,7 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
 }
 
 /// Adds an audit log entry for a change that a cell has made. A failure is only logged, because returning an error
-/// could discard the only copy of a new secret.
+/// could discard the only copy of a new secret access key.
 pub async fn record_audit_entry(cx: &Context, action: &str, target: String) {
     if cx.directory.raft_replica().format_version() >= format::V8
         && let Err(error) =
@@ -140,7 +140,9 @@ pub async fn record_audit_entry(cx: &Context, action: &str, target: String) {
 }
 
 fn unexpected_response() -> HttpError {
-    HttpError::failed("the cell sent an unexpected response; check whether the change was applied before you retry")
+    HttpError::execution_failed(
+        "the cell sent an unexpected response; check whether the change was applied before you retry",
+    )
 }
 
 /// Returns the parsed account id and the account's cell.
@@ -171,7 +173,7 @@ pub fn cell_error_to_http(error: CellError) -> HttpError {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
     use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture};
@@ -201,7 +203,7 @@ mod tests {
             created_at: Timestamp(1),
             groups: Vec::new(),
             keys: vec![UserKey {
-                access_key_id: key(),
+                access_key_id: user_key_id(),
                 created_at: Timestamp(1),
                 disabled: false,
                 expires_at: None,
@@ -211,14 +213,14 @@ mod tests {
 
         let created_key = CreatedUserKey {
             user: "a@b".into(),
-            access_key_id: key(),
+            access_key_id: user_key_id(),
             secret_access_key: "s3cret".into(),
             expires_at: None,
         };
 
         let create_key = UserChange::CreateKey { user: "a@b".into(), valid_seconds: Some(60) };
         let keys_path = format!("{users_path}/a%40b/keys");
-        let key_path = format!("{users_path}/a%40b/keys/{}", key());
+        let key_path = format!("{users_path}/a%40b/keys/{}", user_key_id());
         let user_path = format!("{users_path}/a%40b");
         let name = || "a@b".to_owned();
         for (method, path, response, status, change) in [
@@ -235,7 +237,7 @@ mod tests {
                 &key_path,
                 UserChangeResult::Deleted,
                 204,
-                UserChange::DeleteKey { user: name(), key: key().to_string() },
+                UserChange::DeleteKey { user: name(), key: user_key_id().to_string() },
             ),
             (Method::DELETE, &user_path, UserChangeResult::Deleted, 204, UserChange::DeleteUser { user: name() }),
         ] {
@@ -273,7 +275,7 @@ mod tests {
         );
     }
 
-    fn key() -> AccessKeyId {
+    fn user_key_id() -> AccessKeyId {
         "BUAAAAAAAAAAAAAAAAAA".parse().expect("twenty characters")
     }
 

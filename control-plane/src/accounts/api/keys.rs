@@ -2,7 +2,7 @@
 //! and then activated. The secret appears only in the response that creates the key.
 
 use crate::{
-    accounts::plan::deliver,
+    accounts::plan::account_sync,
     context::Context,
     directory::{
         command::{Command, Rejection},
@@ -34,7 +34,8 @@ pub async fn create(
     Ok((StatusCode::CREATED, Json(created_key)))
 }
 
-/// Creates a key that replaces another. The old key is disabled once the new one works, and may be enabled again.
+/// Creates a key that replaces another. The old key is disabled once the new one works; an operator can enable it
+/// again.
 pub async fn rotate(
     State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
@@ -66,22 +67,23 @@ pub async fn find(State(cx): State<Context>, PathId(id): PathId<AccessKeyId>) ->
     let not_found = || HttpError::not_found(format!("access key {id} not found"));
     let view = cx.directory.linearizable_view().await?;
     let record = read::access_key(&view, &id)?;
-    let account_id = record.as_ref().map(|record| record.account).or_else(|| id.account()).ok_or_else(not_found)?;
-    let account = read::account(&view, account_id)?.ok_or_else(not_found)?;
+    let account_id =
+        record.as_ref().map(|record| record.account).or_else(|| id.embedded_account_id()).ok_or_else(not_found)?;
+    let embedded_account_id = read::account(&view, account_id)?.ok_or_else(not_found)?;
     drop(view);
 
     let (user, disabled) = match record {
         Some(record) => (None, record.disabled),
         None => {
-            let users = cx.cell_admin.users(&account.cell, account_id).await?;
+            let users = cx.cell_admin.users(&embedded_account_id.cell, account_id).await?;
             let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
             let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
             (Some(user.name.clone()), key.disabled)
         }
     };
 
-    let display_name = account.display_name;
-    let email = account.email;
+    let display_name = embedded_account_id.display_name;
+    let email = embedded_account_id.email;
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
@@ -111,7 +113,8 @@ async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, Http
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
 
     let new_key = NewKey { id: key.clone(), secret: PlaintextSecretKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(new_key)).await {
+    if let Err(error) = account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(new_key)).await
+    {
         let message = format!("{error}; the incomplete key will be removed within two minutes, so create another key");
         return Err(HttpError::outcome_unknown(message));
     }
@@ -144,7 +147,7 @@ pub async fn delete(
     let account: AccountId = extract::parse_id(&account)?;
     let key: AccessKeyId = extract::parse_id(&key)?;
     cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
-    match deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
+    match account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error) => Err(HttpError::outcome_unknown(format!(
             "{error}; the deletion is recorded and will be finished in the background"

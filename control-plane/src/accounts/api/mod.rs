@@ -1,8 +1,9 @@
 //! `/v1/accounts`: creates, reads, changes and deletes accounts.
 //!
 //! An account is created in three steps, any of which a crash may interrupt. It is reserved in the directory, the
-//! control plane's database (`Creating`), written into its cell together with its key, and then activated (`Active`).
-//! [`super::controller`] undoes an interrupted creation, which is safe because no client has received the secret.
+//! control plane's database (`Creating`), written into its cell together with its first access key, and then activated
+//! (`Active`). [`super::controller`] undoes an interrupted creation, which is safe because no client has received the
+//! key's secret.
 
 pub mod deletions;
 pub mod identities;
@@ -13,7 +14,7 @@ pub mod reservations;
 
 use super::{
     endpoints,
-    plan::{self, deliver, urls},
+    plan::{self, account_sync, urls},
 };
 use crate::{
     cell_client::CellError,
@@ -90,7 +91,7 @@ pub async fn create(
     let ReservedAccount { account, key, cell, quota } = placement::plan::reserve_account(&cx, &request).await?;
     let secret = secrets::generate_secret(&cx.env.rng);
     let first_key = NewKey { id: key.clone(), secret: PlaintextSecretKey { secret_access_key: secret.clone() } };
-    let delivery = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(first_key));
+    let delivery = account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(first_key));
     let (delivery_result, endpoints) = tokio::join!(delivery, urls::for_account(&cx, account, &cell));
     if let Err(error) = delivery_result {
         return Err(abort_creation(&cx, account, error).await);
@@ -146,7 +147,7 @@ async fn abort_creation(cx: &Context, account: AccountId, error: CellError) -> H
     cx.controller_wakeup.notify_waiters();
     // Do not return `unavailable`: the client would retry at another control plane node, which would report that the
     // email address is already in use.
-    HttpError::failed(format!("{error}; the incomplete account is being removed, so try again later"))
+    HttpError::execution_failed(format!("{error}; the incomplete account is being removed, so try again later"))
 }
 
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
@@ -199,8 +200,8 @@ pub async fn resume(State(cx): State<Context>, PathId(id): PathId<AccountId>) ->
 
 /// Records a change, sends it to the account's cell, and returns the changed account.
 async fn apply_change(cx: Context, id: AccountId, command: Command) -> ApiResult<Account> {
-    // Reject changes until a recovered directory has been compared with the cells. The account's version numbers in the
-    // directory may be outdated, and the cell would then ignore the change.
+    // Reject changes until the directory has been compared with the cells. After a recovery, the account's version
+    // numbers in the directory may be outdated, and the cell would then ignore the change.
     cx.require_directory_verified().await?;
     cx.directory.propose(command).await?;
     send_account_to_cell(&cx, id).await?;
@@ -210,7 +211,7 @@ async fn apply_change(cx: Context, id: AccountId, command: Command) -> ApiResult
 /// Sends the directory's current state of the account to its cell immediately. On failure, the error explains that the
 /// controller will send it later.
 pub async fn send_account_to_cell(cx: &Context, account: AccountId) -> Result<(), HttpError> {
-    deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(|error| {
+    account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(|error| {
         HttpError::outcome_unknown(format!(
             "{error}; the change is recorded and will be applied when the cell is reachable"
         ))
@@ -231,7 +232,7 @@ pub async fn delete(State(cx): State<Context>, PathId(id): PathId<AccountId>) ->
     super::plan::unsent::check_no_unsent_writes(&cx, id).await?;
     super::plan::queues::check_no_queued_messages(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
-    match deliver::deliver_account_state(&cx.directory, &cx.cell_admin, id, None).await {
+    match account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
         Err(error) => Err(HttpError::outcome_unknown(format!(
@@ -241,7 +242,7 @@ pub async fn delete(State(cx): State<Context>, PathId(id): PathId<AccountId>) ->
 }
 
 fn to_api_account(view: &dyn StateReader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
-    let deletion = if record.state == AccountState::Deleted { super::read::deletion(view, id)? } else { None };
+    let deletion = if record.state == AccountState::Deleted { super::read::soft_deletion(view, id)? } else { None };
     Ok(Account {
         account_id: id,
         canonical_id: id.canonical_id(),

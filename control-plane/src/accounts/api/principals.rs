@@ -1,4 +1,5 @@
-//! `/v1/accounts/{account}/principals`: lets a cell resolve the users and roles of an account in another cell.
+//! `/v1/accounts/{account}/principals`: lets a cell look up, by ARN, the unique ids of the users and roles of an
+//! account in another cell.
 
 use crate::{
     cell_client::CellError,

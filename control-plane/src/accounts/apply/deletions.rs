@@ -17,14 +17,15 @@ use bulkhead_api::{OperationKind, OperationState};
 use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use std::time::Duration;
 
-/// Deletes an account but keeps its data for `undelete_window_seconds`. A retry is safe and does not extend that time.
+/// Deletes an account but keeps its data for `undelete_window_seconds`. Repeating the command is safe and does not
+/// extend that time.
 pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, undelete_window_seconds: u64) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
         return settings::change_account_state(changes, id, AccountState::Purging);
     }
 
-    let existing_deletion = crate::accounts::read::deletion(changes.view, id)?;
+    let existing_deletion = crate::accounts::read::soft_deletion(changes.view, id)?;
     let is_new_deletion = existing_deletion.is_none();
     if is_new_deletion && !account::is_valid_transition(record.state, AccountState::Deleted) {
         let to = AccountState::Deleted;
@@ -38,7 +39,7 @@ pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, undelete_window_s
     let operation = changes.add_finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
 
     if is_new_deletion {
-        changes.put_deletion_record(id, &deletion);
+        changes.put_soft_deletion(id, &deletion);
         record.state = AccountState::Deleted;
         record.state_entered_at = changes.command_time();
         record.last_operation_id = Some(operation);
@@ -51,10 +52,10 @@ pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, undelete_window_s
 /// Returns a deleted account to its previous state.
 pub fn undelete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let mut record = changes.require_account(id)?;
-    let Some(deletion) = crate::accounts::read::deletion(changes.view, id)? else {
+    let Some(deletion) = crate::accounts::read::soft_deletion(changes.view, id)? else {
         return Err(Rejection::AccountNotDeleted { account: id, state: record.state }.into());
     };
-    changes.remove_deletion_record(id);
+    changes.remove_soft_deletion(id);
     record.state = deletion.previous_state;
     record.state_entered_at = changes.command_time();
     settings::store_changed_settings(changes, id, &mut record)?;
@@ -64,12 +65,13 @@ pub fn undelete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
 /// Starts to purge a deleted account if its undelete window has expired. The check is repeated here because the account
 /// may have been undeleted, or deleted again, since the command was proposed.
 pub fn start_purge_if_due(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
-    let is_due = crate::accounts::read::deletion(changes.view, id)?
+    let is_due = crate::accounts::read::soft_deletion(changes.view, id)?
         .is_some_and(|deletion| deletion.undelete_deadline <= changes.command_time());
     if is_due { settings::change_account_state(changes, id, AccountState::Purging) } else { Ok(CommandResult::Ok) }
 }
 
-/// Marks a running purge as failed. The account keeps its remaining data and can be resumed.
+/// Marks a running purge as failed. The account keeps its remaining data and is suspended, so an operator can resume
+/// it.
 pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
@@ -86,12 +88,12 @@ pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) ->
 impl ChangeSet<'_> {
     /// Stores the deadline for undeleting an account. This adds its own audit entry, because the entry for the account
     /// record does not include the deadline.
-    pub fn put_deletion_record(&mut self, id: AccountId, record: &SoftDeletion) {
+    pub fn put_soft_deletion(&mut self, id: AccountId, record: &SoftDeletion) {
         self.audit_change(format!("deletion of account {id}"), None, Some(record));
         self.put(keys::DELETIONS, keys::account(id), record);
     }
 
-    pub fn remove_deletion_record(&mut self, id: AccountId) {
+    pub fn remove_soft_deletion(&mut self, id: AccountId) {
         self.delete(keys::DELETIONS, keys::account(id));
     }
 }

@@ -36,7 +36,7 @@ fn account_record(fixture: &DirectoryFixture) -> Account {
 }
 
 fn soft_delete_command() -> Command {
-    Command::SoftDeleteAccount { account: account_id(1), retention_seconds: WEEK_SECONDS }
+    Command::SoftDeleteAccount { account: account_id(1), undelete_window_seconds: WEEK_SECONDS }
 }
 
 #[test]
@@ -107,9 +107,9 @@ fn deleted_account_is_purged_after_undelete_window_unless_undeleted() {
     let purge = Command::PurgeDeletedAccount { account: account_id(1) };
     fixture.apply_ok(soft_delete_command());
 
-    let undelete_deadline = crate::accounts::read::deletion(&fixture.store, account_id(1))
+    let undelete_deadline = crate::accounts::read::soft_deletion(&fixture.store, account_id(1))
         .expect("readable")
-        .expect("deleted")
+        .expect("the account has a soft deletion record")
         .undelete_deadline;
     fixture.time = Timestamp(undelete_deadline.0 - 1);
     fixture.apply_ok(soft_delete_command());
@@ -131,7 +131,7 @@ fn deleted_account_is_purged_after_undelete_window_unless_undeleted() {
     fixture.time = Timestamp(undelete_deadline.0 + WEEK_SECONDS * 1_000);
     fixture.apply_ok(purge);
     assert_eq!(account_record(&fixture).state, AccountState::Purging);
-    assert_eq!(crate::accounts::read::deletion(&fixture.store, account_id(1)).expect("readable"), None);
+    assert_eq!(crate::accounts::read::soft_deletion(&fixture.store, account_id(1)).expect("readable"), None);
     assert!(fixture.apply(Command::UndeleteAccount { account: account_id(1) }).is_err());
 }
 

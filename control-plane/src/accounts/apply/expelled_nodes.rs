@@ -1,6 +1,8 @@
-//! Schedules another search of expelled nodes for writes that their cell has lost, whenever an account loses changes.
-//! The lost changes may include writes that an earlier search had copied into the account, or had skipped because the
-//! account already had them.
+//! Schedules expelled nodes to be searched again whenever an account loses changes.
+//!
+//! An expelled node may hold writes that its cell lost in a recovery. A search finds those writes and copies them into
+//! their accounts. If an account loses changes later, they may include writes that the search had copied, or had
+//! skipped because the account already had them.
 
 use crate::{
     directory::{
@@ -8,7 +10,7 @@ use crate::{
         keys, read,
         record::expelled::ExpelledWriteRecovery,
     },
-    limits::standbys::UNSAVED_ACCOUNTS_MAX,
+    limits::standbys::ACCOUNTS_WITH_UNSAVED_WRITES_MAX,
 };
 use bulkhead_model::{
     AccountId,
@@ -22,8 +24,8 @@ pub(super) fn schedule_search_after_loss(
     account: Option<AccountId>,
     added: &Restrictions,
 ) -> ApplyResult<()> {
-    // A newly expelled node also counts as a loss, because a cell recovery records its expelled nodes first. It records
-    // each account's loss later, possibly after waiting for an operator.
+    // A newly expelled node also counts as a loss. A cell recovery records its expelled nodes first, and records each
+    // account's loss only later, possibly after waiting for an operator.
     let is_loss =
         |entry: &&Restriction| matches!(entry, Restriction::LostChanges { .. } | Restriction::ExpelledNode { .. });
     let losses: Vec<_> = added.imposed().filter(is_loss).collect();
@@ -52,17 +54,17 @@ pub(super) fn schedule_search_after_loss(
 
 fn add_account_to_search_again(state: ExpelledWriteRecovery, account: AccountId) -> ExpelledWriteRecovery {
     match state {
-        ExpelledWriteRecovery::Saved => ExpelledWriteRecovery::Failed {
+        ExpelledWriteRecovery::Saved => ExpelledWriteRecovery::Incomplete {
             accounts: Some(vec![account]),
             reason: format!("account {account} has lost changes since the node was searched"),
         },
-        ExpelledWriteRecovery::Failed { accounts: Some(mut accounts), reason } if !accounts.contains(&account) => {
+        ExpelledWriteRecovery::Incomplete { accounts: Some(mut accounts), reason } if !accounts.contains(&account) => {
             accounts.push(account);
-            ExpelledWriteRecovery::Failed {
-                accounts: (accounts.len() <= UNSAVED_ACCOUNTS_MAX).then_some(accounts),
+            ExpelledWriteRecovery::Incomplete {
+                accounts: (accounts.len() <= ACCOUNTS_WITH_UNSAVED_WRITES_MAX).then_some(accounts),
                 reason,
             }
         }
-        ExpelledWriteRecovery::Pending | ExpelledWriteRecovery::Failed { .. } => state,
+        ExpelledWriteRecovery::Pending | ExpelledWriteRecovery::Incomplete { .. } => state,
     }
 }

@@ -9,7 +9,7 @@ use crate::{
         record::{AccessKeyRecord, KeyState},
         rules::account::is_routed,
     },
-    limits::KEYS_PER_ACCOUNT_MAX,
+    limits::ACCESS_KEYS_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
@@ -17,9 +17,9 @@ use bulkhead_raft_store::StoreError;
 /// Reserves a key id and marks the key as pending until its cell has stored it.
 pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {
     let mut account = changes.require_active_account(id)?;
-    if account.keys.len() >= KEYS_PER_ACCOUNT_MAX {
+    if account.keys.len() >= ACCESS_KEYS_PER_ACCOUNT_MAX {
         let key_count = account.keys.len() as u64;
-        let max = KEYS_PER_ACCOUNT_MAX as u64;
+        let max = ACCESS_KEYS_PER_ACCOUNT_MAX as u64;
         return Err(Rejection::TooManyKeys { account: id, keys: key_count, max }.into());
     }
 
@@ -95,8 +95,8 @@ pub fn finish_delete(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResu
     Ok(CommandResult::Ok)
 }
 
-/// Removes the record of a key that does not exist in its cell, and removes the key from the routing table. The
-/// account's record is not changed.
+/// Removes the record of a key that does not exist in its cell, and removes the key from the routing table. The key is
+/// not removed from the list in the account's record.
 pub fn remove(changes: &mut ChangeSet<'_>, key: &AccessKeyId) -> Result<(), StoreError> {
     changes.delete_access_key(key)?;
     changes.clear_pending(&PendingItem::AccessKey(key.clone()));

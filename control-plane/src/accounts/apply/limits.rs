@@ -1,4 +1,5 @@
-//! Request limits of accounts. They are recorded here first; the controller then sends them to the account's cell.
+//! Applies the commands that change an account's request limits. The limits are recorded in the directory first, and
+//! the account controller then sends them to the account's cell.
 
 use crate::{
     directory::{
@@ -15,7 +16,7 @@ use bulkhead_model::{AccountId, AccountLimits};
 /// same limits again changes nothing.
 ///
 /// This is the command for directory formats before 7, in which a limit also reserves that request rate in the cell.
-pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
+pub fn set_limits_and_reserve(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
     let mut record = changes.require_active_account(id)?;
     if record.limits != limits {
         let reservation = record.legacy_reservation_after_change(&limits, &record.quota);
@@ -30,7 +31,7 @@ pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLim
 }
 
 /// Records the version of the limits that the cell has applied. Older versions are ignored. If the limits have changed
-/// since, the account stays pending.
+/// since, they stay marked as pending.
 pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> ApplyResult {
     let Some(mut record) = read::account(changes.view, id)? else {
         changes.clear_pending(&PendingItem::Limits(id));

@@ -21,7 +21,7 @@ use crate::{
         record::{AccessKeyRecord, Account, Cell, KeyState},
         rules::account,
     },
-    limits::KEYS_PER_ACCOUNT_MAX,
+    limits::ACCESS_KEYS_PER_ACCOUNT_MAX,
     placement::{self, apply::check_identifiers_unused},
 };
 use bulkhead_api::OperationState;
@@ -32,7 +32,7 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
-const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
+const _: () = assert!(ACCESS_KEYS_PER_ACCOUNT_MAX >= 1);
 
 /// Reserves the account's id, email address and first key, and places the account in the candidate cell with the most
 /// free capacity.
@@ -91,7 +91,7 @@ pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) ->
     let Some(first_key) = read::access_key(changes.view, &key)?.filter(|first_key| first_key.account == id) else {
         return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
-    change_state(changes, id, &mut record, AccountState::Active)?;
+    transition_record(changes, id, &mut record, AccountState::Active)?;
 
     // The cell received the limits and settings together with the account and the key, so they count as confirmed.
     record.confirmed_limits_version = record.limits_version;
@@ -118,9 +118,9 @@ pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     }
 
     let previous_state = record.state;
-    change_state(changes, id, &mut record, AccountState::Deleting)?;
+    transition_record(changes, id, &mut record, AccountState::Deleting)?;
     if previous_state == AccountState::Deleted {
-        changes.remove_deletion_record(id);
+        changes.remove_soft_deletion(id);
     }
 
     changes.put_account(id, &record)?;
@@ -194,7 +194,7 @@ pub fn release_capacity(cell: &mut Cell, record: &Account) {
     cell.reserved = cell.reserved.zip_with(record.reserved, u64::saturating_sub);
 }
 
-/// Removes an account's own records. The cell's record is not changed.
+/// Removes the records of an account, its keys and its email address. The record of its cell is not changed.
 pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
         changes.delete_access_key(key)?;
@@ -205,7 +205,7 @@ pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record
         changes.delete_anti_affinity(group, &record.cell);
     }
     if record.state == AccountState::Deleted {
-        changes.remove_deletion_record(id);
+        changes.remove_soft_deletion(id);
     }
 
     changes.delete_email(&account::normalize_email(&record.email));
@@ -217,7 +217,7 @@ pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record
     Ok(())
 }
 
-fn change_state(
+fn transition_record(
     changes: &ChangeSet<'_>,
     id: AccountId,
     record: &mut Account,

@@ -1,5 +1,5 @@
-//! Applies changes to limits, quotas and reservations in directory format 7 and later. Limits and quotas cap an
-//! account's usage; a reservation sets capacity aside for the account.
+//! Applies changes to limits, quotas and reservations in version 7 and later of the directory's data format. Limits and
+//! quotas cap an account's usage; a reservation sets capacity aside for the account.
 
 use super::settings::{check_modifiable, store_changed_settings};
 use crate::{
@@ -36,13 +36,13 @@ pub fn set_quota_without_reserving(changes: &mut ChangeSet<'_>, id: AccountId, q
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
-        let current = record.reserved;
+        let current_reservation = record.reserved;
         let quota_bytes = quota.bytes.unwrap_or(u64::MAX);
         let quota_objects = quota.objects.unwrap_or(u64::MAX);
         let usable_reservation = ResourceAmounts {
-            bytes: current.bytes.min(quota_bytes),
-            objects: current.objects.min(quota_objects),
-            ..current
+            bytes: current_reservation.bytes.min(quota_bytes),
+            objects: current_reservation.objects.min(quota_objects),
+            ..current_reservation
         };
         record.quota = quota;
         placement::apply::set_reservation(changes, &mut record, usable_reservation)?;
@@ -53,8 +53,8 @@ pub fn set_quota_without_reserving(changes: &mut ChangeSet<'_>, id: AccountId, q
 }
 
 /// Replaces an account's reservation if its cell has enough capacity. `other_accounts_usage` is the capacity that the
-/// other accounts in the cell use or have reserved, as last measured. If their currently recorded reservations are
-/// larger, those are used instead.
+/// other accounts in the cell use or have reserved, as last measured. If the reservations that the directory now
+/// records for them are larger, those are used instead.
 pub fn set_reservation(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
@@ -64,13 +64,13 @@ pub fn set_reservation(
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     let cell = changes.require_cell(&record.cell)?;
-    let current = record.reserved;
-    let capacity_usage = cell.capacity_usage(other_accounts_usage.zip_with(current, u64::saturating_add));
-    if let Some(reason) = capacity_usage.increase_rejection_reason(current, requested) {
+    let current_reservation = record.reserved;
+    let capacity_usage = cell.capacity_usage(other_accounts_usage.zip_with(current_reservation, u64::saturating_add));
+    if let Some(reason) = capacity_usage.increase_rejection_reason(current_reservation, requested) {
         return Err(Rejection::CannotReserve { account: id, cell: record.cell, reason }.into());
     }
 
-    if requested != current {
+    if requested != current_reservation {
         placement::apply::set_reservation(changes, &mut record, requested)?;
         store_changed_settings(changes, id, &mut record)?;
     }

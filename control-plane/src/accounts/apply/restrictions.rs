@@ -7,7 +7,7 @@
 
 use super::{
     expelled_nodes,
-    revoked_tokens::{self, TokenRevocationDetails, initial_token_revoked_flag},
+    revoked_tokens::{self, TokenRevocationDetails, initial_token_revocation_marker},
     settings,
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         format::{self, V13},
         keys::{self, PendingItem},
         read,
-        record::{AccessKeyRecord, Account, Cell, KeyState, deleted_or_lost::StoredRestrictions},
+        record::{AccessKeyRecord, Account, Cell, KeyState, disaster_recovery::StoredRestrictions},
         rules::{account::is_in_stable_state, cell},
     },
 };
@@ -37,7 +37,7 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyRe
     let stored = read::restrictions(changes.view, command.account)?;
     let mut merged = stored.merge(&command.restrictions);
     if let Some(account) = command.account {
-        apply_restrictions_to_account(changes, account, &merged, command.must_send_to_cell)?;
+        enforce_restrictions_on_account(changes, account, &merged, command.must_send_to_cell)?;
     } else {
         publish_expulsions(changes, &stored, &merged)?;
         let misuse = revoked_tokens::enforce_revocations(changes, &stored, &merged)?;
@@ -54,11 +54,11 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyRe
         }
 
         // If a revoked token was used, put the directory on hold, which blocks deletions until an operator has reviewed
-        // the changes. The recovery's own hold may already have ended, because a written-off cell can report the
-        // revocation long after the recovery has finished.
+        // the token's changes. The hold that the directory's recovery started may already have ended, because a
+        // written-off cell can report the revocation long after the recovery has finished.
         let needs_review = merged.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_)));
         if needs_review && !read::is_on_hold(changes.view)? {
-            changes.hold_for_review()?;
+            changes.hold_for_token_misuse_review()?;
         }
     }
 
@@ -80,7 +80,7 @@ fn publish_expulsions(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged
     Ok(())
 }
 
-fn apply_restrictions_to_account(
+fn enforce_restrictions_on_account(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     restrictions: &Restrictions,
@@ -93,7 +93,7 @@ fn apply_restrictions_to_account(
         Account { allowed_regions: restrictions.apply_to_regions(before.allowed_regions.clone()), ..before.clone() };
 
     // Only suspend here, and never resume when a restriction is lifted, because the suspension may have another cause:
-    // a recovery suspends an account if it cannot tell whether the account was deleted.
+    // a recovery of the directory suspends an account if it cannot tell whether the account was deleted.
     if account.state == AccountState::Active && restrictions.imposed().any(Restriction::blocks_all_requests) {
         account.state = AccountState::Suspended;
         account.state_entered_at = changes.command_time();
@@ -102,7 +102,7 @@ fn apply_restrictions_to_account(
     // A lifted `AccountDeletion` restriction means that the account was undeleted or restored after the snapshot from
     // which the directory was recovered. Cancel the pending purge.
     if account.state == AccountState::Deleted && restrictions.is_imposed(&Restriction::AccountDeletion) == Some(false) {
-        changes.remove_deletion_record(id);
+        changes.remove_soft_deletion(id);
         account.state = AccountState::Suspended;
         account.state_entered_at = changes.command_time();
     }
@@ -150,15 +150,15 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
     }
 
     for (account, restriction_changes) in changes_by_account {
-        // Mark the account as pending so that a region change is sent to its cell. The commands for other kinds of
-        // change have already done so.
+        // Mark the account's settings as pending, so that a change of its allowed regions is sent to its cell. The
+        // commands for other kinds of change have already done so.
         if let Some(id) = account.filter(|_| {
             restriction_changes.iter().any(|(restriction, _)| matches!(restriction, Restriction::ForbiddenRegion(_)))
         }) {
             changes.mark_pending(&PendingItem::Settings(id));
         }
 
-        let stored = latest_restrictions(changes, account)?;
+        let stored = restrictions_including_uncommitted(changes, account)?;
         let mut updated = stored.clone();
         restriction_changes
             .into_iter()
@@ -171,9 +171,9 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Records a restriction again, with the current time, when a command finds it already in effect. This matters only
-/// while the directory is on hold after a recovery. A cell may still report that the restriction was lifted after the
-/// directory's snapshot was taken, and the newer time keeps that report from overriding the command.
+/// Imposes a restriction again, with the current time, when a command finds it already in effect. This matters only
+/// while the directory is on hold after being recovered from a snapshot. A cell may still report that the restriction
+/// was lifted after the snapshot was taken, and the newer time keeps that report from overriding the command.
 pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: Restriction) -> ApplyResult<()> {
     if changes.format_version < V13 || !read::is_on_hold(changes.view)? {
         return Ok(());
@@ -189,7 +189,10 @@ pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: 
 
 /// Returns the restrictions of an account, or of the fleet if `account` is `None`, including those that the current
 /// command has stored.
-fn latest_restrictions(changes: &ChangeSet<'_>, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
+fn restrictions_including_uncommitted(
+    changes: &ChangeSet<'_>,
+    account: Option<AccountId>,
+) -> Result<Restrictions, StoreError> {
     let target_key = keys::restrictions(account);
     for mutation in changes.mutations() {
         if let Mutation::Put { family, key, value } = mutation
@@ -241,7 +244,13 @@ fn restriction_changes_for_mutation(
     } else {
         let digest = name.strip_prefix(keys::REVOKED_TOKEN_PREFIX).filter(|_| family == keys::META);
         digest.map(|digest| {
-            (None, vec![(Restriction::RevokedOperatorToken(digest.into()), true), (initial_token_revoked_flag(), true)])
+            (
+                None,
+                vec![
+                    (Restriction::RevokedOperatorToken(digest.into()), true),
+                    (initial_token_revocation_marker(), true),
+                ],
+            )
         })
     })
 }
@@ -258,7 +267,7 @@ fn restriction_changes_for_account(before: &Account, after: Option<&Account>) ->
     let was_suspended = before.state == AccountState::Suspended;
     let Some(after) = after else {
         // The account's record is being removed, for example because its cell was written off. Record its suspension
-        // now, because a suspension from before directory format 13 has no restriction.
+        // now, because a suspension that predates version 13 of the directory's data format has no restriction.
         return RestrictionChanges::from_iter(was_suspended.then_some((Restriction::Suspension, true)));
     };
 

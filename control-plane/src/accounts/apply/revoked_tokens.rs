@@ -27,14 +27,16 @@ pub struct TokenMisuse {
     pub restrictions_by_account: BTreeMap<AccountId, BTreeSet<Restriction>>,
 }
 
-/// Returns the restriction that is stored alongside the digest when the initial admin token is revoked. That token has
-/// no record in the directory, so a recovery could not otherwise tell that the digest belongs to it.
-pub fn initial_token_revoked_flag() -> Restriction {
+/// Returns an additional restriction that is imposed when the initial admin token is revoked, next to the one that
+/// holds the token's digest. That token has no record in the directory, so a recovery could not otherwise tell that the
+/// digest belongs to it.
+pub fn initial_token_revocation_marker() -> Restriction {
     Restriction::RevokedOperatorToken("initial".into())
 }
 
-/// The details of a token's revocation, stored as JSON in a second restriction next to the one that holds the digest.
-/// If the token is revoked again in a recovered directory, these details preserve the time of the first revocation.
+/// The details of a token's revocation. A revocation is recorded as two `RevokedOperatorToken` restrictions: one holds
+/// the token's digest, and the other holds these details as JSON. If the token is revoked again in a recovered
+/// directory, the details preserve the time of the first revocation.
 #[derive(Serialize, Deserialize)]
 pub struct TokenRevocationDetails {
     name: String,
@@ -123,7 +125,7 @@ fn revoked_caller_without_record(
     revocation: &Restriction,
 ) -> Result<Option<(String, bool)>, StoreError> {
     Ok(match revocation {
-        Restriction::RevokedOperatorToken(_) if *revocation == initial_token_revoked_flag() => {
+        Restriction::RevokedOperatorToken(_) if *revocation == initial_token_revocation_marker() => {
             Some((INITIAL_TOKEN_NAME.into(), true))
         }
         Restriction::RevokedOperatorToken(text) => parse_json::<TokenRevocationDetails>(Some(text))
@@ -146,8 +148,8 @@ fn find_misuse(
 ) -> Result<TokenMisuse, StoreError> {
     let mut misuse = TokenMisuse::default();
     let audit_entries = read::audit_entries(view, 0, usize::MAX)?;
-    // If the audit log has been trimmed, the entries for a token that was revoked before the oldest remaining entry may
-    // be missing. Assume that such a token was misused.
+    // If the audit log has been trimmed, it may lack the changes of a token that was revoked before its oldest
+    // remaining entry. Assume that such a token was misused.
     if let Some((_, oldest)) = audit_entries.first().filter(|(sequence, _)| *sequence > 1) {
         misuse.token_names.extend(
             revocation_times.iter().filter(|(_, revoked_at)| **revoked_at < oldest.at).map(|(name, _)| name.clone()),
@@ -180,7 +182,8 @@ fn find_misuse(
     Ok(misuse)
 }
 
-/// Returns restrictions that suspend an account that was changed in any way, and that remove any added regions.
+/// Returns restrictions for any change that a revoked token made to an account. They suspend the account, and forbid
+/// any regions that the change allowed.
 fn restrictions_for_account_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.rsplit_once("account ")?.1.split(' ').next()?.parse().ok()?;
     let mut restrictions = vec![Restriction::Suspension];
@@ -198,7 +201,7 @@ fn restrictions_for_account_change(change: &AuditRecord) -> Option<(AccountId, V
     Some((id, restrictions))
 }
 
-/// Returns restrictions that disable a root access key that was created or enabled.
+/// Returns restrictions that disable a root access key, if the audit entry shows that the key was created or enabled.
 fn restrictions_for_root_key_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.strip_prefix("key ")?.parse().ok()?;
     let before: Option<AccessKeyRecord> = parse_json(change.before.as_deref());
@@ -208,11 +211,11 @@ fn restrictions_for_root_key_change(change: &AuditRecord) -> Option<(AccountId, 
     is_newly_usable.then(|| (after.account, restrictions_for_misused_key(id)))
 }
 
-/// Returns restrictions that disable an access key that was created for a user.
+/// Returns restrictions that disable a user's access key, if the audit entry shows that the key was created.
 fn restrictions_for_user_key_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let (id, _) = change.target.strip_prefix("key ")?.split_once(" of user ")?;
     let id: AccessKeyId = id.parse().ok()?;
-    Some((id.account()?, restrictions_for_misused_key(id)))
+    Some((id.embedded_account_id()?, restrictions_for_misused_key(id)))
 }
 
 /// Returns restrictions that disable the key. They also suspend the account, because the key may have been used to
@@ -244,7 +247,7 @@ mod tests {
         fixture.caller = Some("other".into());
         fixture.apply_ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
         fixture.apply_ok(StandbyCommand::SetRegions { account: account_id(1), regions: vec!["near".into()] });
-        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), retention_seconds: 60 });
+        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), undelete_window_seconds: 60 });
         fixture.time = Timestamp(20);
         fixture
     }

@@ -1,5 +1,5 @@
-//! Quota, suspension and disabled keys of an account. They are recorded here first; the controller then sends them to
-//! the account's cell.
+//! Applies the commands that change an account's settings: its quota, its suspension and its disabled keys. The
+//! settings are recorded in the directory first, and the account controller then sends them to the account's cell.
 
 use super::restrictions;
 use crate::{
@@ -24,7 +24,7 @@ use bulkhead_raft_store::StoreError;
 /// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected.
 ///
 /// This is the command for directory formats before 7, in which a quota also reserves that capacity in the cell.
-pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
+pub fn set_quota_and_reserve(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
@@ -59,7 +59,7 @@ pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: Acco
         return Err(Rejection::InvalidAccountTransition { account: id, state: record.state, to }.into());
     }
     if record.state == AccountState::Deleted {
-        changes.remove_deletion_record(id);
+        changes.remove_soft_deletion(id);
     }
 
     record.state = to;
@@ -101,8 +101,8 @@ pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessK
     Ok(CommandResult::Ok)
 }
 
-/// Records the version of the settings that the cell has applied. If the settings have changed since, the account stays
-/// pending.
+/// Records the version of the settings that the cell has applied. If the settings have changed since, they stay marked
+/// as pending.
 pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> ApplyResult {
     let Some(mut record) = read::account(changes.view, id)? else {
         changes.clear_pending(&PendingItem::Settings(id));
@@ -120,7 +120,8 @@ pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64)
     Ok(CommandResult::Ok)
 }
 
-/// Stores an account whose settings changed and marks them as pending, so that the controller sends them to the cell.
+/// Stores an account's record with a new settings version, and marks the settings as pending, so that the controller
+/// sends them to the cell.
 pub(super) fn store_changed_settings(
     changes: &mut ChangeSet<'_>,
     id: AccountId,

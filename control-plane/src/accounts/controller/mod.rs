@@ -1,18 +1,18 @@
-//! Cleans up after interrupted creations and deletions of accounts and keys, and sends account changes to cells.
+//! Cleans up after interrupted creations and deletions of accounts and access keys, and sends account changes to cells.
 //!
-//! An interrupted creation is rolled back, because its secret was lost before the caller received it.
+//! An interrupted creation is rolled back, because the new secret access key was lost before the caller received it.
 
 pub mod purge;
 pub mod restrictions;
 #[cfg(test)]
 mod tests;
 
-use super::plan::deliver::{deliver_account_state, owning_cell};
+use super::plan::account_sync::{deliver_account_state, owning_cell};
 use crate::{
     cell_client::{CellAdminClient, CellError},
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{Directory, DirectoryError, command::Command, keys::PendingItem, read, record::KeyState},
     limits::CREATION_TIMEOUT,

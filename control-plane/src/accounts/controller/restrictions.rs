@@ -5,7 +5,7 @@ use crate::{
     accounts::plan::restrictions::import_from_cell,
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{DirectoryError, format::V13, keys::PendingItem, read},
 };
@@ -19,7 +19,7 @@ type DeliveredRestrictions = Mutex<BTreeMap<AccountId, Restrictions>>;
 
 pub struct RestrictionCollector {
     cx: Context,
-    /// For each cell, the time at which the last processed status report was polled.
+    /// For each cell, the time at which its last processed status report was fetched.
     last_processed_report_times: BTreeMap<CellId, Instant>,
     /// The restrictions that have been sent to each account's cell while the directory is on hold (being recovered), so
     /// that they are not sent again.
@@ -34,7 +34,7 @@ impl RestrictionCollector {
     /// Returns the accounts whose cell has not received their latest restrictions, grouped by cell. The result is empty
     /// unless the directory is on hold after a recovery, because the account controller sends restrictions at all other
     /// times.
-    fn undelivered_accounts(&self) -> Result<BTreeMap<CellId, Vec<AccountId>>, DirectoryError> {
+    fn accounts_with_undelivered_restrictions(&self) -> Result<BTreeMap<CellId, Vec<AccountId>>, DirectoryError> {
         let view = self.cx.directory.local_view();
         let mut accounts_by_cell = BTreeMap::<_, Vec<_>>::new();
         if !read::is_on_hold(&view)? {
@@ -70,13 +70,15 @@ impl PerCellController for RestrictionCollector {
         self.last_processed_report_times.retain(|cell, _| cells.contains_key(cell));
 
         let mut steps = CellSteps::new();
-        let mut undelivered = self.undelivered_accounts()?;
+        let mut undelivered = self.accounts_with_undelivered_restrictions()?;
         for cell in cells.keys().filter(|_| self.cx.directory.raft_replica().format_version() >= V13) {
             let Some(report) = self.cx.cell_monitor.recent_report(cell) else { continue };
-            let Some(pending_accounts) = report.accounts_needing_action() else { continue };
-            let accounts =
-                [pending_accounts.with_unreported_restrictions.clone(), undelivered.remove(cell).unwrap_or_default()]
-                    .concat();
+            let Some(accounts_needing_action) = report.accounts_needing_action() else { continue };
+            let accounts = [
+                accounts_needing_action.with_unreported_restrictions.clone(),
+                undelivered.remove(cell).unwrap_or_default(),
+            ]
+            .concat();
             if !accounts.is_empty()
                 && self.last_processed_report_times.insert(cell.clone(), report.polled_at) != Some(report.polled_at)
             {

@@ -3,7 +3,7 @@
 
 use crate::{
     buckets::controller::ClaimReconciler,
-    context::rounds::run_once,
+    context::per_cell_controller::run_once,
     directory::{
         command::{Command, CreateAccount},
         keys::PendingItem,

@@ -1,8 +1,8 @@
 //! Operations on accounts that both the API handlers and the background controllers use.
 
-pub mod deliver;
-pub mod locks;
+pub mod account_sync;
 pub mod lost_changes;
+pub mod object_locks;
 pub mod queues;
 pub mod restrictions;
 pub mod unsent;

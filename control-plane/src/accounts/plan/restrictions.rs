@@ -40,8 +40,8 @@ pub async fn merge_into_directory(
     Ok(merged)
 }
 
-/// Imposes restrictions explicitly. Most restrictions are instead derived automatically from changes to the directory's
-/// records.
+/// Imposes the given restrictions on an account. Most restrictions need no such call, because they are derived
+/// automatically from changes to the directory's records.
 pub async fn impose(
     directory: &Directory,
     account: AccountId,
@@ -107,7 +107,7 @@ pub async fn synchronize(
 ///
 /// If the entries come from a deposed cell (one that lost the account in a failover), it may have imposed some of them
 /// after the failover while it was partitioned. Those are backdated to the time of the failover.
-fn evicted_entries(
+fn evicted_restrictions(
     reported_restrictions: &Restrictions,
     current_cell_restrictions: &Restrictions,
     is_deposed: bool,
@@ -144,15 +144,15 @@ pub async fn import_from_cell(
             return Ok(());
         }
 
-        // A cell evicts old entries when its list of restrictions is full, but must still apply them to the account's
-        // data. Send those entries separately.
-        let evicted_entries = evicted_entries(&reported_restrictions, &current_cell_restrictions, is_deposed);
-        if !evicted_entries.is_empty() {
-            cell_admin.merge_restrictions(&record.cell, account, &evicted_entries).await?;
+        // A cell evicts old entries when its list of restrictions is full, but must still enforce them on the account's
+        // data. Send the evicted entries separately.
+        let evicted_restrictions = evicted_restrictions(&reported_restrictions, &current_cell_restrictions, is_deposed);
+        if !evicted_restrictions.is_empty() {
+            cell_admin.merge_restrictions(&record.cell, account, &evicted_restrictions).await?;
         }
     }
 
-    // This acknowledges to the cell that the directory has stored the restrictions.
+    // Sending the merged set back acknowledges to `cell` that the directory has stored its restrictions.
     if directory.raft_replica().format_version() >= V13 {
         cell_admin.merge_restrictions(cell, account, &merged).await?;
     }
@@ -160,7 +160,7 @@ pub async fn import_from_cell(
 }
 
 /// Prepares to restore objects from the bucket `source` into `destination`. The backed-up objects may have outdated
-/// tags, so the restrictions that record tag changes in `source` are extended to `destination`.
+/// tags that still grant access, so the restrictions that record tag changes in `source` are extended to `destination`.
 pub async fn extend_tag_restrictions(
     cx: &Context,
     account: AccountId,
@@ -178,8 +178,8 @@ pub async fn extend_tag_restrictions(
                 cx.env.clock.wall_time(),
             );
         } else if let Restriction::LostChanges { .. } = restriction {
-            // The account has lost changes, which may have included tag changes. Their epoch is unknown, so restrict
-            // the objects of all epochs.
+            // The account has lost changes, which may have included tag changes. The account epoch in which they were
+            // made is unknown, so restrict the objects of all epochs.
             entries.impose(
                 Restriction::for_copy_between_buckets(source, destination, Epoch(u64::MAX)),
                 cx.env.clock.wall_time(),
@@ -236,8 +236,8 @@ pub async fn record_writes_saved(
         }
     }
 
-    // Keep the loss recorded if the deposed cell has been recovered from an older index, because it may then be missing
-    // writes that it had sent to another copy.
+    // Keep the loss recorded if the deposed cell has been recovered from an older index. The cell may then have lost
+    // writes that it had already sent to another copy of the account.
     if updated != stored && cell_admin.latest_recovery(deposed_cell).await?.is_none() {
         merge_into_directory(directory, account, None, &updated).await?;
     }
@@ -258,11 +258,11 @@ mod tests {
         current_cell_restrictions.impose(Restriction::EvictionMarker, Timestamp(40));
 
         assert!(
-            evicted_entries(&reported_restrictions, &current_cell_restrictions, false).is_empty(),
+            evicted_restrictions(&reported_restrictions, &current_cell_restrictions, false).is_empty(),
             "a standby's entries are not resent, because they came from the account's cell"
         );
         assert_eq!(
-            evicted_entries(&reported_restrictions, &current_cell_restrictions, true)
+            evicted_restrictions(&reported_restrictions, &current_cell_restrictions, true)
                 .missing_from(&current_cell_restrictions)
                 .is_imposed(&revocation),
             Some(true)

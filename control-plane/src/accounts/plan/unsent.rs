@@ -1,5 +1,5 @@
 //! Reads an account's unsent writes: writes that a cell acknowledged but had not copied to the standby before a
-//! failover.
+//! failover. They count as *saved* once they have been copied to the account's current cell.
 
 use crate::{
     accounts::plan::lost_changes::copy_may_be_ahead_of_account,
@@ -7,7 +7,7 @@ use crate::{
     directory::{
         command::Rejection,
         read,
-        record::{deleted_or_lost::WriteRecoveryState, moves::StandbyPhase},
+        record::{disaster_recovery::WriteRecoveryState, moves::StandbyPhase},
     },
     http::error::HttpError,
 };
@@ -33,8 +33,8 @@ pub async fn check_no_unsent_writes(cx: &Context, account: AccountId) -> Result<
     }
 
     let has_failed_over = !read::moves::failovers(&cx.directory.linearizable_view().await?, account)?.is_empty();
-    // Ignore an error from the cell here. The versions are still protected, because the cell rejects the deletion later
-    // if it has any.
+    // Ignore an error from the cell here. The saved versions are still protected, because the cell rejects the deletion
+    // later if it has any.
     if has_failed_over
         && list_saved_versions_page(cx, account, String::new()).await.is_ok_and(|(versions, _)| !versions.is_empty())
     {

@@ -7,7 +7,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 /// Returns the URLs at which the account's cell can be reached, the preferred one first. Nodes that do not respond in
-/// time are omitted. This never fails, because an error during account creation would discard the new secret.
+/// time are omitted. This never fails, because an error during account creation would discard the new secret access
+/// key.
 pub async fn for_account(cx: &Context, account: AccountId, cell: &CellId) -> Vec<String> {
     if let Some(template) = &cx.endpoint_url {
         return vec![template.expand(account, cell)];

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::rules::{self, ClaimOutcome};
+use super::rules::{self, ClaimDecision};
 use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
@@ -22,14 +22,14 @@ pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> ApplyR
     let mut account = changes.require_active_account(id)?;
     let holder = read::bucket(changes.view, &name)?.map(|bucket| bucket.holder());
     match rules::evaluate_claim(holder, id) {
-        ClaimOutcome::AlreadyOwned(claim) => Ok(CommandResult::BucketClaimed { claim }),
-        ClaimOutcome::Taken => Err(Rejection::BucketTaken.into()),
-        ClaimOutcome::Granted if account.bucket_count >= BUCKET_CLAIMS_PER_ACCOUNT_MAX => {
+        ClaimDecision::AlreadyOwned(claim) => Ok(CommandResult::BucketClaimed { claim }),
+        ClaimDecision::Taken => Err(Rejection::BucketTaken.into()),
+        ClaimDecision::Granted if account.bucket_count >= BUCKET_CLAIMS_PER_ACCOUNT_MAX => {
             let bucket_count = account.bucket_count;
             let max = BUCKET_CLAIMS_PER_ACCOUNT_MAX;
             Err(Rejection::TooManyBuckets { account: id, buckets: bucket_count, max }.into())
         }
-        ClaimOutcome::Granted => {
+        ClaimDecision::Granted => {
             if read::tombstones::reserved_bucket_name_owner(changes.view, &name)?.is_some() {
                 changes.delete(keys::META, keys::reserved_bucket_name(&name));
             }
@@ -67,12 +67,12 @@ pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> App
         account.bucket_count = account.bucket_count.saturating_sub(1);
         changes.put_account_without_audit(bucket.account, &account);
     }
-    release_name(changes, name);
+    remove_name_record(changes, name);
     Ok(CommandResult::Ok)
 }
 
-/// Removes a name and notifies the routers.
-pub fn release_name(changes: &mut ChangeSet<'_>, name: String) {
+/// Removes the record of a bucket name and notifies the routers. The owner's bucket count is not changed.
+pub fn remove_name_record(changes: &mut ChangeSet<'_>, name: String) {
     changes.delete_bucket(&name);
     changes.clear_pending(&PendingItem::BucketClaim(name.clone()));
     changes.publish_routing_change(&RoutingChange::BucketRemoved { bucket: name });

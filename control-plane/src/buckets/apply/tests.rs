@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 
 const BUCKET_NAME: &str = "photos";
 
-/// The state of the name in one account's cell.
+/// The state of the bucket name in one account's cell.
 #[derive(Debug, Default)]
 struct CellModel {
-    bucket: Option<ClaimId>,
+    bucket_claim: Option<ClaimId>,
     /// Claims up to this one can no longer create a bucket.
     fenced_up_to: ClaimId,
     pending_releases: VecDeque<ClaimId>,
@@ -28,20 +28,20 @@ struct CellModel {
 
 impl CellModel {
     fn create(&mut self, claim: ClaimId) {
-        if claim > self.fenced_up_to && self.bucket.is_none() {
-            self.bucket = Some(claim);
+        if claim > self.fenced_up_to && self.bucket_claim.is_none() {
+            self.bucket_claim = Some(claim);
         }
     }
 
     fn delete(&mut self) {
-        if let Some(claim) = self.bucket.take() {
+        if let Some(claim) = self.bucket_claim.take() {
             self.fenced_up_to = self.fenced_up_to.max(claim);
             self.pending_releases.push_back(claim);
         }
     }
 
     fn resolve_claim(&mut self, claim: ClaimId) -> bool {
-        if self.bucket == Some(claim) {
+        if self.bucket_claim == Some(claim) {
             return true;
         }
         self.fenced_up_to = self.fenced_up_to.max(claim);
@@ -145,7 +145,7 @@ proptest! {
             apply_step(&mut fixture, n as u64, &mut account_models[n], step);
             let record = read::bucket(&fixture.store, BUCKET_NAME).expect("readable");
             for (n, account_model) in account_models.iter().enumerate() {
-                if account_model.cell.bucket.is_some() {
+                if account_model.cell.bucket_claim.is_some() {
                     let owner = record.as_ref().map(|record| record.account);
                     prop_assert_eq!(owner, Some(account_id(n as u64)), "a bucket exists, but the directory does not \
                         assign its name to its account");
@@ -169,7 +169,7 @@ proptest! {
             apply_step(&mut fixture, n as u64, account_model, Step::ReportToDirectory { history_index: 0 });
         }
         let record = read::bucket(&fixture.store, BUCKET_NAME).expect("readable");
-        let exists = account_models.iter().any(|account_model| account_model.cell.bucket.is_some());
+        let exists = account_models.iter().any(|account_model| account_model.cell.bucket_claim.is_some());
         prop_assert_eq!(record.is_some(), exists);
         prop_assert!(record.is_none_or(|record| record.committed));
     }

@@ -21,9 +21,9 @@ pub struct ClaimHolder {
     pub claim: ClaimId,
 }
 
-/// The result of a claim.
+/// The directory's decision on a request to claim a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClaimOutcome {
+pub enum ClaimDecision {
     /// The name was free; the account gets it under a new claim.
     Granted,
     /// The account has the name already, under this claim.
@@ -33,11 +33,11 @@ pub enum ClaimOutcome {
 }
 
 /// Evaluates a claim of a name by `account`.
-pub fn evaluate_claim(holder: Option<ClaimHolder>, account: AccountId) -> ClaimOutcome {
+pub fn evaluate_claim(holder: Option<ClaimHolder>, account: AccountId) -> ClaimDecision {
     match holder {
-        None => ClaimOutcome::Granted,
-        Some(holder) if holder.account == account => ClaimOutcome::AlreadyOwned(holder.claim),
-        Some(_) => ClaimOutcome::Taken,
+        None => ClaimDecision::Granted,
+        Some(holder) if holder.account == account => ClaimDecision::AlreadyOwned(holder.claim),
+        Some(_) => ClaimDecision::Taken,
     }
 }
 
@@ -64,9 +64,9 @@ mod tests {
     #[test]
     fn name_is_granted_once_and_reclaim_returns_the_same_claim() {
         let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
-        assert_eq!(evaluate_claim(None, account(1)), ClaimOutcome::Granted);
-        assert_eq!(evaluate_claim(holder, account(1)), ClaimOutcome::AlreadyOwned(ClaimId(7)));
-        assert_eq!(evaluate_claim(holder, account(2)), ClaimOutcome::Taken);
+        assert_eq!(evaluate_claim(None, account(1)), ClaimDecision::Granted);
+        assert_eq!(evaluate_claim(holder, account(1)), ClaimDecision::AlreadyOwned(ClaimId(7)));
+        assert_eq!(evaluate_claim(holder, account(2)), ClaimDecision::Taken);
     }
 
     #[test]

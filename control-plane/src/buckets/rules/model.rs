@@ -11,7 +11,7 @@
 //!
 //! Each [`Bug`] is a plausible mistake in the protocol that the checker must find.
 
-use super::{ClaimHolder, ClaimOutcome};
+use super::{ClaimDecision, ClaimHolder};
 use bulkhead_model::{AccountId, ClaimId, fence};
 use stateright::{Checker as _, Model, Property};
 use std::collections::BTreeSet;
@@ -139,10 +139,10 @@ impl ClaimModel {
                 .is_some_and(|name_record| !name_record.committed && name_record.owner != account_index);
         let holder = if takes_pending_name { None } else { state.name_record.map(NameRecord::holder) };
         let claim = match super::evaluate_claim(holder, account(account_index)) {
-            ClaimOutcome::Taken => return,
-            ClaimOutcome::AlreadyOwned(claim) => claim,
-            ClaimOutcome::Granted if state.last_claim.0 >= CLAIMS_MAX => return,
-            ClaimOutcome::Granted => {
+            ClaimDecision::Taken => return,
+            ClaimDecision::AlreadyOwned(claim) => claim,
+            ClaimDecision::Granted if state.last_claim.0 >= CLAIMS_MAX => return,
+            ClaimDecision::Granted => {
                 if !(self.has_bug(Bug::ReusesIds) && state.last_claim > ClaimId(0)) {
                     state.last_claim.0 += 1;
                 }
@@ -161,8 +161,8 @@ impl ClaimModel {
             return;
         }
 
-        let admits_fenced_claim = self.has_bug(Bug::FenceOffByOne) && cell.fence == Some(claim);
-        if fence::allows_claim(cell.fence, claim) || admits_fenced_claim {
+        let allows_claim_equal_to_fence = self.has_bug(Bug::FenceOffByOne) && cell.fence == Some(claim);
+        if fence::allows_claim(cell.fence, claim) || allows_claim_equal_to_fence {
             cell.bucket = Some((account_index, claim));
         } else {
             // The cell has rejected the claim, so the request releases it before claiming the name again.
@@ -218,8 +218,8 @@ impl ClaimModel {
         }
     }
 
-    /// Returns the state after all releases are delivered and the controller has run, with no new claims, creations or
-    /// deletions.
+    /// Returns the state that results when all releases have been delivered and the controller has resolved any pending
+    /// claim, with no new claims, creations or deletions.
     fn state_after_pending_work(&self, state: &State) -> State {
         let mut state = state.clone();
         // A cell resends a release until the directory responds.
@@ -267,7 +267,7 @@ fn no_name_is_leaked(model: &ClaimModel, state: &State) -> bool {
     final_state.name_record.map(|name_record| name_record.committed) == exists.then_some(true)
 }
 
-fn both_accounts_have_claimed_the_name(_: &ClaimModel, state: &State) -> bool {
+fn bucket_exists_after_name_changed_owner(_: &ClaimModel, state: &State) -> bool {
     let has_claimed = |account_index| {
         state
             .sent_messages
@@ -331,7 +331,7 @@ impl Model for ClaimModel {
             Property::always("a bucket is above its fence", bucket_claim_is_above_fence),
             Property::always("no name is lost", no_name_is_leaked),
             Property::sometimes("a bucket is confirmed", some_bucket_is_committed),
-            Property::sometimes("both have had it", both_accounts_have_claimed_the_name),
+            Property::sometimes("both have had it", bucket_exists_after_name_changed_owner),
         ]
     }
 }

@@ -1,23 +1,23 @@
 //! Saves the writes that exist only on nodes that a cell recovery has expelled (excluded from the cell). They are
-//! copied to their account's current cell as *unsent writes*, which an operator can review and merge.
+//! copied to their account's current cell as *unsent writes*, which an operator can review and merge into the account.
 //!
-//! Each node is searched separately, because any of them may have the newest log. Once an account's writes have been
-//! saved, the search is repeated only if the account loses changes again, because a search also brings back data that
-//! the tenant has since deleted.
+//! Each node is searched separately, because any of them may have the newest Raft log. Once an account's writes have
+//! been saved, the search is repeated only if a later recovery or failover loses more of the account's changes, because
+//! a search also brings back data that the tenant has since deleted.
 
 use crate::{
     accounts::plan::{lost_changes, restrictions},
     cell_recovery::{command::RecordExpelledWrites, plan::expelled},
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{
         DirectoryError, read,
         record::expelled::{ExpelledNode, ExpelledWriteRecovery},
         rules::cell,
     },
-    limits::standbys::{STORED_ERROR_CHARS_MAX, UNSAVED_ACCOUNTS_MAX, UNSENT_COPY_RETRY_PAUSE},
+    limits::standbys::{ACCOUNTS_WITH_UNSAVED_WRITES_MAX, STORED_ERROR_CHARS_MAX, UNSENT_WRITES_RETRY_PAUSE},
     transfers::standbys::controller::copy_unsent,
 };
 use anyhow::{Context as _, bail, ensure};
@@ -62,7 +62,7 @@ async fn save_writes_of_nodes(cx: Context, id: CellId, expelled_nodes: Vec<CellN
         let accounts = match &expelled_node.write_recovery_state {
             ExpelledWriteRecovery::Saved => continue,
             ExpelledWriteRecovery::Pending => None,
-            ExpelledWriteRecovery::Failed { accounts, .. } => accounts.clone(),
+            ExpelledWriteRecovery::Incomplete { accounts, .. } => accounts.clone(),
         };
 
         let write_recovery = save_writes_of_node(&cx, &id, node, accounts).boxed().await;
@@ -75,22 +75,22 @@ async fn save_writes_of_nodes(cx: Context, id: CellId, expelled_nodes: Vec<CellN
     }
 
     if has_failed {
-        cx.env.clock.sleep_coarse(UNSENT_COPY_RETRY_PAUSE).await;
+        cx.env.clock.sleep_coarse(UNSENT_WRITES_RETRY_PAUSE).await;
     }
     Ok(())
 }
 
-/// Saves the writes of `accounts`, or of all accounts on the node. An account that cannot be saved does not block the
-/// others.
+/// Saves the node's writes for `accounts`, or for all accounts on the node if that is `None`. A failure for one account
+/// does not block the others.
 async fn save_writes_of_node(
     cx: &Context,
     cell: &CellId,
     node: &CellNode,
     accounts: Option<Vec<AccountId>>,
 ) -> ExpelledWriteRecovery {
-    let index_summary = match summarise_and_import_restrictions(cx, cell, node).await {
+    let index_summary = match read_summary_and_import_restrictions(cx, cell, node).await {
         Ok(index_summary) => index_summary,
-        Err(error) => return failed_state(accounts, &error),
+        Err(error) => return state_after_error(accounts, &error),
     };
 
     let mut unsaved_accounts = Vec::new();
@@ -108,17 +108,17 @@ async fn save_writes_of_node(
     if unsaved_accounts.len() > 1 {
         error = error.context(format!("{} accounts are affected", unsaved_accounts.len()));
     }
-    failed_state((unsaved_accounts.len() <= UNSAVED_ACCOUNTS_MAX).then_some(unsaved_accounts), &error)
+    state_after_error((unsaved_accounts.len() <= ACCOUNTS_WITH_UNSAVED_WRITES_MAX).then_some(unsaved_accounts), &error)
 }
 
-fn failed_state(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWriteRecovery {
-    ExpelledWriteRecovery::Failed {
+fn state_after_error(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWriteRecovery {
+    ExpelledWriteRecovery::Incomplete {
         accounts,
         reason: format!("{error:#}").chars().take(STORED_ERROR_CHARS_MAX).collect(),
     }
 }
 
-async fn summarise_and_import_restrictions(
+async fn read_summary_and_import_restrictions(
     cx: &Context,
     cell: &CellId,
     node: &CellNode,
@@ -127,14 +127,14 @@ async fn summarise_and_import_restrictions(
     let index_summary =
         index_summary.context("the node's build cannot send them; restart it with the current build")?;
 
-    // Import the node's revocations first, because they determine which KMS keys are saved and which grants a merged
-    // version keeps.
+    // Import the node's restrictions (records of withdrawn access) first. They determine which KMS keys are saved, and
+    // which ACL grants an object version keeps when it is merged into the account.
     expelled::import_restrictions(cx, cell, node).await?;
     Ok(index_summary)
 }
 
 /// Copies one account's writes from the expelled node. Succeeds only if the account's cell has confirmed that it has
-/// all of the node's object versions and queued messages.
+/// all of the node's object versions and queue messages.
 async fn save_writes_of_account(
     cx: &Context,
     cell: &CellId,
@@ -162,9 +162,9 @@ async fn save_writes_of_account(
         return Ok(());
     }
 
-    // Find the time at which the node's history diverged from the account's, so that a merge does not replace an object
-    // that the node never had. Use the earliest of the failover, the expulsion and the node's last change, because the
-    // node may have kept running after the failover or the expulsion.
+    // Find the time at which the node's history diverged from the account's, so that merging the saved writes into the
+    // account does not replace an object that the node never had. Use the earliest of the failover, the expulsion and
+    // the node's last change, because the node may have kept running after the failover or the expulsion.
     let failovers = failovers.iter().filter(|(from, _)| from == cell && record.cell != *cell);
     let diverged_at = failovers
         .map(|(_, failover)| failover.failed_over_at)
@@ -184,8 +184,9 @@ async fn save_writes_of_account(
     Ok(())
 }
 
-/// Whether the account may lack writes that were received by one of its copies, such as a standby. If the account is
-/// served and has never lost changes, a copy differs from it only by data that the tenant has deleted.
+/// Returns whether the account may lack writes that were received by one of its copies, such as a standby. If the
+/// account is served and no recovery or failover has lost any of its changes, a copy differs from it only by data that
+/// the tenant has deleted.
 async fn may_lack_writes_held_by_copy(cx: &Context, serving_cell: &CellClient) -> anyhow::Result<bool> {
     let presence = serving_cell.status().await?.presence;
     ensure!(matches!(presence, AccountPresence::Serving { .. }), "cell {} is not serving it yet", serving_cell.cell);
@@ -194,8 +195,8 @@ async fn may_lack_writes_held_by_copy(cx: &Context, serving_cell: &CellClient) -
     Ok(lost_changes::recorded_losses(&restrictions).next().is_some())
 }
 
-/// Fails if the node has a locked version of a purged account. The purge checked only the locks in the cell that served
-/// the account.
+/// Fails if the expelled node has a version of a purged account that Object Lock protects. The purge checked only the
+/// locks in the cell that served the account.
 async fn check_no_locked_versions(source: &CellClient) -> anyhow::Result<()> {
     let mut next_cursor = Some(SearchCursor::FULL_SCAN);
     while let Some(from) = next_cursor {

@@ -7,7 +7,7 @@ use crate::{
     cell_recovery::{command::RecordFreshnessMarker, plan::expelled},
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{DirectoryError, format::V13, read, rules::cell},
     limits::FRESHNESS_MARKER_INTERVAL_PER_CELL,
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 pub struct FreshnessMarkerWriter {
     cx: Context,
-    attempts: BTreeMap<CellId, WriteAttempt>,
+    last_attempts: BTreeMap<CellId, WriteAttempt>,
 }
 
 /// The last attempt to write a cell's freshness marker. The fields record the state just before the attempt: the cell's
@@ -33,7 +33,7 @@ struct WriteAttempt {
 
 impl FreshnessMarkerWriter {
     pub fn new(cx: Context) -> Self {
-        Self { cx, attempts: BTreeMap::new() }
+        Self { cx, last_attempts: BTreeMap::new() }
     }
 }
 
@@ -45,7 +45,7 @@ impl PerCellController for FreshnessMarkerWriter {
         let mut steps = CellSteps::new();
         let view = self.cx.directory.local_view();
         let cells = self.cx.directory.local_cells()?;
-        self.attempts.retain(|id, _| cells.contains_key(id));
+        self.last_attempts.retain(|id, _| cells.contains_key(id));
         self.cx.health.freshness_marker_failures.lock().retain(|id, _| cells.contains_key(id));
         let interval =
             FRESHNESS_MARKER_INTERVAL_PER_CELL.saturating_mul(u32::try_from(cells.len()).unwrap_or(u32::MAX));
@@ -55,12 +55,12 @@ impl PerCellController for FreshnessMarkerWriter {
             let serving_nodes =
                 report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.is_serving == Some(true));
             let Some(most_advanced_node) = serving_nodes.max_by_key(|node| node.applied_index) else {
-                self.attempts.remove(id);
+                self.last_attempts.remove(id);
                 continue;
             };
 
             let recorded_marker_at = read::last_freshness_marker_at(&view, id)?;
-            let is_due = self.attempts.get(id).is_none_or(|last_attempt| {
+            let is_due = self.last_attempts.get(id).is_none_or(|last_attempt| {
                 let may_have_restarted = most_advanced_node.term != last_attempt.term
                     || most_advanced_node.applied_index < last_attempt.applied_index;
                 let is_idle_since_marker = recorded_marker_at > last_attempt.recorded_marker_at
@@ -75,7 +75,7 @@ impl PerCellController for FreshnessMarkerWriter {
                     applied_index: most_advanced_node.applied_index,
                     recorded_marker_at,
                 };
-                self.attempts.insert(id.clone(), attempt);
+                self.last_attempts.insert(id.clone(), attempt);
                 steps.push((id.clone(), write_and_track_failures(self.cx.clone(), id.clone(), report).boxed()));
             }
         }
@@ -109,11 +109,12 @@ async fn write_and_track_failures(cx: Context, cell: CellId, report: Arc<CellRep
 pub(super) async fn write_freshness_marker(cx: &Context, cell: &CellId) -> Result<(), CellError> {
     let cells = cx.directory.local_cells().map_err(DirectoryError::from)?;
     let Some(created) = cells.get(cell).map(|record| record.created) else { return Ok(()) };
-    let previous = read::last_freshness_marker_at(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
-    let at = cx.env.clock.wall_time().max(Timestamp(previous.0 + 1));
+    let previous_marker_at =
+        read::last_freshness_marker_at(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
+    let at = cx.env.clock.wall_time().max(Timestamp(previous_marker_at.0 + 1));
 
     if cx.directory.raft_replica().format_version() >= V13
-        && cx.cell_admin.write_freshness_marker(cell, &FreshnessMarker { previous, at }).await?
+        && cx.cell_admin.write_freshness_marker(cell, &FreshnessMarker { previous: previous_marker_at, at }).await?
     {
         cx.directory.propose(RecordFreshnessMarker { cell: cell.clone(), created, at }).await?;
     }

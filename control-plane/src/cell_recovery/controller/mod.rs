@@ -1,5 +1,5 @@
-//! Finishes the recoveries of cells: checks their accounts, and handles nodes that were expelled (excluded by the
-//! recovery) and have become reachable again.
+//! Finishes the recoveries of cells: checks each account before it is served again, and handles nodes that were
+//! expelled (excluded by the recovery) and have become reachable again.
 
 mod expelled_writes;
 mod freshness_markers;
@@ -87,13 +87,14 @@ impl Job for CellRecoveryController {
 }
 
 impl Controller for CellRecoveryController {
-    /// Runs even while the directory (the control plane's database) is being recovered, because that recovery waits for
-    /// the recoveries of cells.
+    /// Runs even while the directory (the control plane's database) is on hold after its own recovery, because the hold
+    /// does not end until the recoveries of cells have finished.
     const RUNS_ON_HOLD: bool = true;
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), AccountCheckError> {
-    // Discard the cell's cached public keys, because the cell creates a new key pair if the surviving index has none.
+    // Discard the public keys of the cell that the control plane has cached, because the cell creates a new key pair if
+    // the index from which it was recovered has none.
     cx.cell_admin.evict_cached_keys(cell);
     let unchecked_accounts = accounts::unchecked_accounts(cx, cell).await?;
     let checks = stream::iter(unchecked_accounts)

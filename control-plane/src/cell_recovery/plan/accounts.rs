@@ -7,7 +7,7 @@
 
 use super::copies;
 use crate::{
-    accounts::plan::{deliver, restrictions},
+    accounts::plan::{account_sync, restrictions},
     cell_client::CellError,
     context::Context,
     directory::{
@@ -17,7 +17,7 @@ use crate::{
     },
     transfers::{
         moves::{self, command::MoveCommand},
-        standbys::{command::StandbyCommand, plan::names},
+        standbys::{command::StandbyCommand, plan::buckets_and_keys},
     },
 };
 use bulkhead_model::{
@@ -26,8 +26,8 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder,
-    call::{AccountInventory, AccountStatus, Call, PresenceOrderParams, TransferFailure},
+    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceCommand,
+    call::{AccountInventory, AccountStatus, Call, PresenceCommandParams, TransferFailure},
 };
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ pub enum AccountCheckError {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum AccountVerdict {
-    /// The cell serves the account at this epoch.
+    /// The recovered cell should serve the account at this epoch.
     Serve(Epoch),
     /// The account is left unchanged. It belongs to another cell, or a move or the directory's recovery will activate
     /// it.
@@ -53,9 +53,9 @@ pub enum AccountVerdict {
     /// The cell has a later epoch for the account than the directory. The directory's recovery will return the account
     /// to service.
     AheadOfDirectory,
-    /// The account was moving to this cell, and the index is missing some of its data.
+    /// The account was moving to this cell, and the surviving index is missing some of its data.
     IncompleteInboundMove(Move),
-    /// A move out of the cell has switched to its target, and must be finished.
+    /// A move out of the cell has already made its target the account's cell, and must be finished.
     FinishOutboundMove(Move),
     /// A move back to this cell relies on the copy that the cell kept after an earlier move. That copy may now be
     /// outdated, so the move must be cancelled.
@@ -66,12 +66,12 @@ pub enum AccountVerdict {
     /// The index has no record that the account moved to this cell at this epoch, so it may also be missing the
     /// account's older data. There is no other copy.
     MayLackOlderData(Epoch),
-    /// The account waits for an operator, for this reason.
+    /// The account cannot be served until an operator acts. The value is the reason.
     Blocked(String),
 }
 
-/// Returns the accounts that the cell has marked as unchecked, and those that the directory assigns to the cell but
-/// that are missing from its index.
+/// Returns the accounts that the cell has marked as not yet checked since its recovery, and those that the directory
+/// assigns to the cell but that are missing from its index.
 pub async fn unchecked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, AccountCheckError> {
     let view = cx.directory.linearizable_view().await?;
     let cell_id = cell.clone();
@@ -225,9 +225,9 @@ async fn move_source_client(
     Ok(cx.cell_admin.transfer_client(&inbound_move.from, account).await?.filter(|_| !is_failover))
 }
 
-/// Evaluates an account whose move to this cell was committed, but whose copy is not activated in the index. While the
-/// source cell is still fenced, it has all of the account's data, so the copy is complete if it has read the source's
-/// whole change feed.
+/// Evaluates an account that the directory has already switched to this cell, but whose copy the surviving index does
+/// not record as activated. While the source cell is still fenced, it has all of the account's data, so the copy is
+/// complete if it has read the source's whole change feed.
 async fn evaluate_inbound_move(
     cx: &Context,
     unchecked_account: &UncheckedAccount,
@@ -271,7 +271,10 @@ pub async fn abort_inbound_move(
 ) -> Result<(), AccountCheckError> {
     if let Some(source) = move_source_client(cx, account, inbound_move).await? {
         source
-            .change_presence(PresenceOrder::KeepAsCopy { epoch: inbound_move.epoch }, PresenceOrderParams::default())
+            .change_presence(
+                PresenceCommand::KeepAsCopy { epoch: inbound_move.epoch },
+                PresenceCommandParams::default(),
+            )
             .await?;
     }
     moves::plan::record_move_event(cx, account, inbound_move.epoch, MoveEvent::Finish { pause_ms: None }).await?;
@@ -287,10 +290,15 @@ pub async fn finish_outbound_move(
 ) -> Result<(), AccountCheckError> {
     let MoveStep::Switched { last_claim_id } = outbound_move.step else { return Ok(()) };
     if let Some(target) = cx.cell_admin.transfer_client(&outbound_move.to, account).await? {
-        let activate_order =
-            PresenceOrder::Activate { start_epoch: outbound_move.start_epoch, epoch: outbound_move.current_owner().1 };
+        let activate_order = PresenceCommand::Activate {
+            start_epoch: outbound_move.start_epoch,
+            epoch: outbound_move.current_owner().1,
+        };
         target
-            .change_presence(activate_order, PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() })
+            .change_presence(
+                activate_order,
+                PresenceCommandParams { last_claim_id, ..PresenceCommandParams::default() },
+            )
             .await?;
     }
     moves::plan::record_move_event(cx, account, outbound_move.epoch, MoveEvent::Finish { pause_ms: None }).await?;
@@ -347,13 +355,13 @@ pub async fn keep_as_stale_copy(
 
     require_transfer_client(cx, cell, account)
         .await?
-        .change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default())
+        .change_presence(PresenceCommand::KeepAsCopy { epoch }, PresenceCommandParams::default())
         .await?;
     Ok(())
 }
 
-/// Records that the account has lost changes, and sends the cell the restrictions (records of withdrawn access) that
-/// are missing from the surviving index.
+/// Records that the account's most recent changes were lost in the recovery, and sends the cell the restrictions
+/// (records of withdrawn access) that are missing from the surviving index.
 pub async fn record_loss_and_sync_restrictions(
     cx: &Context,
     cell: &CellId,
@@ -363,9 +371,9 @@ pub async fn record_loss_and_sync_restrictions(
     let account = unchecked_account.account;
     copies::import_last_backup(cx, cell, account).await?;
 
-    // Attribute the loss to this cell's change feed only if the index has recorded the account's move to this cell.
-    // Otherwise changes that were made in earlier cells may be lost too. While the directory is on hold, it may have an
-    // outdated epoch for the account, so the move cannot be confirmed.
+    // Record the loss as a position in this cell's change feed only if the index has recorded the account's move to
+    // this cell. Otherwise changes that were made in earlier cells may be lost too. While the directory is on hold, it
+    // may have an outdated epoch for the account, so the move cannot be confirmed.
     let epoch = read::account(&cx.directory.local_view(), account)?.map(|record| record.epoch);
     let index_has_current_epoch = match require_transfer_client(cx, cell, account).await?.status().await?.presence {
         AccountPresence::Serving { epoch: cell_epoch } | AccountPresence::Fenced { epoch: cell_epoch } => {
@@ -374,18 +382,19 @@ pub async fn record_loss_and_sync_restrictions(
         AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => false,
     };
 
-    let feed_cell = (index_has_current_epoch && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
+    let cell_of_lost_changes =
+        (index_has_current_epoch && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
     let loss = restrictions::LostChanges {
         since: recovery.last_change_at,
-        cell: feed_cell,
+        cell: cell_of_lost_changes,
         feed_position: unchecked_account.feed_end,
     };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
     Ok(restrictions::synchronize(&cx.directory, &cx.cell_admin, account, cell).await?)
 }
 
-/// Returns the account to service with the directory's restrictions, and makes its keys and bucket names consistent
-/// with the directory.
+/// Returns the account to service with the directory's restrictions, and makes its access keys and bucket names
+/// consistent with the directory.
 pub async fn return_to_service(
     cx: &Context,
     cell: &CellId,
@@ -406,7 +415,7 @@ pub async fn return_to_service(
     let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, account)?.filter(|record| record.cell == *cell);
     let record = record.ok_or_else(|| TransferFailure::Transient("the account has left the cell".into()))?;
-    let mut document = deliver::account_document(&view, &record, None)?;
+    let mut document = account_sync::account_document(&view, &record, None)?;
     document.epoch = epoch;
 
     for key in stored_access_keys {
@@ -420,6 +429,6 @@ pub async fn return_to_service(
     cx.cell_admin.resume_account_after_recovery(cell, account, &document).await?;
 
     let inventory = cell_client.call(&Call::GetInventory).await?;
-    names::import_into_directory(cx, cell, &inventory).await?;
-    Ok(names::release_missing_names_and_keys(cx, &cell_client, inventory, (last_claim, recovery.at)).await?)
+    buckets_and_keys::import_into_directory(cx, cell, &inventory).await?;
+    Ok(buckets_and_keys::release_missing_names_and_keys(cx, &cell_client, inventory, (last_claim, recovery.at)).await?)
 }

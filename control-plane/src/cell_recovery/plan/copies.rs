@@ -14,9 +14,9 @@ use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{AccountPresence, MoveStep, call};
 
-/// Returns the reason that the account must wait for an operator, if one of its copies may be newer than the recovered
-/// cell. `is_feed_comparable` means that the surviving index has the account at its current epoch, so that positions in
-/// its change feed can be compared with those of the copies.
+/// Returns the reason that the account cannot be served until an operator acts, if one of its copies may be newer than
+/// the recovered cell. `is_feed_comparable` means that the index from which the cell was recovered has the account at
+/// its current epoch, so that positions in its change feed can be compared with those of the copies.
 pub(super) async fn newer_copy_reason(
     cx: &Context,
     cell: &CellId,
@@ -98,9 +98,9 @@ fn cells_with_possibly_newer_copy(
     }
 
     if let Some(running_move) = read::moves::running_move(view, account)?.map(|record| record.state) {
-        // Include the target of a running move, which has no copy record. Exclude a move that has already switched
-        // cells. Also exclude a cancelled move: it cannot finish until the account is served again, and its copy is
-        // checked for lost writes before it is deleted.
+        // Include the target of a running move, which has no copy record. Exclude a move that has already made its
+        // target the account's cell. Also exclude a cancelled move: it cannot finish until the account is served again,
+        // and its copy is checked for lost writes before it is deleted.
         if !matches!(running_move.step, MoveStep::Switched { .. } | MoveStep::Resuming { fatal_error: Some(_) }) {
             cells.push((running_move.to, Some(format!("moves cancel {account}"))));
         }

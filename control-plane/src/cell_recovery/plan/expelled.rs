@@ -35,8 +35,8 @@ pub async fn record_expelled_nodes(cx: &Context, cell: &CellId, report: &CellRep
     Ok(())
 }
 
-/// Notifies running nodes that they are expelled. A node normally learns this from a survivor, but may be unable to
-/// reach any.
+/// Notifies running nodes that they are expelled. A node normally learns this from a node of the recovered cell, but
+/// may be unable to reach any.
 pub async fn notify_expelled_nodes(
     cx: &Context,
     cell: &CellId,

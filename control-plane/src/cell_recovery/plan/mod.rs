@@ -1,4 +1,4 @@
-//! The steps of a recovery that read the directory or call cells.
+//! The steps of a cell's recovery that read the directory or call cells.
 
 pub mod accounts;
 mod copies;

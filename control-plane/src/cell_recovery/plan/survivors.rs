@@ -30,7 +30,7 @@ fn all_nodes(cell: &Cell) -> impl Iterator<Item = &CellNode> {
     cell.nodes.iter().chain(joining_nodes.filter(|new| !cell.nodes.contains(new)))
 }
 
-/// Returns `None` if the node is down or has lost its index.
+/// Queries a node's status and the state of its index. Returns `None` if the node is down or has lost its index.
 async fn query_survivor(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, HttpError> {
     let status = match cx.cell_admin.node_status(id, node.admin).await {
         Ok(status) if status.cell == *id && status.node == node.node && !status.must_be_replaced => status,
@@ -78,7 +78,7 @@ impl<'a> SurvivorSurvey<'a> {
         self.survivors.iter().any(|survivor| survivor.node.node == node)
     }
 
-    /// Returns `None` if the cell can elect a leader by itself.
+    /// Returns the plan for recovering the cell, or `None` if the cell can elect a leader by itself.
     pub fn plan(&self) -> Option<CellRecoveryPlan> {
         let source = &self.survivors[0];
         if self.survivors.iter().any(|survivor| survivor.status.is_serving == Some(true))
@@ -122,10 +122,10 @@ impl<'a> SurvivorSurvey<'a> {
     /// Returns the members of the recovered Raft group, one for each slot of the cell. If the new node of a replacement
     /// has already taken over, it is used even though the directory has not recorded that yet.
     fn members(&self) -> Vec<Member> {
-        let source = &self.survivors[0].status;
-        let is_member = |node: NodeId| source.members.iter().any(|member| member.node == node);
+        let source_status = &self.survivors[0].status;
+        let is_member = |node: NodeId| source_status.members.iter().any(|member| member.node == node);
         let finished_replacement = self.cell.replacement.as_ref().filter(|replacement| {
-            replacement.new == source.node || is_member(replacement.new) && replacement.old != source.node
+            replacement.new == source_status.node || is_member(replacement.new) && replacement.old != source_status.node
         });
 
         let to_member = |node: &CellNode| {

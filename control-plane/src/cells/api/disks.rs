@@ -35,7 +35,7 @@ pub async fn add(
 ) -> ApiResult<NodeDisk> {
     let target_node = TargetNode::find(cx, path).await?;
     let result = target_node.cx.cell_admin.add_disk(&target_node.cell, target_node.node.admin, &request).await;
-    target_node.audit_change("AddDisk", &request.path, result).await.map(Json)
+    target_node.audit_and_convert_result("AddDisk", &request.path, result).await.map(Json)
 }
 
 pub async fn replace(
@@ -102,13 +102,19 @@ impl TargetNode {
         let result = self.take_disk_out_of_use(&request.disk, DiskChange::Replacement, is_lost, send_request).await?;
         let disk_description =
             format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
-        self.audit_change(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disk_description, result).await
+        self.audit_and_convert_result(
+            if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" },
+            &disk_description,
+            result,
+        )
+        .await
     }
 
     async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
         let send_request = || self.cx.cell_admin.remove_disk(&self.cell, self.node.admin, request);
         let result = self.take_disk_out_of_use(&request.disk, DiskChange::Removal, is_lost, send_request).await?;
-        self.audit_change(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result).await
+        self.audit_and_convert_result(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result)
+            .await
     }
 
     /// Takes a disk out of use by calling `send_request`, and returns the result of the last request.
@@ -130,7 +136,7 @@ impl TargetNode {
 
             match send_request().await {
                 Ok(old_disk) if old_disk.state == NodeDiskState::Offline => {
-                    self.audit_change("TakeDiskOffline", disk, Ok(old_disk)).await?
+                    self.audit_and_convert_result("TakeDiskOffline", disk, Ok(old_disk)).await?
                 }
                 result => return Ok(result),
             };
@@ -148,19 +154,21 @@ impl TargetNode {
             .find(|entry| entry.node == self.node.node && entry.disks.is_some())
             .ok_or_else(unreachable_error)?;
 
-        let paths = [disk.into(), std::path::Path::new(disk).join(name)];
+        let candidate_paths = [disk.into(), std::path::Path::new(disk).join(name)];
         let mut out_of_service_disks = node_report.disks.iter().flatten().filter(|entry| !entry.state.is_in_service());
-        let out_of_service_state =
-            out_of_service_disks.find(|entry| paths.contains(&entry.path.as_str().into())).map(|entry| entry.state);
+        let out_of_service_state = out_of_service_disks
+            .find(|entry| candidate_paths.contains(&entry.path.as_str().into()))
+            .map(|entry| entry.state);
 
-        // A node that is short of disks cannot finish repair until a failed disk is replaced, so allow the replacement
-        // if enough shards remain. An offline disk gets no such exception, because it can be returned to service.
+        // A node that has too few disks for its erasure-coded shards cannot finish repair until a failed disk is
+        // replaced, so allow the replacement if enough shards remain. An offline disk gets no such exception, because
+        // it can be returned to service.
         if change == DiskChange::Replacement
             && node_report.missing_disks > 0
             && out_of_service_state.is_some_and(|state| state != NodeDiskState::Offline)
         {
             let cell_record = super::read_cell_record(cx, cell).await?;
-            let erasure = cx.provisioner.blueprint(cell, &cell_record)?.erasure();
+            let erasure = cx.provisioner.blueprint(cell, &cell_record)?.erasure_config();
             if erasure.is_some_and(|erasure| tolerates_failed_disks(erasure.scheme, &chunk_reports)) {
                 return Ok(());
             }
@@ -176,7 +184,7 @@ impl TargetNode {
 
     /// Adds an audit entry if the node made the change or the outcome is unknown, and converts `result` to an API
     /// result.
-    async fn audit_change(
+    async fn audit_and_convert_result(
         &self,
         change_name: &str,
         disk: &str,
@@ -190,7 +198,7 @@ impl TargetNode {
             }
             Err(CellError::OutcomeUnknown { reason, .. }) => {
                 record_audit_entry(&self.cx, change_name, format!("disk {disk} on node {name} (unconfirmed)")).await;
-                Err(HttpError::failed(format!(
+                Err(HttpError::execution_failed(format!(
                     "node {name} did not confirm the change: {reason}. Check `bulkhead disk list {name}` before you \
                      retry"
                 )))

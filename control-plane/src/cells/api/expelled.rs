@@ -62,8 +62,8 @@ fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> HttpError {
     ))
 }
 
-/// Returns advice on saving the writes of an expelled node, or `None` if the operator has declared it lost and its
-/// index cannot be read.
+/// Returns advice on saving the writes of an expelled node, or `None` if the operator has declared the node lost and
+/// its index cannot be read.
 async fn advice_for_saving(
     cx: &Context,
     id: &CellId,

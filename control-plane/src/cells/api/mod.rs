@@ -1,11 +1,11 @@
 //! `/v1/cells`: the cell management API. Handlers record requests in the directory, and [`super::controller`] executes
 //! them. The caller polls the resulting operation.
 
+mod certification_trace;
 mod disks;
 mod expelled;
-pub mod lifecycle;
+pub mod lifecycle_rules;
 pub mod quarantine;
-mod trace;
 
 use super::endpoints;
 use crate::{
@@ -47,26 +47,26 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::LIST, list)
         .add(endpoints::SHOW, show)
         .add(endpoints::RESUME, resume)
-        .add(endpoints::TEAR_DOWN, teardown)
+        .add(endpoints::TEAR_DOWN, tear_down)
         .add(endpoints::CLOSE, close)
         .add(endpoints::OPEN, open)
         .add(endpoints::RETIRE, retire)
         .add(endpoints::CERTIFICATE, certificate)
-        .add(endpoints::CERTIFICATION_TRACE, trace::show)
+        .add(endpoints::CERTIFICATION_TRACE, certification_trace::show)
         .add(endpoints::SET_CERTIFICATE, put_certificate)
-        .add(endpoints::REPLACE_NODE, replace)
-        .add(endpoints::STORAGE, storage)
+        .add(endpoints::REPLACE_NODE, replace_node)
+        .add(endpoints::STORAGE, show_storage)
         .add(endpoints::ADD_DISK, disks::add)
         .add(endpoints::REPLACE_DISK, disks::replace)
         .add(endpoints::REPLACE_LOST_DISK, disks::replace_lost)
         .add(endpoints::REMOVE_DISK, disks::remove)
         .add(endpoints::REMOVE_LOST_DISK, disks::remove_lost)
-        .add(endpoints::LOAD, load)
-        .add(endpoints::JOBS, jobs)
-        .add(endpoints::LIFECYCLE_RULE_RESULTS, lifecycle::show)
+        .add(endpoints::LOAD, show_load)
+        .add(endpoints::JOBS, list_jobs)
+        .add(endpoints::LIFECYCLE_RULE_RESULTS, lifecycle_rules::show)
         .add(endpoints::QUARANTINE, quarantine::list)
         .add(endpoints::LIFT_QUARANTINE, quarantine::lift)
-        .add(endpoints::REPLACE_LOST_NODE, replace_lost)
+        .add(endpoints::REPLACE_LOST_NODE, replace_lost_node)
 }
 
 pub async fn stamp(
@@ -127,7 +127,7 @@ pub async fn resume(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> 
 }
 
 /// Removes a cell that never had an account. Its name may be used again.
-pub async fn teardown(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
+pub async fn tear_down(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     start_cell_removal(&cx, cell, true).await
 }
 
@@ -158,7 +158,7 @@ pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str)
         cell: id.clone(),
         expected_state_entered_at: record.state_entered_at,
         to,
-        note: note.into(),
+        progress_message: note.into(),
     };
     cx.directory.propose(command).await?;
     cx.controller_wakeup.notify_waiters();
@@ -179,7 +179,7 @@ pub async fn certificate(State(cx): State<Context>, PathId(id): PathId<CellId>) 
     Ok(([(header::CONTENT_TYPE, "application/json")], certificate.document).into_response())
 }
 
-/// Stores a certificate from another run of the load test, if it passes verification.
+/// Verifies and stores a new certificate for a cell that has already been stamped.
 pub async fn put_certificate(
     State(cx): State<Context>,
     PathId(id): PathId<CellId>,
@@ -201,7 +201,7 @@ pub async fn put_certificate(
         )));
     }
 
-    let blueprint = cx.provisioner.blueprint(&id, &record).map_err(HttpError::failed)?;
+    let blueprint = cx.provisioner.blueprint(&id, &record).map_err(HttpError::execution_failed)?;
     let build = query_common_build(&cx, &id, &record).await?;
     drop(cx.directory.linearizable_view().await?);
 
@@ -252,8 +252,8 @@ async fn resolve_blueprint(
     let view = cx.directory.linearizable_view().await?;
     let existing = cx.provisioner.blueprints.find_in_use(name, &view, &read::cells(&view)?);
 
-    // When a failed cell is stamped again, reuse its stored blueprint. There may be no file, because the blueprint may
-    // have been submitted as text.
+    // When a failed cell is stamped again, reuse its stored blueprint. There may be no blueprint file, because the
+    // blueprint may have been submitted in the request.
     let stored = read::cell(&view, cell)?.filter(|stored| {
         stored.blueprint == name && !cx.provisioner.blueprints.names().iter().any(|file_name| file_name == name)
     });
@@ -309,7 +309,7 @@ async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), 
 }
 
 /// Starts a node replacement, which the controller then executes.
-pub async fn replace(
+pub async fn replace_node(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), HttpError> {
@@ -329,14 +329,14 @@ pub async fn replace(
 }
 
 /// Starts the replacement of a node whose data is lost, even if it may have held the last copy of a chunk.
-pub async fn replace_lost(
+pub async fn replace_lost_node(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), HttpError> {
     let id: CellId = extract::parse_id(&cell)?;
     let node = NodeId(node);
     let record = read_cell_record(&cx, &id).await?;
-    let fetch_status_unless_wiped = async |node| {
+    let fetch_status_if_usable = async |node| {
         let cell_node = record.nodes.iter().find(|cell_node| cell_node.node == node)?;
         cx.cell_admin
             .node_status(&id, cell_node.admin)
@@ -345,7 +345,7 @@ pub async fn replace_lost(
             .filter(|status| status.node == node && !status.must_be_replaced)
     };
 
-    if fetch_status_unless_wiped(node).await.is_some() {
+    if fetch_status_if_usable(node).await.is_some() {
         return Err(HttpError::conflict(format!(
             "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
@@ -358,8 +358,9 @@ pub async fn replace_lost(
         .filter(|replacement| replacement.old != node && replacement.step == ReplaceStep::TakingOver)
     {
         // Replacing the lost node abandons the other replacement, which is safe only if that replacement has not
-        // changed the Raft voters yet. Otherwise it must first reach its next step, which records the new voters.
-        let are_voters_unchanged = fetch_status_unless_wiped(other_replacement.old).await.is_some_and(|old_status| {
+        // changed the Raft voters yet. Otherwise that replacement must first reach its next step, which records the new
+        // voters.
+        let are_voters_unchanged = fetch_status_if_usable(other_replacement.old).await.is_some_and(|old_status| {
             old_status.ready && old_status.learners.iter().any(|learner| learner.node == other_replacement.new)
         });
 
@@ -377,7 +378,7 @@ pub async fn replace_lost(
     Ok((StatusCode::ACCEPTED, show(State(cx), PathId(id)).await?))
 }
 
-/// Fails if the new node of a replacement still responds, because the cell may need it for its majority.
+/// Fails if the new node of a replacement still responds, because the cell may need it for its Raft majority.
 async fn check_node_is_down(cx: &Context, id: &CellId, node: NodeId) -> Result<(), HttpError> {
     let Some(cell) = cx.directory.local_cell(id)? else { return Ok(()) };
     let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned_node.as_ref());
@@ -405,7 +406,7 @@ pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiR
 }
 
 /// Returns the chunk storage reports of all nodes of a cell.
-pub async fn storage(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellStorage> {
+pub async fn show_storage(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellStorage> {
     let record = read_cell_record(&cx, &id).await?;
     let is_in_service = matches!(record.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
     let responses = match cx.cell_admin.storage_reports(&id, &record.nodes).await {
@@ -417,13 +418,13 @@ pub async fn storage(State(cx): State<Context>, PathId(id): PathId<CellId>) -> A
 }
 
 /// Returns the load reports of all nodes of a cell.
-pub async fn load(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLoad> {
+pub async fn show_load(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLoad> {
     let record = read_cell_record(&cx, &id).await?;
     Ok(Json(cx.cell_admin.load_report(&id, &record.nodes).await?))
 }
 
 /// Returns the background jobs of all nodes of a cell.
-pub async fn jobs(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<CellNodeJobs>> {
+pub async fn list_jobs(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<CellNodeJobs>> {
     let record = read_cell_record(&cx, &id).await?;
     Ok(Json(cx.cell_admin.jobs(&id, &record.nodes).await?))
 }
@@ -453,7 +454,7 @@ fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use crate::testing::ControlPlaneFixture;
     use http::{Method, StatusCode};

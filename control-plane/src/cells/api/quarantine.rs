@@ -1,5 +1,5 @@
-//! `/v1/cells/{cell}/quarantine`: lists the request shapes (fingerprints) that a cell rejects because such requests
-//! crashed nodes, and lifts the quarantine.
+//! `/v1/cells/{cell}/quarantine`: lists and lifts a cell's quarantines. A quarantine blocks all requests of one
+//! *shape*, which is a fingerprint shared by similar requests, because such requests were running when nodes crashed.
 
 use crate::{
     cell_client::CellError,
@@ -77,8 +77,8 @@ mod tests {
     use axum::response::IntoResponse as _;
 
     #[test]
-    fn lift_is_not_found_only_if_every_node_responds() {
-        let cell: CellId = "c1".parse().expect("a label");
+    fn lift_returns_not_found_only_if_every_node_responds() {
+        let cell: CellId = "c1".parse().expect("a valid name");
         let not_quarantined = || CellError::Rejected {
             cell: cell.clone(),
             status: StatusCode::NOT_FOUND,

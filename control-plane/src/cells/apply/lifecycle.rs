@@ -19,7 +19,8 @@ use bulkhead_api::{CellState, OperationKind, OperationState};
 use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
-/// Records a cell to be stamped. If the cell already exists, returns its operation, or retries stamping if that failed.
+/// Records a cell to be stamped. If the cell already exists, returns the id of its latest operation, or retries
+/// stamping if that failed.
 pub fn request_cell(
     changes: &mut ChangeSet<'_>,
     id: CellId,
@@ -147,7 +148,7 @@ pub fn certify(
     open_if_allowed(changes, &id, record, format!("certified: {digest}"))
 }
 
-/// Opens a cell that needs no certificate.
+/// Opens a cell to new accounts without a certificate, because the configuration requires none.
 pub fn waive_certification(
     changes: &mut ChangeSet<'_>,
     id: CellId,
@@ -162,13 +163,13 @@ pub fn waive_certification(
 }
 
 fn open_if_allowed(changes: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> ApplyResult {
-    if !cell::may_be_opened(&record.state) {
+    if !cell::is_opened_by_certificate(&record.state) {
         changes.put_cell(id, &record)?;
         return Ok(CommandResult::Ok);
     }
 
     if record.state == CellState::Certifying
-        && rollouts::apply::finish_trial_cell_wave(changes, id, record.build_proof(id))?
+        && rollouts::apply::finish_certification_cell_wave(changes, id, record.build_proof(id))?
     {
         changes.update_operation(record.last_operation_id, Some(note), OperationState::Running)?;
         enter_state(changes, id, record, CellState::Dismantling { release_name: true })?;
@@ -226,7 +227,7 @@ pub fn delete_cell_record(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResul
     Ok(CommandResult::Ok)
 }
 
-/// Stores the new state of a cell, and notifies routers when the cell starts or stops being routed.
+/// Stores the new state of a cell, and notifies routers when the cell enters or leaves the routing table.
 pub fn enter_state(
     changes: &mut ChangeSet<'_>,
     id: &CellId,

@@ -17,7 +17,7 @@ use bulkhead_model::{
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 fn c1() -> CellId {
-    "c1".parse().expect("a label")
+    "c1".parse().expect("a valid name")
 }
 
 fn request_cell_command() -> Command {
@@ -101,7 +101,7 @@ fn cell_accepts_accounts_only_with_a_valid_certificate() {
 }
 
 #[test]
-fn legacy_cell_accepts_no_new_accounts_until_certified() {
+fn active_cell_without_certificate_accepts_no_new_accounts() {
     let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
     assert!(rejection_message(place_account(&mut fixture, 2)).contains("c1: it has no certificate"));
     certify(&mut fixture, "h1", Timestamp(DAY_MS)).expect("the certificate is valid");
@@ -119,7 +119,7 @@ fn command_based_on_stale_cell_state_is_rejected() {
         cell: c1(),
         expected_state_entered_at: stale_state_entered_at,
         to: CellState::Provisioning,
-        note: "n".into(),
+        progress_message: "n".into(),
     };
     assert!(matches!(fixture.apply(stale_command), Err(Rejection::CellStateChanged { .. })));
 
@@ -202,7 +202,7 @@ fn failed_cell_can_be_resumed_or_removed_to_free_its_name() {
 }
 
 #[test]
-fn reservations_are_counted_exactly_and_released() {
+fn capacity_reserved_by_quotas_is_counted_and_released() {
     let mut fixture = fixture_with_certifying_cell();
     certify(&mut fixture, "h1", Timestamp(2 * DAY_MS)).expect("the certificate is valid");
     place_account(&mut fixture, 1).expect("the cell has capacity");

@@ -1,7 +1,8 @@
 //! Applies the cell commands of version 1 of the directory's format. A cell is recorded before it is provisioned, and
 //! published to routers when it becomes active.
 //!
-//! `stamp` and `change_state` belong to format 1, so their behaviour must not change. Format 2 uses [`lifecycle`].
+//! `stamp` and `change_state` apply stored commands of that version, so their behaviour must not change. The commands
+//! that version 2 added are applied by [`lifecycle`].
 
 pub mod lifecycle;
 #[cfg(test)]
@@ -24,7 +25,8 @@ use bulkhead_api::{CellNode, CellState, OperationState};
 use bulkhead_model::{CellId, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
-/// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
+/// Records a cell to be stamped. If a failed cell has the same name and blueprint, stamping is retried with the same
+/// node addresses.
 pub fn stamp(
     changes: &mut ChangeSet<'_>,
     id: CellId,

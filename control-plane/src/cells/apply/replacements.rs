@@ -52,8 +52,8 @@ pub fn start_for_lost_node(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId
     Ok(outcome)
 }
 
-/// Abandons the new node of a replacement because it is dead, and starts again with the next id. If the dead node is
-/// already a member, it becomes the node to replace.
+/// Abandons the new node of a replacement because it is dead, and starts again with the next node id. If the dead node
+/// is already a member of the cell, it becomes the node to replace.
 pub fn restart(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let cell = changes.require_cell(&id)?;
     let Some(abandoned) = cell.replacement.as_ref().filter(|replacement| replacement.new == node) else {
@@ -76,8 +76,8 @@ fn record_new_replacement(changes: &mut ChangeSet<'_>, id: CellId, mut cell: Cel
     let now = changes.command_time();
     cell.replacement = Some(NodeReplacement { old: node, new, planned_node: None, step, step_entered_at: now });
 
-    // Track the replacement in an operation record. A command without a caller was logged under version 1 of the
-    // directory's format, which has no operation records.
+    // Track the replacement in an operation record. A command that does not record who sent it was logged under version
+    // 1 of the directory's format, which has no operation records.
     if changes.has_caller() {
         let description = format!("replacing node {id}-{node} with node {id}-{new}");
         cell.last_operation_id =

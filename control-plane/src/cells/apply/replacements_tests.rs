@@ -11,12 +11,12 @@ use bulkhead_api::{CellNode, CellState, ReplaceStep};
 use bulkhead_model::{CellId, NodeId};
 
 fn c1() -> CellId {
-    "c1".parse().expect("a label")
+    "c1".parse().expect("a valid name")
 }
 
 fn node(number: u64) -> CellNode {
     let address = ([127, 0, 0, 1], 1).into();
-    let az = format!("az-{number}").parse().expect("a label");
+    let az = format!("az-{number}").parse().expect("a valid name");
     CellNode { node: NodeId(number), az, s3: address, admin: address, peer: address }
 }
 
@@ -72,8 +72,12 @@ fn replacement_steps_are_ordered_and_idempotent() {
     }
 
     let with_other_address = CellNode { s3: ([127, 0, 0, 1], 9).into(), ..node(4) };
-    let replanned = fixture.apply(Command::AssignReplacementAddresses { cell: c1(), node: with_other_address });
-    assert!(matches!(replanned, Err(Rejection::WrongReplacementStep { .. })), "the planned addresses cannot change");
+    let reassignment_outcome =
+        fixture.apply(Command::AssignReplacementAddresses { cell: c1(), node: with_other_address });
+    assert!(
+        matches!(reassignment_outcome, Err(Rejection::WrongReplacementStep { .. })),
+        "the planned addresses cannot change"
+    );
     assert!(fixture.apply(advance(4, ReplaceStep::Repairing)).is_err(), "steps cannot be skipped");
     assert!(fixture.apply(finish(4)).is_err());
     assert_eq!(node_ids(&fixture), [1, 2, 3]);

@@ -1,7 +1,8 @@
 //! Advances cells through their lifecycle, and keeps their processes running.
 //!
-//! Each pass reads a cell's state and the status of its nodes, decides on one step ([`stamping::decide`]), executes the
-//! step and then records it. After a crash or a change of leader, the next pass finds the same situation and continues.
+//! The controller runs in rounds, and each round makes one *pass* over every cell that is due. A pass reads the cell's
+//! state and the status of its nodes, decides on one step ([`stamping::decide`]), executes the step and then records
+//! it. After a crash or a change of leader, the next pass finds the same situation and continues.
 
 mod replacements;
 #[cfg(test)]
@@ -15,20 +16,20 @@ use super::rules::{
 };
 use crate::{
     cell_client::{CellAdminClient, CellError},
-    certification::{CertificateVerifier, gate},
+    certification::{CertificateVerifier, verification},
     context::{
         Context,
         observation::NodeObservation,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{
         Directory, DirectoryError,
         command::{Command, Rejection},
         read,
-        record::{Cell, deleted_or_lost::WriteRecoveryState},
+        record::{Cell, disaster_recovery::WriteRecoveryState},
         rules::cell,
     },
-    limits::{IDLE_CELLS_CHECKED_PER_ROUND, RECONCILE_INTERVAL, standbys::WRITTEN_OFF_REMOVAL_TIMEOUT},
+    limits::{IDLE_CELLS_CHECKED_PER_ROUND, RECONCILE_INTERVAL, standbys::WRITTEN_OFF_NODE_REMOVAL_TIMEOUT},
     provision::{
         ProvisionError, Provisioner,
         certifications::AttemptState,
@@ -78,9 +79,9 @@ pub struct CellController {
     failures: Arc<Mutex<FailureTracker>>,
     /// For each cell, the hash of its blueprint, once that is known to be stored both in the directory and on this
     /// machine.
-    stored_blueprints: Arc<Mutex<BTreeMap<CellId, String>>>,
+    stored_blueprint_hashes: Arc<Mutex<BTreeMap<CellId, String>>>,
     /// Held while addresses are assigned to nodes, so that two cells do not get the same ports or hosts.
-    planning_lock: Arc<tokio::sync::Mutex<()>>,
+    address_assignment_lock: Arc<tokio::sync::Mutex<()>>,
     round_count: usize,
 }
 
@@ -102,14 +103,14 @@ impl PerCellController for CellController {
         self.round_count = self.round_count.wrapping_add(1);
 
         // While a recovered directory is on hold, cells in service are kept running, but no cell is stamped or removed.
-        // `may_be_written_off` is used because it is true for exactly the cells in service.
+        // The filter tests for "in service" with `may_be_written_off`, which is true in exactly those states.
         let due_cells = cells_in_round(&cells, self.round_count)
             .filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state));
         let steps = due_cells.map(|(id, cell)| {
-            let load_test_cell = load_test_cell.clone().filter(|other| other != id);
+            let other_load_test_cell = load_test_cell.clone().filter(|other| other != id);
             (
                 id.clone(),
-                Arc::clone(&controller).reconcile_cell(id.clone(), cell.clone(), load_test_cell).map(Ok).boxed(),
+                Arc::clone(&controller).reconcile_cell(id.clone(), cell.clone(), other_load_test_cell).map(Ok).boxed(),
             )
         });
         Ok(steps.collect())
@@ -129,7 +130,7 @@ impl CellController {
         env: Env,
     ) -> Self {
         let leader_since = env.clock.wall_time();
-        let (failures, stored_blueprints, planning_lock) = Default::default();
+        let (failures, stored_blueprint_hashes, address_assignment_lock) = Default::default();
         Self {
             directory,
             cell_admin,
@@ -138,34 +139,38 @@ impl CellController {
             env,
             leader_since,
             failures,
-            stored_blueprints,
-            planning_lock,
+            stored_blueprint_hashes,
+            address_assignment_lock,
             round_count: 0,
         }
     }
 
-    /// Executes one lifecycle step for a cell.
-    async fn reconcile_cell(self: Arc<Self>, id: CellId, cell: Cell, load_test_cell: Option<CellId>) {
+    /// Executes one lifecycle step for a cell. `other_load_test_cell` is set if it is another cell's turn to run the
+    /// certification load test.
+    async fn reconcile_cell(self: Arc<Self>, id: CellId, cell: Cell, other_load_test_cell: Option<CellId>) {
         if let Err(error) = self.store_blueprint(&id, &cell).await {
             tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
         }
 
         let result = if matches!(cell.state, CellState::Requested | CellState::Provisioning) && cell.nodes.is_empty() {
-            self.plan_nodes(&id, &cell).await
+            self.assign_node_addresses(&id, &cell).await
         } else if let Some(replacement) = cell.replacement.as_ref().filter(|_| cell::should_run(&cell.state)) {
             self.run_replacement_step(&id, &cell, replacement).await
         } else {
-            self.run_lifecycle_step(&id, &cell, load_test_cell).await
+            self.run_lifecycle_step(&id, &cell, other_load_test_cell).await
         };
 
         self.handle_step_result(&id, &cell, result).await;
     }
 
-    /// Stores a cell's blueprint in the directory and on this machine. A later leader may have a different file of the
-    /// same name, and nodes can only be replaced or removed with the cell's original blueprint.
+    /// Stores a cell's blueprint in the directory and on this machine. A later leader may have a different blueprint
+    /// file of the same name, and nodes can only be replaced or removed with the cell's original blueprint.
     async fn store_blueprint(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         let hash = &cell.blueprint_hash;
-        if cell.state == CellState::Retired || hash.is_empty() || self.stored_blueprints.lock().get(id) == Some(hash) {
+        if cell.state == CellState::Retired
+            || hash.is_empty()
+            || self.stored_blueprint_hashes.lock().get(id) == Some(hash)
+        {
             return Ok(());
         }
 
@@ -180,11 +185,12 @@ impl CellController {
         };
 
         self.provisioner.blueprints.save_copy_text(id, &text)?;
-        self.stored_blueprints.lock().insert(id.clone(), hash.clone());
+        self.stored_blueprint_hashes.lock().insert(id.clone(), hash.clone());
         Ok(())
     }
 
-    /// Records a completed step. If the process crashes before or after this call, the next pass continues.
+    /// Records a completed step in the directory. If the process crashes before or after this call, the next pass
+    /// continues from the recorded state.
     pub(super) async fn commit_step(&self, command: Command) -> Result<(), DirectoryError> {
         FailPoint::CellStepExecuted.hit();
         match self.directory.propose(command).await {
@@ -202,13 +208,13 @@ impl CellController {
             cell: id.clone(),
             expected_state_entered_at: cell.state_entered_at,
             to,
-            note,
+            progress_message: note,
         })
         .await
     }
 
-    /// Handles the result of a step. A provisioner error fails a cell that is being stamped (created). All other errors
-    /// are retried.
+    /// Handles the result of a step. If the provisioner fails while a cell is being stamped (created), the cell is
+    /// marked as failed. After any other error, the step is retried.
     async fn handle_step_result(&self, id: &CellId, cell: &Cell, result: Result<(), StepError>) {
         let mut failure = result.err();
         if let Some(error) = &failure {
@@ -232,13 +238,15 @@ impl CellController {
 
     /// Waits until no other cell is having addresses assigned to its nodes, and returns the lock guard and the ports in
     /// use.
-    async fn lock_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
-        let guard = self.planning_lock.lock().await;
+    async fn lock_address_assignment(
+        &self,
+    ) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
+        let guard = self.address_assignment_lock.lock().await;
         Ok((guard, ports_in_use(&read::cells(&self.directory.linearizable_view().await?)?)))
     }
 
-    async fn plan_nodes(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        let (_guard, used_ports) = self.lock_planning().await?;
+    async fn assign_node_addresses(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+        let (_guard, used_ports) = self.lock_address_assignment().await?;
         let nodes = match self.provisioner.plan_nodes(CellRef { id, record: cell }, &used_ports).await? {
             Progress::Done(nodes) => nodes,
             Progress::Pending(reason) => return Ok(self.record_progress_once(cell, &reason).await?),
@@ -251,7 +259,7 @@ impl CellController {
         &self,
         id: &CellId,
         cell: &Cell,
-        load_test_cell: Option<CellId>,
+        other_load_test_cell: Option<CellId>,
     ) -> Result<(), StepError> {
         if cell::is_being_stamped(&cell.state) && cell.state != CellState::Requested {
             self.provisioner.prepare_files(CellRef { id, record: cell }, &cell.nodes)?;
@@ -262,7 +270,7 @@ impl CellController {
 
         // Do not stop the nodes of a lost cell while they may hold data. Writes cannot be recovered from a stopped
         // node, and would be deleted when the node is removed.
-        if cell.state == CellState::Lost && self.removal_blocker(id, cell).await?.is_some() {
+        if cell.state == CellState::Lost && self.reason_not_to_remove(id, cell).await?.is_some() {
             return Ok(());
         }
 
@@ -280,7 +288,7 @@ impl CellController {
             join_all(cell.nodes.iter().filter(|_| should_poll).map(|node| self.observe_node(id, node))).await;
         let now = self.env.clock.wall_time();
         let time_in_state = Duration::from_millis(now.0.saturating_sub(cell.state_entered_at.max(self.leader_since).0));
-        let certification = self.certification_status(id, cell, load_test_cell)?;
+        let certification = self.certification_status(id, cell, other_load_test_cell)?;
 
         let step = stamping::decide(&StampingInput {
             cell: id,
@@ -326,17 +334,17 @@ impl CellController {
     }
 
     /// Starts the certification of a cell. If no other cell has been certified with this blueprint and build, the load
-    /// test also fills the cell with real objects, provided that the certification profile requires it.
+    /// test also fills the cell with objects, provided that the blueprint's certification profile requires it.
     async fn start_certification(&self, id: &CellId, cell: &Cell, build: &str) -> Result<(), StepError> {
         let profile = self.provisioner.blueprint(id, cell)?.certification.profile;
         let view = self.directory.linearizable_view().await?;
-        let is_first =
+        let is_first_certification =
             self.certificate_verifier.is_first_to_be_certified(&view, id, cell, build).map_err(DirectoryError::from)?;
         drop(view);
-        self.provisioner.certifications.start(id, cell, profile, is_first, &self.env.clock).await?;
+        self.provisioner.certifications.start(id, cell, profile, is_first_certification, &self.env.clock).await?;
 
         let note = format!("certification started with profile {profile}");
-        tracing::info!(cell = %id, is_first, note);
+        tracing::info!(cell = %id, is_first = is_first_certification, note);
         FailPoint::CellStepExecuted.hit();
         self.record_progress(cell, note).await?;
         FailPoint::CellStepRecorded.hit();
@@ -372,7 +380,7 @@ impl CellController {
             build,
         );
         match verdict.map_err(DirectoryError::from)? {
-            Ok(gate::AcceptedCertificate { certificate_summary, warnings }) => {
+            Ok(verification::AcceptedCertificate { certificate_summary, warnings }) => {
                 warnings.iter().for_each(|warning| {
                     tracing::warn!(cell = %id, remark = warning, "a result differs too much from the reference \
                         certificate")
@@ -386,7 +394,7 @@ impl CellController {
     }
 
     async fn remove_cell(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        if let Some(reason) = self.removal_blocker(id, cell).await? {
+        if let Some(reason) = self.reason_not_to_remove(id, cell).await? {
             return Ok(self.record_progress_once(cell, &format!("not removed: {reason}")).await?);
         }
         if let Progress::Pending(reason) =
@@ -406,10 +414,10 @@ impl CellController {
         Ok(())
     }
 
-    /// Returns the reason why the cell's nodes must not be removed, if any: a node may have unsaved writes, may belong
-    /// to another fleet, or may hold accounts. The directory lists no accounts in this cell, so any account on a node
-    /// is missing from the directory.
-    async fn removal_blocker(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
+    /// Returns the reason why the cell's nodes must not be removed, if any: a node may have writes that exist nowhere
+    /// else, may belong to another fleet, or may hold accounts. The directory lists no accounts in this cell, so any
+    /// account on a node is missing from the directory.
+    async fn reason_not_to_remove(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
         let write_recovery_state =
             read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery_state);
         let write_recovery_state = write_recovery_state.as_ref();
@@ -418,7 +426,7 @@ impl CellController {
         // A host that has just come back online may still be starting its node.
         let may_have_late_starting_node = self.provisioner.host_provisioner().is_some()
             && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
-            && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_REMOVAL_TIMEOUT);
+            && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_NODE_REMOVAL_TIMEOUT);
         if matches!(write_recovery_state, Some(WriteRecoveryState::Running(_)))
             || write_recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_late_starting_node
         {
@@ -431,7 +439,7 @@ impl CellController {
         let started_in_cell = started_nodes.into_iter().filter(|(cell_id, _)| cell_id == id).map(|(_, node)| node);
         let nodes: BTreeMap<SocketAddr, CellNode> =
             started_in_cell.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
-        let blocker_checks = join_all(nodes.into_values().map(|node| async move {
+        let node_checks = join_all(nodes.into_values().map(|node| async move {
             let status = self.cell_admin.node_status(id, node.admin).await;
             // A node that has never been in a Raft group holds no data.
             if !status.as_ref().is_ok_and(|status| status.cell == *id && !status.members.is_empty()) {
@@ -469,7 +477,7 @@ impl CellController {
             }
         }));
 
-        Ok(blocker_checks.await.into_iter().flatten().next())
+        Ok(node_checks.await.into_iter().flatten().next())
     }
 
     /// Filters out the accounts that were written off together with their cell.
@@ -484,8 +492,8 @@ impl CellController {
         Ok(accounts)
     }
 
-    /// Adds a step to the cell's operation unless it is already the last one, so that a step that spans several passes
-    /// appears once.
+    /// Adds a progress message to the cell's operation record unless it is already the last one, so that a step that
+    /// spans several passes appears once.
     pub(super) async fn record_progress_once(&self, cell: &Cell, description: &str) -> Result<(), DirectoryError> {
         let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let record = read::operation(&self.directory.local_view(), operation)?;
@@ -504,8 +512,8 @@ impl CellController {
             .map(|_| ())
     }
 
-    /// Returns the cell that may run its load test now. Only one test runs on this machine at a time, so this is the
-    /// cell whose test is running, or else the cell that has waited longest.
+    /// Returns the cell that may run its certification load test now. Only one test runs on this machine at a time, so
+    /// this is the cell whose test is running, or else the cell that has waited longest.
     fn cell_allowed_to_run_load_test(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
         let mut certifying_cells = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
         let longest_waiting =
@@ -520,7 +528,7 @@ impl CellController {
         &self,
         id: &CellId,
         cell: &Cell,
-        load_test_cell: Option<CellId>,
+        other_load_test_cell: Option<CellId>,
     ) -> Result<CertificationStatus, ProvisionError> {
         if cell.state != CellState::Certifying {
             return Ok(CertificationStatus::NotStarted);
@@ -531,7 +539,7 @@ impl CellController {
 
         Ok(match self.provisioner.certifications.attempt_state(id, cell)? {
             AttemptState::NotStarted => {
-                load_test_cell.map_or(CertificationStatus::NotStarted, CertificationStatus::WaitingForOtherCell)
+                other_load_test_cell.map_or(CertificationStatus::NotStarted, CertificationStatus::WaitingForOtherCell)
             }
             AttemptState::Running => CertificationStatus::Running,
             AttemptState::Certified(document) => CertificationStatus::Certified(document),
@@ -600,8 +608,8 @@ impl Job for CertificationCanceller {
     }
 }
 
-/// Returns the cells that take a step in this round. In a large fleet, cells that only need to be kept running are
-/// spread over several rounds.
+/// Returns the cells that are due for a pass in this round. In a large fleet, cells that only need to be kept running
+/// are spread over several rounds.
 fn cells_in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator<Item = (&CellId, &Cell)> {
     let rounds_per_cycle = cells.len().div_ceil(IDLE_CELLS_CHECKED_PER_ROUND);
     let is_in_steady_state = |cell: &Cell| {

@@ -1,4 +1,5 @@
-//! Replaces the nodes of a cell. Each pass executes one step and records it, so that the next leader can continue.
+//! Replaces the nodes of a cell. Each pass of the controller executes one step and records it, so that the next leader
+//! of the control plane can continue.
 
 use super::{CellController, StepError};
 use crate::{
@@ -35,14 +36,14 @@ impl CellController {
         let remaining_nodes: Vec<&CellNode> = cell.nodes.iter().filter(is_remaining).chain([new_node]).collect();
         let lost_node = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
         let is_old_lost = lost_node == Some(replacement.old);
-        let erasure_scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
+        let erasure_scheme = self.provisioner.blueprint(id, cell)?.erasure_config().map(|erasure| erasure.scheme);
         let step = replacement.step;
-        let must_protect_shards = erasure_scheme.is_some() && !is_old_lost;
+        let may_need_old_shards = erasure_scheme.is_some() && !is_old_lost;
 
-        // Query scrub progress, then missing copies, then lost chunks. A damaged shard is found by the scrub, then
-        // counted as missing, and then counted as lost if it cannot be rebuilt. Another order of queries could overlook
-        // it.
-        let scrubbed_nodes = if must_protect_shards && step == ReplaceStep::Joining {
+        // Query the progress of the scrubs, then the number of missing chunk copies, then the number of lost chunks. A
+        // damaged shard is found by the scrub, then counted as missing, and then counted as lost if it cannot be
+        // rebuilt. Another order of queries could overlook it.
+        let scrubbed_nodes = if may_need_old_shards && step == ReplaceStep::Joining {
             self.request_scrubs(id, &remaining_nodes, new_node.node).await
         } else {
             Vec::new()
@@ -68,7 +69,7 @@ impl CellController {
             replacement.old,
             old_status.is_some(),
         )?;
-        let has_lost_chunks = if must_protect_shards && step == ReplaceStep::Repairing {
+        let has_lost_chunks = if may_need_old_shards && step == ReplaceStep::Repairing {
             self.has_lost_chunks(id, cell, &node_statuses).await?
         } else {
             None
@@ -80,7 +81,7 @@ impl CellController {
             step,
             is_old_running,
             is_old_lost,
-            nodes: &node_statuses,
+            remaining_nodes: &node_statuses,
             old_status: old_status.as_ref(),
             scheme: erasure_scheme,
             scrubbed_nodes: &scrubbed_nodes,
@@ -90,8 +91,8 @@ impl CellController {
         self.execute_next_action(id, cell, replacement, &observation).await
     }
 
-    /// Returns whether a recovery has expelled the node and its writes have not been saved. If so, also records in the
-    /// cell's operation that the replacement is waiting for them.
+    /// Returns whether a cell recovery has expelled the node, and the node may still hold writes that exist nowhere
+    /// else. If so, also records in the cell's operation that the replacement is waiting for them.
     async fn is_blocked_by_unsaved_writes(
         &self,
         id: &CellId,
@@ -155,7 +156,7 @@ impl CellController {
         // Raft group would still count its own chunks as valid copies.
         self.provisioner.node_provisioner.stop_abandoned_replacements(CellRef { id, record: cell }).await?;
         if let Some(old_node) = cell.nodes.iter().find(|node| node.node == replacement.old) {
-            let (_guard, used_ports) = self.lock_planning().await?;
+            let (_guard, used_ports) = self.lock_address_assignment().await?;
             let node = match self
                 .provisioner
                 .node_provisioner
@@ -204,10 +205,10 @@ impl CellController {
             }
             ReplacementAction::AddLearner { leader } => {
                 let member = Member { node: new_node.node, az: new_node.az.clone(), peer_address: new_node.peer };
-                self.cell_admin.add_member(id, admin_address(leader), &member).await?;
+                self.cell_admin.add_learner(id, admin_address(leader), &member).await?;
             }
-            ReplacementAction::SetMembers { leader, members: voters } => {
-                self.cell_admin.set_voters(id, admin_address(leader), &SetMembers { members: voters }).await?;
+            ReplacementAction::SetMembers { leader, members } => {
+                self.cell_admin.set_voters(id, admin_address(leader), &SetMembers { members }).await?;
             }
             ReplacementAction::StopOldNode => {
                 self.provisioner.node_provisioner.retire_node(CellRef { id, record: cell }, replacement.old).await?

@@ -32,7 +32,7 @@ struct MockRaftGroup {
 type SharedGroup = Arc<Mutex<MockRaftGroup>>;
 
 fn member(node: u64) -> Member {
-    let az = "az-a".parse().expect("a label");
+    let az = "az-a".parse().expect("a valid name");
     Member { node: NodeId(node), az, peer_address: ([127, 0, 0, 1], 1).into() }
 }
 
@@ -40,7 +40,7 @@ fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
     NodeStatus {
         cell: c2(),
         node: NodeId(node),
-        az: "az-a".parse().expect("a label"),
+        az: "az-a".parse().expect("a valid name"),
         blueprint_hash: String::new(),
         build: String::new(),
         ready: true,
@@ -111,11 +111,11 @@ async fn spawn_mock_node(
 
     let running_server =
         server::serve(&fixture.cx.env, address, ListenerOptions::new("node"), routes).await.expect("a free port");
-    let az = format!("az-{node}").parse().expect("a label");
+    let az = format!("az-{node}").parse().expect("a valid name");
     CellNode { node: NodeId(node), az, s3: address, admin: running_server.address, peer: address }
 }
 
-/// Stamps a cell with nodes 1 to 3 and waits until its processes are running.
+/// Stamps a cell with nodes 1 to 3, waits until its processes are running, and returns its mock Raft group.
 async fn start_active_cell(fixture: &ControlPlaneFixture, provisioner: &Provisioner) -> SharedGroup {
     let group = MockRaftGroup {
         leader: 1,

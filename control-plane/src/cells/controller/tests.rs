@@ -3,7 +3,7 @@
 
 use super::CellController;
 use crate::{
-    context::rounds::run_once,
+    context::per_cell_controller::run_once,
     directory::{command::Command, read, record::Cell},
     limits::FAILED_PASSES_BEFORE_REPORT,
     provision::{
@@ -38,7 +38,7 @@ use std::{
 };
 
 pub(super) fn c2() -> CellId {
-    "c2".parse().expect("a label")
+    "c2".parse().expect("a valid name")
 }
 
 /// Returns a provisioner whose cell binary only sleeps, and whose load test outputs the certificate in `signed.json` if
@@ -61,8 +61,9 @@ pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Pr
     write_script("bulkhead-loadtest", script);
     fs::write(dir.join("dev.toml"), BLUEPRINT).expect("writable");
 
-    // No process binds the planned ports, so another test could plan them too. The fixture's admin port is unique on
-    // this machine, so it is used to derive a separate loopback address for each test.
+    // No process binds the ports that the provisioner assigns to nodes, so another test could be assigned the same
+    // ones. The fixture's admin port is unique on this machine, so it is used to derive a separate loopback address for
+    // each test.
     let [high, low] = fixture.cell_admin_address.port().to_be_bytes();
     let config = LocalConfig {
         cells_dir: fixture.cells_dir(),
@@ -92,7 +93,7 @@ pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Pr
 
 /// Starts a mock node, which becomes ready once the Raft group has been formed.
 async fn spawn_mock_node(fixture: &ControlPlaneFixture, node: u64, form_group_calls: Arc<AtomicUsize>) -> CellNode {
-    let az: bulkhead_model::Az = format!("az-{node}").parse().expect("a label");
+    let az: bulkhead_model::Az = format!("az-{node}").parse().expect("a valid name");
     let status_az = az.clone();
     let status_form_group_calls = Arc::clone(&form_group_calls);
     let status_handler = move || {
@@ -190,7 +191,8 @@ async fn spawn_three_mock_nodes(fixture: &ControlPlaneFixture) -> (Vec<CellNode>
     (nodes, form_group_calls)
 }
 
-/// Runs one pass after another, each with a new controller, until the cell reaches the expected state.
+/// Runs one pass after another, each with a new controller, until the cell reaches the expected state. Returns the
+/// states that the cell went through.
 async fn run_until(
     fixture: &ControlPlaneFixture,
     provisioner: &Provisioner,
@@ -248,8 +250,13 @@ async fn stamping_survives_restart_after_every_step_and_keeps_its_processes() {
     assert_eq!(form_group_calls.load(Ordering::SeqCst), 1);
 
     let operation_steps = operation_steps(&fixture);
-    for part in ["requested", "assigned addresses", "starting", "forming", "certification started", "certified"] {
-        assert!(operation_steps.iter().any(|step| step.contains(part)), "{part} is not in {operation_steps:?}");
+    for expected_text in
+        ["requested", "assigned addresses", "starting", "forming", "certification started", "certified"]
+    {
+        assert!(
+            operation_steps.iter().any(|step| step.contains(expected_text)),
+            "{expected_text} is not in {operation_steps:?}"
+        );
     }
 
     assert_eq!(cell_record(&fixture).invalid_certificate_reason(fixture.cx.env.clock.wall_time()), None);
@@ -316,8 +323,8 @@ async fn next_leader_uses_original_blueprint_of_cell() {
     fixture.set_cell_state("c2", CellState::Failed { reason: "w".into() }).await;
     run_fresh_controller_once(&fixture, &provisioner).await;
 
-    // Simulate a second machine. It has no stored copy of the blueprint, only an identical file of the same name, which
-    // is then changed.
+    // Simulate a second control-plane machine. It has no stored copy of the blueprint, only an identical file of the
+    // same name, which is then changed.
     let cell = cell_record(&fixture);
     let cell_dir = fixture.cells_dir().join("c2");
     fs::remove_dir_all(&cell_dir).expect("the cell's directory exists");
@@ -396,7 +403,7 @@ async fn cell_with_accounts_missing_from_directory_is_not_removed() {
     let account: StoredAccount = serde_json::from_str(text).expect("an account");
     fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![account], buckets: Vec::new() });
     fixture.set_cell_state("c1", CellState::Draining).await;
-    fixture.propose(Command::DismantleCell { cell: "c1".parse().expect("a label"), delete_record: false }).await;
+    fixture.propose(Command::DismantleCell { cell: "c1".parse().expect("a valid name"), delete_record: false }).await;
     run_fresh_controller_once(&fixture, &fixture.cx.provisioner).await;
     assert!(matches!(fixture.cell_record("c1").state, CellState::Dismantling { .. }), "the cell has not been removed");
     assert!(fixture.cells_dir().join("c1").is_dir());
@@ -413,18 +420,18 @@ async fn cell_with_accounts_missing_from_directory_is_not_removed() {
 }
 
 #[tokio::test]
-async fn active_cells_take_turns_and_forming_cell_is_in_every_round() {
+async fn active_cells_are_spread_over_rounds_but_forming_cell_is_in_each() {
     let active_cell = ControlPlaneFixture::start().await.cell_record("c1");
     let forming_cell = super::Cell { state: super::CellState::Forming, ..active_cell.clone() };
     let cell = |n| {
-        (format!("c{n}").parse().expect("a label"), if n == 7 { forming_cell.clone() } else { active_cell.clone() })
+        (format!("c{n}").parse().expect("a valid name"), if n == 7 { forming_cell.clone() } else { active_cell.clone() })
     };
     let cells = (0..3 * super::IDLE_CELLS_CHECKED_PER_ROUND).map(cell).collect();
     let scheduled_cells: Vec<_> = (5..8).flat_map(|round| super::cells_in_round(&cells, round)).collect();
 
     for (id, cell) in &cells {
         assert_eq!(
-            scheduled_cells.iter().filter(|(step_cell, _)| *step_cell == id).count(),
+            scheduled_cells.iter().filter(|(scheduled_id, _)| *scheduled_id == id).count(),
             if *cell == forming_cell { 3 } else { 1 },
             "{id}"
         );

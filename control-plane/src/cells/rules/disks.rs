@@ -9,16 +9,17 @@ use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::ErasureSc
 pub struct ChunkReport {
     pub node: NodeId,
     pub az: Az,
-    /// The number of copies that repair has yet to make. `None` if the node did not respond, or is still counting.
+    /// The number of chunk copies that repair has yet to make on the node. `None` if the node did not respond, or is
+    /// still counting.
     pub missing_copies: Option<u64>,
     /// The number of chunks that repair cannot restore, because it has found no intact copy to read from.
     pub chunks_without_intact_copy: u64,
     /// `None` if the node did not report its disks.
     pub disks: Option<Vec<NodeDisk>>,
-    /// The number of disks that the node must be given before it can rebuild all its shards.
+    /// The number of additional disks that the node needs before it can rebuild all its shards.
     pub missing_disks: usize,
     /// Whether repair has done all it can: the node has all its chunks, except the shards for which it has no disk.
-    pub is_repair_finished: bool,
+    pub is_all_possible_repair_done: bool,
     /// `None` if the node reports no erasure coding.
     pub erasure_scheme: Option<ErasureScheme>,
 }
@@ -27,7 +28,7 @@ impl ChunkReport {
     fn missing_shards(&self) -> MissingShards {
         if self.missing_copies == Some(0) {
             MissingShards::None
-        } else if self.is_repair_finished && self.missing_disks > 0 {
+        } else if self.is_all_possible_repair_done && self.missing_disks > 0 {
             MissingShards::AtMost(self.missing_disks)
         } else {
             MissingShards::All
@@ -64,14 +65,14 @@ pub fn can_stop_az(erasure_scheme: Option<ErasureScheme>, az: &Az, reports: &[Ch
     )
 }
 
-/// Checks that a disk of the node `owner` can be removed: either that node has all its chunks without the disk, or the
-/// other AZs have all of theirs.
+/// Checks that a disk of the node `disk_node` can be removed: either that node has all its chunks without the disk, or
+/// the other AZs have all of theirs.
 ///
 /// # Errors
 /// Returns the reason why the disk may hold the last copy of a chunk.
 pub fn check_disk_removable(
     cell: &CellId,
-    owner: &ChunkReport,
+    disk_node: &ChunkReport,
     is_disk_in_service: bool,
     reports: &[ChunkReport],
 ) -> Result<(), String> {
@@ -83,17 +84,17 @@ pub fn check_disk_removable(
         ));
     }
 
-    if !is_disk_in_service && owner.missing_copies == Some(0) {
+    if !is_disk_in_service && disk_node.missing_copies == Some(0) {
         return Ok(());
     }
 
-    reports.iter().filter(|other| other.az != owner.az).try_for_each(|ChunkReport { node, missing_copies, .. }| {
-        match missing_copies {
+    reports.iter().filter(|other| other.az != disk_node.az).try_for_each(
+        |ChunkReport { node, missing_copies, .. }| match missing_copies {
             Some(0) => Ok(()),
             Some(missing_copies) => Err(format!("node {cell}-{node} lacks {}", format_count(missing_copies, "chunk"))),
             None => Err(format!("node {cell}-{node} has not confirmed that it has all its chunks")),
-        }
-    })
+        },
+    )
 }
 
 #[cfg(test)]
@@ -105,12 +106,12 @@ mod tests {
     fn reports_with_missing_disks(disks: [Option<usize>; 3]) -> Vec<ChunkReport> {
         let make_report = |(node, missing_disks): (u64, Option<usize>)| ChunkReport {
             node: NodeId(node),
-            az: format!("az-{node}").parse().expect("a label"),
+            az: format!("az-{node}").parse().expect("a valid name"),
             missing_copies: missing_disks.map(|missing_disks| missing_disks as u64 * 100),
             chunks_without_intact_copy: 0,
             disks: None,
             missing_disks: missing_disks.unwrap_or(0),
-            is_repair_finished: missing_disks.is_some(),
+            is_all_possible_repair_done: missing_disks.is_some(),
             erasure_scheme: None,
         };
 
@@ -136,7 +137,7 @@ mod tests {
     #[test]
     fn repairing_node_counts_as_missing_all_its_shards() {
         let mut reports = reports_with_missing_disks([Some(2), Some(1), Some(0)]);
-        reports[1].is_repair_finished = false;
+        reports[1].is_all_possible_repair_done = false;
         assert!(!tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports));
         assert!(!can_stop_az(Some(ErasureScheme::FivePlusFour), &reports[0].az, &reports));
     }
@@ -189,7 +190,7 @@ mod tests {
             ([Some(0), Some(0), Some(0)], 1, false, false),
         ] {
             let make_report = |(node, missing_copies)| {
-                let az = format!("az-{node}").parse().expect("a label");
+                let az = format!("az-{node}").parse().expect("a valid name");
                 ChunkReport {
                     node: NodeId(node),
                     az,
@@ -197,14 +198,14 @@ mod tests {
                     chunks_without_intact_copy,
                     disks: None,
                     missing_disks: 0,
-                    is_repair_finished: false,
+                    is_all_possible_repair_done: false,
                     erasure_scheme: None,
                 }
             };
 
             let reports: Vec<_> = (1..).zip(missing_copies).map(make_report).collect();
             let verdict =
-                check_disk_removable(&"c1".parse().expect("a label"), &reports[0], is_disk_in_service, &reports);
+                check_disk_removable(&"c1".parse().expect("a valid name"), &reports[0], is_disk_in_service, &reports);
             assert_eq!(verdict.is_ok(), is_allowed, "{reports:?}, in service: {is_disk_in_service}");
         }
     }

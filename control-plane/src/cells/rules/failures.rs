@@ -1,5 +1,5 @@
 //! Decides when to report errors of the cell controller to users. An error is added to the cell's operation record only
-//! after several consecutive passes have failed.
+//! after several consecutive passes (attempts by the controller to advance that cell) have failed.
 
 use crate::limits::FAILED_PASSES_BEFORE_REPORT;
 use bulkhead_model::{CellId, error_text::BLOCKED_STEP_PREFIX};
@@ -29,7 +29,7 @@ mod tests {
     #[test]
     fn persistent_failure_and_its_end_are_each_reported_once() {
         let mut tracker = FailureTracker::default();
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         let record_failures = |tracker: &mut FailureTracker, count| -> Vec<String> {
             (0..count).filter_map(|_| tracker.record_pass(&cell, Some("no disk"))).collect()
         };

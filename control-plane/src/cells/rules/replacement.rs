@@ -46,14 +46,14 @@ pub struct ReplacementObservation<'a> {
     /// Whether an operator has declared that the old node's data is lost.
     pub is_old_lost: bool,
     /// The nodes that remain after the replacement, including the new one, each with its status if it responds.
-    pub nodes: &'a [(NodeId, Option<NodeStatus>)],
+    pub remaining_nodes: &'a [(NodeId, Option<NodeStatus>)],
     /// The old node's status, if it responds.
     pub old_status: Option<&'a NodeStatus>,
     /// The erasure coding scheme, or `None` if the cell only replicates.
     pub scheme: Option<ErasureScheme>,
     /// The nodes that had finished a scrub for this replacement before they reported their status.
     pub scrubbed_nodes: &'a [NodeId],
-    /// Whether a node that is up knows of a chunk that cannot be rebuilt. `None` if unknown.
+    /// Whether a node that is up knows of a chunk that cannot be rebuilt. `None` if that has not been determined.
     pub has_lost_chunks: Option<bool>,
 }
 
@@ -63,11 +63,11 @@ pub enum ReplacementAction {
     Wait(String),
     /// Wait for these nodes, which are down and may be needed. An operator may have to start or replace them.
     WaitForDownNodes(Vec<NodeId>),
-    /// Some nodes have not verified their shards yet.
+    /// Wait until the remaining nodes have verified their shards.
     WaitForScrub,
-    /// The old node is not serving, and the other nodes may have too few shards without its disks.
+    /// Wait, because the old node is not serving, and the other nodes may have too few shards without its disks.
     WaitForShards,
-    /// Some chunks cannot be rebuilt, and the old node's disks may have their shards.
+    /// Do not finish yet, because some chunks cannot be rebuilt, and the old node's disks may have their shards.
     KeepOldNodeData,
     /// The leader adds the new node as a learner.
     AddLearner {
@@ -155,7 +155,7 @@ impl ReplacementObservation<'_> {
             None if !self.is_old_lost && !self.has_all_data_without_old_node(leader) => {
                 Some(ReplacementAction::WaitForDownNodes([self.old].into_iter().chain(self.down_nodes()).collect()))
             }
-            Some(_) | None if self.has_majority(leader) => self.wait_for_readiness(),
+            Some(_) | None if self.has_majority_without_old_node(leader) => self.wait_for_readiness(),
             Some(_) | None => self.wait_for_down_nodes(),
         };
 
@@ -196,7 +196,8 @@ impl ReplacementObservation<'_> {
         })
     }
 
-    /// Returns whether the old node may hold shards that an operator has not declared lost.
+    /// Returns whether the old node's shards may be needed: the cell is erasure-coded, and no operator has declared the
+    /// node lost.
     fn may_need_old_shards(&self) -> bool {
         self.scheme.is_some() && !self.is_old_lost
     }
@@ -211,10 +212,11 @@ impl ReplacementObservation<'_> {
     }
 
     fn desired_members(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().map(|(node, _)| *node).collect()
+        self.remaining_nodes.iter().map(|(node, _)| *node).collect()
     }
 
-    /// Whether a node reports exactly the remaining nodes as the members.
+    /// Whether a node reports that the members of the Raft group are exactly the nodes that remain after the
+    /// replacement.
     fn has_new_membership(&self, status: &NodeStatus) -> bool {
         self.desired_members() == status.members.iter().map(|member| member.node).collect()
     }
@@ -226,26 +228,26 @@ impl ReplacementObservation<'_> {
     /// Returns the remaining nodes that do not respond or have lost their data.
     pub fn down_nodes(&self) -> Vec<NodeId> {
         let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.must_be_replaced);
-        self.nodes.iter().filter(|(_, status)| is_down(status)).map(|(node, _)| *node).collect()
+        self.remaining_nodes.iter().filter(|(_, status)| is_down(status)).map(|(node, _)| *node).collect()
     }
 
     /// The remaining nodes that are not down.
     fn running_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.must_be_replaced)
+        self.remaining_nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.must_be_replaced)
     }
 
     fn wait_for_down_nodes(&self) -> Option<ReplacementAction> {
         Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(ReplacementAction::WaitForDownNodes)
     }
 
-    /// Whether the new node is up, and the other voters that are up are a majority both before and after the new node
-    /// takes over.
-    fn has_majority(&self, leader: &NodeStatus) -> bool {
+    /// Whether the new node is up, and the voters that are up, not counting the old and the new node, are a majority
+    /// both before and after the new node takes over.
+    fn has_majority_without_old_node(&self, leader: &NodeStatus) -> bool {
         let learner_count = leader.roles.iter().filter(|role| !role.is_voter).count();
         let other_voters_up =
             self.running_nodes().filter(|status| status.node != self.new.node && leader.is_voter(status.node)).count();
         !self.down_nodes().contains(&self.new.node)
-            && other_voters_up * 2 > self.nodes.len().saturating_sub(learner_count)
+            && other_voters_up * 2 > self.remaining_nodes.len().saturating_sub(learner_count)
     }
 
     /// Whether the remaining nodes of some AZ hold every replicated chunk, and every erasure-coded chunk has enough
@@ -280,18 +282,18 @@ impl ReplacementObservation<'_> {
     }
 
     fn status_of(&self, node: NodeId) -> Option<&NodeStatus> {
-        self.nodes.iter().find(|(id, _)| *id == node).and_then(|(_, status)| status.as_ref())
+        self.remaining_nodes.iter().find(|(id, _)| *id == node).and_then(|(_, status)| status.as_ref())
     }
 
     /// Returns the leader's status. Only a node that reports itself as leader is considered, and the highest term wins.
     fn leader(&self) -> Option<&NodeStatus> {
-        let statuses = self.nodes.iter().filter_map(|(_, status)| status.as_ref()).chain(self.old_status);
+        let statuses = self.remaining_nodes.iter().filter_map(|(_, status)| status.as_ref()).chain(self.old_status);
         statuses.filter(|status| status.leader == Some(status.node)).max_by_key(|status| status.term)
     }
 }
 
-/// Waits while chunk copies are missing. An unknown count is treated as nonzero, because stopping another node could
-/// remove the last copy.
+/// Returns a wait action if any of `nodes` is missing chunk copies. An unknown count is treated as nonzero, because
+/// stopping another node could remove the last copy.
 fn wait_for_missing_copies<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<ReplacementAction> {
     match nodes.try_fold(0_u64, |sum, status| Some(sum + status.missing_copies?)) {
         None => Some(wait("the cell has not reported yet whether copies are missing")),
@@ -319,12 +321,12 @@ pub mod tests {
     const NEW: NodeId = NodeId(4);
 
     fn member(node: u64) -> Member {
-        let az = ["az-c", "az-a", "az-b"][node as usize % 3].parse().expect("a label");
+        let az = ["az-c", "az-a", "az-b"][node as usize % 3].parse().expect("a valid name");
         Member { node: NodeId(node), az, peer_address: any_address() }
     }
 
     fn az() -> Az {
-        "az-a".parse().expect("a label")
+        "az-a".parse().expect("a valid name")
     }
 
     fn any_address() -> SocketAddr {
@@ -332,7 +334,7 @@ pub mod tests {
     }
 
     pub fn node_status(node: u64, leader: u64, voters: &[u64], learners: &[u64]) -> NodeStatus {
-        let cell: CellId = "c1".parse().expect("a label");
+        let cell: CellId = "c1".parse().expect("a valid name");
         NodeStatus {
             cell,
             node: NodeId(node),
@@ -371,7 +373,7 @@ pub mod tests {
             step,
             is_old_running,
             is_old_lost: false,
-            nodes: &nodes,
+            remaining_nodes: &nodes,
             old_status: old.as_ref(),
             scheme: None,
             scrubbed_nodes: &[],
@@ -400,7 +402,7 @@ pub mod tests {
     }
 
     #[test]
-    fn old_leader_hands_over_then_stops_then_leaves() {
+    fn old_node_hands_over_leadership_then_stops_then_leaves_group() {
         let expected_members = vec![NodeId(2), NodeId(3), NEW];
         let statuses = |leader: u64| [2, 3, 4].map(|node| Some(node_status(node, leader, &[1, 2, 3], &[4])));
         let old_as_leader = node_status(1, 1, &[1, 2, 3], &[4]);
@@ -484,7 +486,7 @@ pub mod tests {
             step,
             is_old_running: !has_taken_over,
             is_old_lost,
-            nodes: &nodes,
+            remaining_nodes: &nodes,
             old_status: None,
             scheme,
             scrubbed_nodes: &[],

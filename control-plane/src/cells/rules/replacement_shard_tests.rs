@@ -21,7 +21,7 @@ fn with_observation(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(R
         step,
         is_old_running,
         is_old_lost: false,
-        nodes: &[2, 3, 4].map(|node| (NodeId(node), Some(status_of(node)))),
+        remaining_nodes: &[2, 3, 4].map(|node| (NodeId(node), Some(status_of(node)))),
         old_status: is_old_running.then_some(&old),
         scheme: Some(ErasureScheme::FivePlusFour),
         scrubbed_nodes: &[NodeId(2), NodeId(3)],
@@ -71,7 +71,7 @@ fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
 }
 
 #[test]
-fn old_data_is_kept_while_chunks_may_be_lost() {
+fn old_node_data_is_kept_while_chunks_may_be_lost() {
     with_observation(ReplaceStep::Repairing, 0, |observation| {
         assert_eq!(observation.decide(), ReplacementAction::Finish);
         assert!(matches!(

@@ -14,7 +14,8 @@ use std::time::Duration;
 pub enum CertificationStatus {
     /// The configuration waives certification for this cell.
     Waived,
-    /// Not started, because the certification of the given cell has exclusive use of the machine.
+    /// Not started, because the load test of the given cell is using the control plane's machine, which runs only one
+    /// load test at a time.
     WaitingForOtherCell(CellId),
     NotStarted,
     Running,
@@ -52,13 +53,13 @@ pub struct StampingInput<'a> {
     /// One observation for each of the cell's nodes, in order.
     pub observations: &'a [NodeObservation],
     pub certification: CertificationStatus,
-    /// Time since the cell entered its state or since this process became leader, whichever is shorter.
+    /// The time since the cell entered its state, or since this control plane node became leader, whichever is shorter.
     pub time_in_state: Duration,
     /// How long the nodes may take to respond and to form their Raft group.
     pub timeout: Duration,
 }
 
-/// Decides the next step.
+/// Decides the next step of stamping or removing the cell.
 pub fn decide(input: &StampingInput<'_>) -> Step {
     let StampingInput { state, observations, time_in_state, timeout, .. } = input;
     if cell::is_being_stamped(state)
@@ -161,7 +162,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn c1() -> CellId {
-        "c1".parse().expect("a label")
+        "c1".parse().expect("a valid name")
     }
 
     fn unreachable() -> NodeObservation {

@@ -18,13 +18,13 @@ pub fn start(changes: &mut ChangeSet<'_>) -> ApplyResult {
     let generation = VersionGeneration {
         first_routing_version: generation_number * VERSIONS_PER_GENERATION,
         initial_settings_counter: settings_counter.0,
-        initial_settings_version: read::generation(changes.view)?.published_version(settings_counter),
+        initial_settings_version: read::version_generation(changes.view)?.published_version(settings_counter),
     };
 
     changes.put_or_delete_meta(keys::GENERATION_KEY.into(), Some(&generation));
     changes.meta.routing_version = generation.first_routing_version;
-    // Routers cannot update incrementally across generations. Delete the stored routing changes, so that every router
-    // checks its whole routing table.
+    // A router cannot update its routing table incrementally from one generation to the next. Delete the stored routing
+    // changes, so that every router checks its whole table.
     changes.clear_routing_changes()?;
     Ok(CommandResult::Ok)
 }

@@ -1,6 +1,6 @@
 //! Applies the directory commands that do not belong to one feature module.
 
 pub mod generation;
-pub mod idempotent;
+pub mod idempotent_requests;
 pub mod operations;
 pub mod tombstones;

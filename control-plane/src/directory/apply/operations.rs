@@ -14,7 +14,7 @@ pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -
     Ok(CommandResult::OperationStarted { operation })
 }
 
-/// Adds a step, or finishes the operation. A finished operation does not change.
+/// Adds a progress message (a step) to an operation, or finishes the operation. A finished operation does not change.
 pub fn record_step(
     changes: &mut ChangeSet<'_>,
     operation: u64,

@@ -5,7 +5,7 @@ use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
-    record::deleted_or_lost::StoredTombstone,
+    record::disaster_recovery::StoredTombstone,
 };
 use bulkhead_model::tombstone::Tombstone;
 

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DisasterRecoveryCommand {
-    /// Starts a new [generation](crate::directory::record::generation) of version numbers.
+    /// Starts a new [generation](crate::directory::record::generation): a range of routing and settings version numbers
+    /// above all earlier ones.
     #[serde(rename = "BeginGeneration")]
     BeginVersionGeneration,
     /// Replaces a node whose data is lost, without waiting for that node. Supersedes a running replacement of another
@@ -18,8 +19,8 @@ pub enum DisasterRecoveryCommand {
         cell: CellId,
         node: NodeId,
     },
-    /// Records deletions. No two of the tombstones may be for the same resource. A tombstone is skipped if a later one
-    /// is already recorded.
+    /// Records deletions. No two of the tombstones may be for the same account, key or bucket. A tombstone is skipped
+    /// if a later one is already recorded.
     AddTombstones(Vec<Tombstone>),
     Hold(HoldCommand),
     /// Like [`super::Command::WriteOffAccounts`], but also records which of the accounts had been deleted.
@@ -33,12 +34,12 @@ pub enum DisasterRecoveryCommand {
         #[serde(rename = "why")]
         reason: String,
     },
-    /// Finishes the drain of an empty cell, unless a restore is filling the cell.
+    /// Finishes the drain of an empty cell, unless an account is being restored into the cell.
     FinishDrain {
         cell: CellId,
     },
     /// Cancels the deletion of an account, and leaves the account suspended. Used when the cell rejects the deletion
-    /// because the account still has queued messages.
+    /// because the account's queues still hold messages.
     CancelDeletion {
         account: AccountId,
     },

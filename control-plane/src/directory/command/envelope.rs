@@ -7,8 +7,8 @@ use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::{self, Debug};
 
-/// A set of commands: a type that defines the commands of one feature, such as hosts or backups. [`crate::machine`]
-/// dispatches on its tag.
+/// A command set: a type that defines the commands of one feature, such as hosts or backups. [`crate::machine`] uses
+/// its tag to choose the function that applies a command.
 pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
     /// The number that identifies this command set, written before each of its commands in the log. It must never
     /// change. [`Command`] has no tag: its variant indexes, 0 to 58, appear in that position instead.
@@ -17,7 +17,7 @@ pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
     /// The oldest version of the directory's format that has this command.
     fn min_format_version(&self) -> u8;
 
-    /// The name in the audit log.
+    /// Returns the command's name in the audit log.
     fn name(&self) -> String {
         variant_name(self)
     }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldCommand {
-    /// Records the cells that the recovery waits for. The hold then continues even after
-    /// `control-plane recovery --finish`.
+    /// Records the cells that the directory's recovery waits for. The hold then continues even after an operator has
+    /// run `bulkhead control-plane recovery --finish`.
     #[serde(rename = "AwaitCells")]
     SetAwaitedCells {
         #[serde(rename = "unheard")]
@@ -18,8 +18,8 @@ pub enum HoldCommand {
     },
     /// Ends the hold, because every cell has responded or has been written off.
     LiftHold,
-    /// Replaces the record of a cell that is not in service, or of which only the name is known. With an empty
-    /// blueprint hash, only the name and the nodes are recorded.
+    /// Replaces the record of a cell that is not in service, or of which only the name is known. If the given blueprint
+    /// hash is empty, only the cell's name and nodes are recorded.
     RecordCell(ImportedCell),
     /// Records that an account has moved to a cell that does not respond. Does nothing unless the account is still at
     /// `expected_epoch`.

@@ -3,7 +3,7 @@
 use super::{DirectoryCommand, variant_name};
 use crate::directory::{
     format::{V10, V12},
-    record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
+    record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
 };
 use bulkhead_hosting::protocol::{HostRoles, NodeRef};
 use bulkhead_model::{Az, HostName};
@@ -35,16 +35,16 @@ pub enum HostCommand {
         node: NodeRef,
         desired: Option<DesiredState>,
     },
-    /// Changes a host's restart permit, which says whether its processes may be stopped. Rejected if the permit is no
-    /// longer `from`, or if a host of another AZ is out of service.
+    /// Changes a host's maintenance state, which determines whether its processes may be stopped. Rejected if the state
+    /// is no longer `from`, or if a host of another AZ is out of service.
     #[serde(rename = "TurnHost")]
-    SetRestartPermit {
+    SetMaintenanceState {
         name: HostName,
-        from: RestartPermit,
-        to: RestartPermit,
+        from: MaintenanceState,
+        to: MaintenanceState,
     },
-    /// Like `InviteHost`, but with the worker role and a higher limit on the number of hosts. Added in directory format
-    /// 12.
+    /// Like `InviteHost`, but can give the host the role of a transfer worker, and has a higher limit on the number of
+    /// hosts. Added in directory format 12.
     InviteHostV12 {
         #[serde(rename = "digest")]
         invitation_digest: String,
@@ -72,7 +72,7 @@ impl DirectoryCommand for HostCommand {
             | Self::EnrolHost { .. }
             | Self::RemoveHost { .. }
             | Self::PlaceNode { .. }
-            | Self::SetRestartPermit { .. } => V10,
+            | Self::SetMaintenanceState { .. } => V10,
             Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
         }
     }

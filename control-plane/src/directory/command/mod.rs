@@ -1,9 +1,9 @@
-//! Commands are the only way to change the directory. One node proposes a command, and every replica applies it. Their
-//! encodings must not change.
+//! Commands are the only way to change the directory. One node proposes a command, and every replica applies it. The
+//! encodings of commands must not change.
 //!
-//! The proposer supplies the time, new ids and the placement candidates, and `apply` makes the decision. The commands
-//! of directory formats 1 to 8 share the enum [`Command`], to which no variants may be added. Later commands belong to
-//! the [`DirectoryCommand`] of their feature.
+//! The proposer supplies the time, any new ids, and the candidate cells for a new account. The replicas make the
+//! decision when they apply the command. The commands of versions 1 to 8 of the directory's format share the enum
+//! [`Command`], to which no variants may be added. Later commands belong to the [`DirectoryCommand`] of their feature.
 
 pub use disaster::DisasterRecoveryCommand;
 
@@ -34,9 +34,9 @@ pub use recovery::RecoveryStep;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates an account with its first key, and reserves capacity in the best of `candidates`.
+    /// Creates an account with its first access key, and reserves capacity for it in the best of the candidate cells.
     CreateAccount(CreateAccount),
-    /// Records that the cell has created the account and its first key.
+    /// Records that the cell has created the account and its first access key.
     ActivateAccount {
         account: AccountId,
         key: AccessKeyId,
@@ -54,7 +54,7 @@ pub enum Command {
         account: AccountId,
         key: AccessKeyId,
     },
-    /// Records that the cell has created the key.
+    /// Records that the cell has created the access key.
     ActivateKey {
         key: AccessKeyId,
     },
@@ -62,7 +62,7 @@ pub enum Command {
         account: AccountId,
         key: AccessKeyId,
     },
-    /// Removes the record of a key that the cell has deleted.
+    /// Removes the record of an access key that the cell has deleted.
     #[serde(rename = "ForgetKey")]
     RemoveKeyRecord {
         key: AccessKeyId,
@@ -124,7 +124,7 @@ pub enum Command {
         cell: CellId,
         node: NodeId,
     },
-    /// Replaces the limits of an account. The controller then sends them to the cell.
+    /// Replaces the rate limits of an account. A controller then sends them to the cell.
     SetLimits {
         account: AccountId,
         limits: AccountLimits,
@@ -156,8 +156,9 @@ pub enum Command {
         #[serde(rename = "seen")]
         expected_state_entered_at: Timestamp,
         to: CellState,
-        /// The step to record in the cell's operation.
-        note: String,
+        /// The progress message to add to the cell's operation.
+        #[serde(rename = "note")]
+        progress_message: String,
     },
     /// Stores a verified certificate of a cell, and opens the cell if it was only waiting for the certificate.
     CertifyCell {
@@ -184,8 +185,8 @@ pub enum Command {
     RemoveCellRecord {
         cell: CellId,
     },
-    /// Like `CreateAccount`, but compares all dimensions of capacity, and only considers cells that are certified or
-    /// need no certificate.
+    /// Like `CreateAccount`, but compares the cells by bytes, objects and requests as well as by accounts, and only
+    /// considers cells that are certified or need no certificate.
     PlaceAccount(PlaceAccount),
     SetQuota {
         account: AccountId,
@@ -213,7 +214,7 @@ pub enum Command {
         kind: OperationKind,
         target: String,
     },
-    /// Adds a step to an operation, or finishes the operation.
+    /// Adds a progress message (a step) to the record of a long-running operation, or finishes the operation.
     #[serde(rename = "NoteOperation")]
     RecordOperationProgress {
         operation: u64,
@@ -245,8 +246,8 @@ pub enum Command {
     // The following commands were added in format 3.
     /// Starts a rollout of a setting.
     SetSetting(SetSetting),
-    /// Extends the rollout to the next cell, which has `ready_nodes` ready nodes. `None` skips a cell that no longer
-    /// exists.
+    /// Extends the rollout of a setting to the next cell, which has `ready_nodes` ready nodes. `None` skips a cell that
+    /// no longer exists.
     #[serde(rename = "StepSetting")]
     AdvanceSettingRollout {
         setting: String,
@@ -263,7 +264,7 @@ pub enum Command {
         #[serde(rename = "seen")]
         expected_version: u64,
     },
-    /// Rolls back the current rollout, or else the last change.
+    /// Rolls back the setting's rollout if one is in progress, or else the setting's last change.
     RollBackSetting {
         setting: String,
         #[serde(rename = "expected")]
@@ -272,7 +273,7 @@ pub enum Command {
         #[serde(rename = "why")]
         reason: Option<String>,
     },
-    /// Stores the text of a blueprint that cells were requested with. The file of that name may change later, or differ
+    /// Stores the text of a blueprint that cells were requested with. The blueprint's file may change later, or differ
     /// on another machine.
     #[serde(rename = "KeepBlueprint")]
     StoreBlueprint {
@@ -280,13 +281,13 @@ pub enum Command {
         text: String,
     },
     // The following commands were added in format 5.
-    /// Like `PlaceAccount`, with default quotas. Limits that the account's quota does not set are taken from the
+    /// Like `PlaceAccount`, with default quotas. Any value that the account's quota does not set is taken from the
     /// default quota of the chosen cell. No capacity is reserved for defaults.
     #[serde(rename = "PlaceAccountWithin")]
     PlaceAccountWithDefaultQuotas {
         #[serde(rename = "place")]
         placement: PlaceAccount,
-        /// One default for each candidate.
+        /// One default quota for each candidate cell.
         #[serde(rename = "defaults")]
         default_quotas: Vec<Quota>,
     },
@@ -322,20 +323,20 @@ pub enum Command {
         account: AccountId,
         quota: Quota,
     },
-    /// Replaces an account's reservation, if its cell has enough capacity. `other_accounts_usage` is the capacity that
-    /// the cell's other accounts used or reserved when it was last measured.
+    /// Replaces the capacity that is reserved for an account, if its cell has enough. `other_accounts_usage` is the
+    /// capacity that the cell's other accounts used or reserved when it was last measured.
     SetReservation {
         account: AccountId,
         reserved: ResourceAmounts,
         #[serde(rename = "others")]
         other_accounts_usage: ResourceAmounts,
     },
-    /// Marks an account as deleted. Its data is kept for `retention_seconds`, during which the account can be
+    /// Marks an account as deleted. Its data is kept for `undelete_window_seconds`, during which the account can be
     /// undeleted.
     SoftDeleteAccount {
         account: AccountId,
         #[serde(rename = "keep_seconds")]
-        retention_seconds: u64,
+        undelete_window_seconds: u64,
     },
     /// Undeletes an account and returns it to its previous state.
     UndeleteAccount {
@@ -351,10 +352,11 @@ pub enum Command {
     WriteOffCell {
         cell: CellId,
         /// The progress message to add to the cell's operation. It gives the number of lost accounts and buckets.
-        note: String,
+        #[serde(rename = "note")]
+        progress_message: String,
     },
-    /// Moves some accounts of a written-off cell to the list of written-off accounts, and frees their keys and email
-    /// addresses.
+    /// Adds some accounts of a written-off cell to the list of written-off accounts, removes their records, and frees
+    /// their access keys and email addresses.
     WriteOffAccounts {
         cell: CellId,
         accounts: BTreeSet<AccountId>,
@@ -418,7 +420,7 @@ pub struct PlaceAccount {
     pub regions: Vec<String>,
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
-    /// The candidate cells, in the order of the hash ring.
+    /// The candidate cells, in the order in which the placement hash ring yields them.
     pub candidates: Vec<CandidateCell>,
     /// The other cells, each with the reason why it is not a candidate. Recorded with the account.
     #[serde(rename = "left_out")]
@@ -477,7 +479,7 @@ impl DirectoryCommand for Command {
             Self::PlaceAccountWithDefaultQuotas { .. } => V5,
             Self::RestartReplacement { .. } => V6,
             Self::Recover(RecoveryStep::ImportSnapshotRows { rows })
-                if rows.iter().any(recovery::ImportedRow::exceeds_v11_size_limit) =>
+                if rows.iter().any(recovery::ImportedRow::exceeds_format_11_size_limit) =>
             {
                 V12
             }
@@ -496,7 +498,8 @@ impl DirectoryCommand for Command {
         }
     }
 
-    /// The command's name in the audit log. A variant that supersedes an older one is logged under the older name.
+    /// Returns the command's name in the audit log. A variant that supersedes an older one is logged under the older
+    /// name. The strings below are serialised names, which may differ from the names of the variants.
     fn name(&self) -> String {
         let variant = variant_name(self);
         let name = match variant.as_str() {
@@ -517,7 +520,7 @@ pub struct CreateAccount {
     pub account: AccountId,
     pub display_name: String,
     pub email: String,
-    /// The candidate cells, in the order of the hash ring.
+    /// The candidate cells, in the order in which the placement hash ring yields them.
     pub candidates: Vec<CellId>,
     pub key: AccessKeyId,
     pub limits: AccountLimits,

@@ -239,8 +239,9 @@ pub enum Rejection {
         #[serde(rename = "why")]
         reason: String,
     },
-    // The following variants were added in version 12.
-    /// The general rejection for all later commands that conflict with the state of the directory.
+    // The following variants were added in directory format 12.
+    /// The general rejection for a command that conflicts with the state of the directory. New commands use it instead
+    /// of adding a variant.
     #[error("{reason}")]
     Conflict {
         #[serde(rename = "why")]

@@ -24,7 +24,7 @@ impl ProbeCounts {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeResults {
     pub counts: ProbeCounts,
-    /// A description of a failed or slow request in the last round.
+    /// A description of a failed or slow request in the last round of probes.
     pub symptom: Option<String>,
     pub cause: Option<String>,
 }

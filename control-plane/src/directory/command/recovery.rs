@@ -31,14 +31,14 @@ pub enum RecoveryStep {
     /// Records that all rows of the snapshot have been imported.
     FinishImport,
     /// Marks the directory as out of date and starts a recovery. Proposed when the cells hold records that are missing
-    /// from the directory, because older data was restored.
+    /// from the directory, because the directory was restored from older data.
     #[serde(rename = "Doubt")]
     MarkOutOfDate,
     /// Records a cell that is missing from the directory, or that the directory has in an earlier state.
     #[serde(rename = "AdoptCell")]
     ImportCell(ImportedCell),
-    /// Imports the accounts of a cell. For accounts that already exist, imports newer keys, limits and settings. Skips
-    /// anything that belongs to another account or cell.
+    /// Imports the accounts of a cell. For accounts that already exist, imports newer access keys, limits and settings.
+    /// Skips anything that belongs to another account or cell.
     #[serde(rename = "AdoptAccounts")]
     ImportAccounts { cell: CellId, accounts: Vec<ImportedAccount> },
     /// Imports buckets. Skips names that belong to other accounts.
@@ -53,7 +53,7 @@ pub enum RecoveryStep {
     /// name reservation that any cell has seen. Ids up to it are never issued again.
     #[serde(rename = "Trust")]
     FinishRecovery { last_claim: ClaimId },
-    /// Advances the routing table's version, because a router already has a later version.
+    /// Raises the routing table's version, because a router already has a later version than the directory.
     #[serde(rename = "SkipVersions")]
     AdvanceRoutingVersion { to: u64 },
 }
@@ -68,7 +68,7 @@ pub struct ImportedRow {
 }
 
 impl ImportedRow {
-    pub(super) fn exceeds_v11_size_limit(&self) -> bool {
+    pub(super) fn exceeds_format_11_size_limit(&self) -> bool {
         self.value.len() > RECORD_BYTES_MAX_V11
     }
 }

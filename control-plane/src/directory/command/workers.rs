@@ -15,7 +15,7 @@ pub enum WorkerCommand {
     RecordWorker { name: String, record: WorkerRecord },
     /// Removes the record of a worker. Succeeds even if there is no such worker.
     RemoveWorker { name: String },
-    /// Replaces the record of stalled replication jobs.
+    /// Replaces the record of the accounts whose S3 replication jobs are stalled.
     #[serde(rename = "NoteStalledReplication")]
     RecordStalledReplication(StalledReplication),
 }

@@ -3,7 +3,7 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{BackupConfig, BackupTargetChangedAt, RestoreRecord, ScheduleChangedAt},
+    record::backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -12,7 +12,7 @@ pub fn backup_config(view: &dyn StateReader) -> Result<BackupConfig, StoreError>
     Ok(get(view, keys::META, keys::BACKUP_CONFIG_KEY)?.unwrap_or_default())
 }
 
-/// When the backup target or one of its options was last set.
+/// Returns when the backup target (the place where backups are stored) or one of its options was last set.
 pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
     let BackupTargetChangedAt(changed_at) = get(view, keys::META, keys::BACKUP_TARGET_CHANGED_KEY)?.unwrap_or_default();
     Ok(changed_at.max(backup_config(view)?.target_set_at))
@@ -20,23 +20,22 @@ pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError
 
 /// Returns the account's restore or restore drill that is in progress.
 pub fn running_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    get(view, keys::META, &keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, account))
+    get(view, keys::META, &keys::account_record_key(keys::RUNNING_RESTORE_PREFIX, account))
 }
 
 pub fn running_restores(view: &dyn StateReader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
     scan_prefix(view, keys::RUNNING_RESTORE_PREFIX, |key_suffix| parse_text_id("a restore", key_suffix))
 }
 
-/// Whether a restore or a restore drill is writing into this cell. The account that it creates is not included in the
-/// cell's account count.
+/// Returns whether a restore or a restore drill is writing into this cell. The account that is being restored is not
+/// included in the cell's account count.
 pub fn is_restoring_into(view: &dyn StateReader, cell: &CellId) -> Result<bool, StoreError> {
     Ok(running_restores(view)?.iter().any(|(_, record)| record.destination.as_ref().is_some_and(|(to, _)| to == cell)))
 }
 
 /// Returns the account's running restore or drill, or else the last finished one.
 pub fn latest_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let last_finished =
-        || get(view, keys::META, &keys::account_key_with_prefix(keys::FINISHED_RESTORE_PREFIX, account));
+    let last_finished = || get(view, keys::META, &keys::account_record_key(keys::FINISHED_RESTORE_PREFIX, account));
     running_restore(view, account)?.map_or_else(last_finished, |record| Ok(Some(record)))
 }
 
@@ -48,13 +47,13 @@ pub fn has_restore_copy(view: &dyn StateReader, account: AccountId, cell: &CellI
 }
 
 /// When scheduled backups were last enabled, or zero if they never were.
-pub fn backups_last_started_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
-    let ScheduleChangedAt(started_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
-    Ok(started_at)
+pub fn backups_last_enabled_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let BackupScheduleChangedAt(enabled_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
+    Ok(enabled_at)
 }
 
 /// When scheduled backups were last disabled, or zero if they never were.
-pub fn backups_last_stopped_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
-    let ScheduleChangedAt(stopped_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
-    Ok(stopped_at)
+pub fn backups_last_disabled_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let BackupScheduleChangedAt(disabled_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
+    Ok(disabled_at)
 }

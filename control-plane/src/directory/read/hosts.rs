@@ -16,7 +16,7 @@ pub fn hosts(view: &dyn StateReader) -> Result<Vec<(HostName, HostRecord)>, Stor
     scan_prefix(view, keys::HOST_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
 }
 
-/// The worker role from a host's invitation.
+/// Returns the host's role as a transfer worker, if its invitation gave it one.
 pub fn worker_role(view: &dyn StateReader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
     get(view, keys::META, &keys::worker_role(name))
 }

@@ -12,9 +12,9 @@ use super::{
     record::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, TokenRecord,
-        deleted_or_lost::{LastFreshnessMarker, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
+        disaster_recovery::{LastFreshnessMarker, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
         expelled::{ExpelledNode, ExpelledWriteRecovery},
-        fleet::{FleetRecord, RecoveryHold, RecoveryState},
+        fleet::{DirectoryHold, FleetRecord, RecoveryState},
         lost_node::LostNode,
         rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
@@ -45,7 +45,7 @@ pub fn proven_builds(view: &dyn StateReader) -> Result<BuildProofs, StoreError> 
     Ok(get(view, keys::META, keys::BUILD_PROOFS_KEY)?.unwrap_or_default())
 }
 
-/// Decodes at most `max` entries of a family, starting at key `from`.
+/// Decodes at most `max` entries of a column family, starting at key `from`.
 pub fn scan<T>(
     view: &dyn StateReader,
     family: StateColumnFamily,
@@ -67,7 +67,8 @@ pub fn scan<T>(
     Ok(records)
 }
 
-/// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
+/// Returns all records in [`keys::META`] whose keys begin with `prefix`, each with the id that `parse_id` reads from
+/// the rest of its key.
 pub fn scan_prefix<K, T: Record>(
     view: &dyn StateReader,
     prefix: &str,
@@ -130,17 +131,19 @@ pub fn fleet(view: &dyn StateReader) -> Result<Option<FleetRecord>, StoreError> 
     get(view, keys::META, keys::FLEET_RECORD_KEY)
 }
 
-/// Returns the hold record, which lists the cells that a recovery is waiting for.
-pub fn recovery_hold(view: &dyn StateReader) -> Result<Option<RecoveryHold>, StoreError> {
+/// Returns the record of the directory's hold, which lists the cells that the directory's recovery is waiting for.
+pub fn directory_hold(view: &dyn StateReader) -> Result<Option<DirectoryHold>, StoreError> {
     get(view, keys::META, keys::HOLD_KEY)
 }
 
-/// Returns whether the directory may be behind the cells, in which case nothing may be deleted, reassigned or resumed.
+/// Returns whether the directory may lack changes that the cells have, in which case nothing may be deleted, reassigned
+/// or resumed.
 pub fn is_on_hold(view: &dyn StateReader) -> Result<bool, StoreError> {
-    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != RecoveryState::Done) || recovery_hold(view)?.is_some())
+    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != RecoveryState::NotRecovering)
+        || directory_hold(view)?.is_some())
 }
 
-/// Whether a token was used to make changes after it was revoked, and no operator has reviewed those changes yet.
+/// Whether an API token was used to make changes after it was revoked, and no operator has reviewed those changes yet.
 pub fn has_unreviewed_token_misuse(view: &dyn StateReader) -> Result<bool, StoreError> {
     Ok(restrictions(view, None)?.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_))))
 }
@@ -187,12 +190,12 @@ pub fn accounts_after(
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<(AccountId, Account)>, StoreError> {
-    scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, value| {
+    scan(view, keys::ACCOUNTS, &first_key_after_account(after), max, |key, value| {
         Ok((decode_account_id(key)?, format::decode(value)?))
     })
 }
 
-pub fn account_key_after(after: Option<AccountId>) -> Vec<u8> {
+pub fn first_key_after_account(after: Option<AccountId>) -> Vec<u8> {
     after.map_or_else(Vec::new, |after| after.value().saturating_add(1).to_be_bytes().to_vec())
 }
 
@@ -226,7 +229,8 @@ pub fn cells(view: &dyn StateReader) -> Result<Vec<(CellId, Cell)>, StoreError> 
     scan(view, keys::CELLS, &[], usize::MAX, |key, value| Ok((parse_text_id("cell", key)?, format::decode(value)?)))
 }
 
-/// Returns up to `max` pending items of all kinds, in key order, starting after the key `after`.
+/// Returns up to `max` of the changes that controllers must still complete in the cells, in key order, starting after
+/// the key `after`.
 pub fn pending_items(view: &dyn StateReader, after: &[u8], max: usize) -> Result<Vec<keys::PendingItem>, StoreError> {
     let from = [after, &[0]].concat();
     scan(view, keys::PENDING, &from, max, |key, _| parse_pending_key(key))
@@ -258,9 +262,9 @@ pub fn has_anti_affinity_member(view: &dyn StateReader, group: &str, cell: &Cell
     Ok(get::<()>(view, keys::ANTI_AFFINITY, &keys::anti_affinity(group, cell))?.is_some())
 }
 
-/// An operation.
-pub fn operation(view: &dyn StateReader, number: u64) -> Result<Option<OperationRecord>, StoreError> {
-    get(view, keys::OPERATIONS, &keys::numbered_record(number))
+/// Returns the progress record of a long-running operation.
+pub fn operation(view: &dyn StateReader, operation_id: u64) -> Result<Option<OperationRecord>, StoreError> {
+    get(view, keys::OPERATIONS, &keys::numbered_record(operation_id))
 }
 
 /// The last `max` operations, oldest first.
@@ -296,8 +300,8 @@ pub fn settings_version(view: &dyn StateReader) -> Result<SettingsVersion, Store
     Ok(get(view, keys::META, keys::SETTINGS_VERSION_KEY)?.unwrap_or_default())
 }
 
-/// The current generation of version numbers.
-pub fn generation(view: &dyn StateReader) -> Result<super::record::generation::VersionGeneration, StoreError> {
+/// Returns the current generation: the range from which routing and settings version numbers are taken.
+pub fn version_generation(view: &dyn StateReader) -> Result<super::record::generation::VersionGeneration, StoreError> {
     Ok(get(view, keys::META, keys::GENERATION_KEY)?.unwrap_or_default())
 }
 
@@ -318,7 +322,8 @@ pub fn restrictions(view: &dyn StateReader, account: Option<AccountId>) -> Resul
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
 }
 
-/// Returns the time of a cell's last freshness marker, or zero if it has none yet.
+/// Returns the time of a cell's last freshness marker (a timestamp that reveals a rollback of the cell's disks), or
+/// zero if it has none yet.
 pub fn last_freshness_marker_at(view: &dyn StateReader, id: &CellId) -> Result<Timestamp, StoreError> {
     let created_at = cell(view, id)?.map(|record| record.created);
     let stored: Option<LastFreshnessMarker> = get(view, keys::META, &keys::freshness_marker(id))?;

@@ -33,7 +33,7 @@ pub fn all_copies(view: &dyn StateReader) -> Result<Vec<(CopyId, CopyRecord)>, S
     scan_prefix(view, keys::COPY_PREFIX, parse_copy_id)
 }
 
-/// Parses the key of a copy without its prefix.
+/// Parses the key of an account copy's record, from which the prefix has been removed.
 pub fn parse_copy_id(key_suffix: &[u8]) -> Result<CopyId, StoreError> {
     let mut ids = key_suffix.splitn(2, |byte| *byte == b'/');
     let account = ids.next().unwrap_or_default();
@@ -58,7 +58,7 @@ pub fn drains(view: &dyn StateReader) -> Result<Vec<(CellId, Drain)>, StoreError
 
 /// Returns the highest epoch at which any copy of the account was created. For how epochs reveal that an account was
 /// lost and restored, see [`CopyRecord::predates_account_loss`].
-pub fn newest_copy_epoch(view: &dyn StateReader, account: AccountId) -> Result<Epoch, StoreError> {
+pub fn highest_copy_start_epoch(view: &dyn StateReader, account: AccountId) -> Result<Epoch, StoreError> {
     Ok(account_copies(view, account)?.iter().fold(Epoch(0), |newest, (_, copy)| newest.max(copy.start_epoch)))
 }
 

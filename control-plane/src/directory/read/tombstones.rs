@@ -4,7 +4,7 @@
 use super::get;
 use crate::directory::{
     keys, read,
-    record::deleted_or_lost::{ReservedBucketName, StoredTombstone},
+    record::disaster_recovery::{ReservedBucketName, StoredTombstone},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, ClaimId, Epoch, Timestamp,
@@ -13,7 +13,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeSet;
 
-/// The latest tombstone of an account, or of one of its keys or bucket names.
+/// Returns the latest tombstone of an account, or of one of its access keys or bucket names.
 pub fn latest(
     view: &dyn StateReader,
     account: AccountId,

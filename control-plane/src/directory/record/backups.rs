@@ -13,7 +13,7 @@ pub struct BackupTargetChangedAt(pub Timestamp);
 /// When scheduled backups of an account, a cell or the whole fleet were last enabled or disabled. Since directory
 /// format 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScheduleChangedAt(pub Timestamp);
+pub struct BackupScheduleChangedAt(pub Timestamp);
 
 /// Where backups are stored (the target), and which cells are backed up there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct BackupConfig {
     /// The time since which backups have gone to this target.
     #[serde(rename = "since")]
     pub target_set_at: Timestamp,
-    /// The cells, or the whole fleet, whose new accounts are also backed up.
+    /// The scopes (cells, or the whole fleet) in which new accounts are backed up automatically.
     pub scopes: Vec<BackupScope>,
     /// Incremented by each change that may make a backup due.
     pub revision: u64,

@@ -12,22 +12,23 @@ pub struct ExpelledNode {
     pub cell_created: Timestamp,
     #[serde(rename = "writes")]
     pub write_recovery_state: ExpelledWriteRecovery,
-    /// The number of times that accounts have lost changes since the node was expelled. The result of a scan for the
-    /// node's unsaved writes is ignored if this number changed during the scan.
+    /// The number of times that a recovery or failover has lost changes of some account since the node was expelled.
+    /// The result of a search of the node for unsaved writes is ignored if this number changed during the search.
     pub loss_count: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpelledWriteRecovery {
-    /// No scan of the node for unsaved writes has finished yet.
+    /// No search of the node for unsaved writes has finished yet.
     Pending,
-    Failed {
+    #[serde(rename = "Failed")]
+    Incomplete {
         /// The accounts whose writes remain to be saved. `None` means all accounts.
         accounts: Option<Vec<AccountId>>,
         #[serde(rename = "why")]
         reason: String,
     },
-    /// The accounts' cells have confirmed all of the node's writes.
+    /// The cells that now serve the accounts have confirmed that they have all of the node's writes.
     Saved,
 }
 

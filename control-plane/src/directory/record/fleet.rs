@@ -9,19 +9,21 @@ use std::collections::BTreeSet;
 pub struct FleetRecord {
     pub id: FleetId,
     /// When the directory was assigned this identity.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub id_assigned_at: Timestamp,
     pub recovery: RecoveryState,
 }
 
 /// The progress of a recovery of the directory.
 ///
 /// ```text
-///  Importing ─► Comparing ─► Done
+///  Importing ─► Comparing ─► NotRecovering
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryState {
     /// No recovery is in progress.
-    Done,
+    #[serde(rename = "Done")]
+    NotRecovering,
     /// The rows of a snapshot are being imported.
     Importing {
         /// Hex SHA-256 of the snapshot. After a crash, the import can only continue with the same snapshot.
@@ -33,10 +35,10 @@ pub enum RecoveryState {
     Comparing,
 }
 
-/// A hold, during which nothing is deleted. The record exists while a recovery waits for cells, even after
-/// `control-plane recovery --finish`. Since directory format 12.
+/// The directory's hold, during which nothing is deleted. The record exists while the directory's recovery waits for
+/// cells, even after an operator has run `bulkhead control-plane recovery --finish`. Since directory format 12.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryHold {
+pub struct DirectoryHold {
     /// The cells that have neither responded nor been written off.
     #[serde(rename = "unheard")]
     pub awaited_cells: BTreeSet<CellId>,

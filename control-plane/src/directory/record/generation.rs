@@ -1,4 +1,5 @@
-//! Generations of the version numbers that routers and cells see, since directory format 12.
+//! Generations, which are ranges of the routing and settings version numbers that routers and cells see. Since
+//! directory format 12.
 //!
 //! A directory restored to an earlier state would reuse version numbers. Each generation therefore starts at a number
 //! derived from the clock, which is higher than any version in the lost history.
@@ -24,8 +25,8 @@ impl VersionGeneration {
     /// Returns the version number under which routers and cells receive the settings.
     ///
     /// The number jumps into this generation's range only when a setting is next changed. Until then, a process that
-    /// has newer settings than a recovered directory keeps them. This prevents a restore of the directory from
-    /// shortening a retention period by itself.
+    /// has newer settings than a recovered directory keeps them. Restoring the directory therefore does not revert a
+    /// setting by itself, which could for example shorten the time for which data is retained.
     pub fn published_version(&self, SettingsVersion(counter): SettingsVersion) -> u64 {
         if counter == self.initial_settings_counter {
             self.initial_settings_version

@@ -1,7 +1,7 @@
 //! Records of hosts (servers that have joined the fleet) and their invitations. They hold digests of tokens, but no
 //! secrets.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_hosting::protocol::{HostRoles, MachineHardware, NodeRef};
 use bulkhead_model::{Az, CellId, NodeId};
@@ -24,7 +24,7 @@ pub struct HostRecord {
     /// The build with which the host joined. Its processes run this build until the first rollout.
     pub build: String,
     #[serde(rename = "turn")]
-    pub restart_permit: RestartPermit,
+    pub maintenance_state: MaintenanceState,
     /// The host's nodes, all of one cell.
     pub nodes: Vec<PlacedNode>,
     /// Counts the changes of this record.
@@ -51,7 +51,8 @@ impl HostRecord {
     }
 }
 
-/// Whether a host's processes may be stopped or restarted. Permits are granted in one AZ at a time.
+/// The progress of draining or restarting a host, which determines whether its processes may be stopped. Hosts are
+/// taken out of service in only one AZ at a time.
 ///
 /// ```text
 ///  None ─► DrainRequested ─► Drained ─► Restarting ─► None
@@ -59,11 +60,12 @@ impl HostRecord {
 ///    └──────────────────────────────────────┘
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestartPermit {
+pub enum MaintenanceState {
     None,
     #[serde(rename = "AwaitsDrain")]
     DrainRequested,
-    /// The host stays drained until its boot id differs from `boot_id`, or an operator ends the drain.
+    /// The host stays drained until it reboots, which changes its boot id from `boot_id`, or until an operator ends the
+    /// drain.
     Drained {
         #[serde(rename = "boot")]
         boot_id: String,
@@ -72,7 +74,7 @@ pub enum RestartPermit {
     Restarting,
 }
 
-impl RestartPermit {
+impl MaintenanceState {
     /// Whether the host's processes may be down.
     pub fn is_out_of_service(&self) -> bool {
         matches!(self, Self::Drained { .. } | Self::Restarting)

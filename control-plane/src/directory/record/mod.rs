@@ -16,7 +16,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 
 pub mod backups;
-pub mod deleted_or_lost;
+pub mod disaster_recovery;
 pub mod expelled;
 pub mod fleet;
 pub mod generation;
@@ -66,9 +66,9 @@ pub struct Account {
     /// The latest operation on the account.
     #[serde(rename = "operation")]
     pub last_operation_id: Option<u64>,
-    /// Counts the changes of quota, suspension and disabled keys; 0 when there were none.
+    /// Counts the changes of the account's quota, suspension and disabled access keys; 0 when there were none.
     pub settings_version: u64,
-    /// The latest version of these settings that the cell has confirmed.
+    /// The latest `settings_version` that the cell has confirmed.
     #[serde(rename = "settings_in_cell")]
     pub confirmed_settings_version: u64,
 }
@@ -100,9 +100,9 @@ impl Account {
         }
     }
 
-    /// Returns the account's reservation after a change to `limits` and `quota`, under the rules before directory
-    /// format 7, in which limits and quotas implied a reservation. An unchanged quota value keeps its current
-    /// reservation, because a value that came from the defaults must not start to reserve capacity.
+    /// Returns the capacity that the account reserves after a change to `limits` and `quota`, under the rules before
+    /// directory format 7, in which limits and quotas implied a reservation. An unchanged quota value keeps its current
+    /// reservation, because a value that was taken from the cell's default quota must not start to reserve capacity.
     pub fn legacy_reservation_after_change(&self, limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
         let requested = legacy_reservation(limits, quota);
         let old_quota = &self.quota;
@@ -183,7 +183,7 @@ pub struct Cell {
     #[serde(rename = "since")]
     pub state_entered_at: Timestamp,
     pub region: String,
-    /// The capacity that the blueprint declares in dimensions other than accounts. Not recorded for a cell that was
+    /// The capacity in bytes, objects and requests that the blueprint declares. Not recorded for a cell that was
     /// created in directory format 1.
     #[serde(rename = "declared")]
     pub declared_capacity: ResourceAmounts,
@@ -249,8 +249,8 @@ impl Cell {
         }
     }
 
-    /// Returns whether a recovery knows only the cell's name, and perhaps its nodes, because the cell has not responded
-    /// yet.
+    /// Returns whether a recovery of the directory knows only the cell's name, and perhaps its nodes, because the cell
+    /// has not responded yet.
     pub fn is_placeholder(&self) -> bool {
         self.blueprint_hash.is_empty() && super::rules::cell::is_routed(&self.state)
     }
@@ -272,20 +272,20 @@ impl Cell {
         self.state == CellState::Active && self.account_load_in_format_1().has_capacity()
     }
 
-    /// Returns the capacity that the blueprint declares. Dimensions that are not recorded are 0.
+    /// Returns the capacity that the blueprint declares. Amounts that are not recorded are 0.
     pub fn capacity(&self) -> ResourceAmounts {
         ResourceAmounts { accounts: self.accounts_max, ..self.declared_capacity }
     }
 
-    /// Returns the used capacity: in each dimension, the larger of the reserved and the `measured` value.
-    pub fn used(&self, measured: ResourceAmounts) -> ResourceAmounts {
+    /// Returns the used capacity: for each kind of resource, the larger of the reserved and the `measured` amount.
+    pub fn used_capacity(&self, measured: ResourceAmounts) -> ResourceAmounts {
         let reserved = ResourceAmounts { accounts: self.account_count, ..self.reserved };
         reserved.zip_with(ResourceAmounts { accounts: 0, ..measured }, u64::max)
     }
 
     /// Used and declared capacity, for placement.
     pub fn capacity_usage(&self, measured: ResourceAmounts) -> CapacityUsage {
-        CapacityUsage { used: self.used(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
+        CapacityUsage { used: self.used_capacity(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
     }
 
     /// Returns the reason why the cell accepts no new accounts at `now`, or `None` if it accepts them. Remaining
@@ -374,8 +374,8 @@ pub struct OperationRecord {
     pub started_by: String,
 }
 
-/// One audited change, with the record before and after as JSON. The JSON is only for display, because members that run
-/// different builds may format it differently.
+/// One audited change, with the record before and after as JSON. The JSON is only for display, because control plane
+/// nodes that run different builds may format it differently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
     pub at: Timestamp,
@@ -429,7 +429,8 @@ pub struct StoredResponse {
     pub body: String,
 }
 
-/// Directory-wide state: the routing version, the last claim id, the current time, and record counts.
+/// Directory-wide state: the routing table's version, the last claim id, the time of the last command, and record
+/// counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryMeta {
     /// Version of the routing table; counts its changes.

@@ -31,7 +31,7 @@ pub struct MoveRecord {
 pub enum MovePurpose {
     #[default]
     Move,
-    /// A planned switch to a standby. The source then becomes a standby.
+    /// A planned switch to a standby. The source cell's data then becomes the standby.
     Switchover,
     /// Like a switchover, but the source is unreachable and does not take part. It is fenced when it responds again.
     Failover,
@@ -66,7 +66,7 @@ pub struct Standby {
 ///
 /// ```text
 ///  Deposed ─► Clearing ─► Copying ─► Following
-///     │          ▲           ▲           │       digests differ, the feed is lost, or the account has moved
+///     │          ▲           ▲           │       the contents differ, the change feed is lost, or the account has moved
 ///     │          └───────────┼───────────┘
 ///     └──────────────────────┘  no unsent writes
 /// ```
@@ -99,8 +99,8 @@ impl CopyRecord {
     ///
     /// Restoring a lost account advances its epoch by `EPOCHS_SKIPPED_ON_RESTORE`, so the loss is detected from the
     /// difference between the epochs. This works even if the directory was lost too, because the cells store the
-    /// epochs. A failover during a recovery advances the epoch by the much larger `EPOCHS_SKIPPED_ON_HOLD`, which the
-    /// modulo cancels out.
+    /// epochs. A failover while the directory is on hold advances the epoch by the much larger
+    /// `EPOCHS_SKIPPED_ON_HOLD`, which the modulo cancels out.
     pub fn predates_account_loss(&self, epoch: Epoch) -> bool {
         (epoch.0.saturating_sub(self.start_epoch.0) + EPOCHS_SKIPPED_ON_RESTORE / 2) % EPOCHS_SKIPPED_ON_HOLD
             > EPOCHS_SKIPPED_ON_RESTORE
@@ -132,7 +132,8 @@ pub struct FailoverRecord {
     /// The number of stored [`crate::transfers::standbys::record::UnsentChangePage`]s.
     #[serde(rename = "pages")]
     pub unsent_page_count: u32,
-    /// The number of unsent changes and, if the list is incomplete, the reason. Set once the changes have been listed.
+    /// The number of changes that had not reached the standby and, if their list is incomplete, the reason. Set once
+    /// the changes have been listed.
     #[serde(rename = "unsent")]
     pub unsent_count_and_error: Option<(u64, Option<String>)>,
 }

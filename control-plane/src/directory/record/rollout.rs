@@ -1,7 +1,7 @@
 //! The records of the last rollout of a build, and of the builds that are proven to work with a blueprint. The API
 //! returns them unchanged.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_hosting::process_record::ProcessInstance;
 use bulkhead_model::{CellId, Timestamp};
@@ -33,7 +33,7 @@ pub struct BuildRollout {
     /// The durations of the most recent restarts, including those of earlier rollouts.
     #[serde(rename = "restart_seconds")]
     pub recent_restart_seconds: Vec<u64>,
-    /// The current step or wait, for operators.
+    /// A description, for operators, of what the rollout is doing or waiting for.
     pub progress: String,
     /// The operation that records the rollout's steps.
     pub operation: u64,
@@ -90,7 +90,7 @@ pub enum Wave {
         #[serde(rename = "like")]
         template_cell: CellId,
     },
-    /// One node is compared with the others of its cell.
+    /// One node is updated first, and its errors and latency are compared with those of the other nodes of its cell.
     FirstNode {
         cell: CellId,
         process: String,
@@ -105,8 +105,8 @@ pub enum Wave {
 #[schemars(rename = "Reached")]
 pub struct UpdatedProcess {
     pub process: String,
-    /// The first instance that was observed running the build. A different instance in the same boot means that the
-    /// process has crashed.
+    /// The first instance (one run of the process) that was observed running the build. If a different instance appears
+    /// without a reboot of the machine, the process has crashed.
     pub instance: Option<ProcessInstance>,
 }
 
@@ -128,8 +128,8 @@ pub struct BuildProof {
     pub cell: CellId,
     #[serde(rename = "at")]
     pub proven_at: Timestamp,
-    /// The digest of the certificate. Without one, the build has passed a wave of a rollout in the cell, which shows
-    /// nothing about capacity.
+    /// The digest of the cell's certificate. `None` if the build has only passed a wave of a rollout in the cell, which
+    /// shows nothing about capacity.
     #[serde(rename = "certificate")]
     pub certificate_digest: Option<String>,
 }
@@ -144,7 +144,7 @@ impl BuildProofs {
     }
 
     /// Returns whether `proof` is new, or adds a certificate to an existing proof that has none.
-    pub fn is_new_or_stronger(&self, proof: &BuildProof) -> bool {
+    pub fn is_new_or_adds_certificate(&self, proof: &BuildProof) -> bool {
         let existing = self.find(&proof.build, &proof.blueprint_hash);
         existing.is_none_or(|existing| existing.certificate_digest.is_none() && proof.certificate_digest.is_some())
     }

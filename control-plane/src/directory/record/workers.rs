@@ -1,4 +1,4 @@
-//! The records of transfer workers, and of the replication jobs that they cannot run.
+//! The records of transfer workers, and of the accounts whose S3 replication jobs are stalled.
 
 use crate::directory::format::V12;
 use bulkhead_model::{AccountId, Timestamp};

@@ -1,6 +1,6 @@
 //! Validation of account names and email addresses, and the lifecycle of an account.
 
-use crate::limits::{EMAIL_BYTES_MAX, NAME_CHARS_MAX};
+use crate::limits::{ACCOUNT_NAME_CHARS_MAX, EMAIL_BYTES_MAX};
 use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use bulkhead_service::env::Rng;
 
@@ -8,8 +8,8 @@ use bulkhead_service::env::Rng;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAccount {
     #[error(
-        "a name must have 1 to {NAME_CHARS_MAX} characters, with no control characters and no leading or trailing \
-         spaces"
+        "a name must have 1 to {ACCOUNT_NAME_CHARS_MAX} characters, with no control characters and no leading or \
+         trailing spaces"
     )]
     Name,
     #[error(
@@ -19,8 +19,8 @@ pub enum InvalidAccount {
     Email,
 }
 
-/// Returns whether the account is in the routing table. A suspended or deleted account stays routed, so that its cell
-/// can reject the requests and give the reason.
+/// Returns whether the account is in the routing table. A suspended or deleted account stays in the table, so that its
+/// cell can reject the requests and give the reason.
 pub fn is_routed(state: AccountState) -> bool {
     match state {
         AccountState::Active | AccountState::Suspended | AccountState::Purging | AccountState::Deleted => true,
@@ -42,7 +42,7 @@ pub fn is_in_stable_state(state: AccountState) -> bool {
 /// # Errors
 /// Returns [`InvalidAccount::Name`] if the name is invalid.
 pub fn check_name(name: &str) -> Result<(), InvalidAccount> {
-    let has_valid_length = (1..=NAME_CHARS_MAX).contains(&name.chars().count());
+    let has_valid_length = (1..=ACCOUNT_NAME_CHARS_MAX).contains(&name.chars().count());
     let has_valid_chars = name == name.trim() && !name.chars().any(char::is_control);
     if has_valid_length && has_valid_chars { Ok(()) } else { Err(InvalidAccount::Name) }
 }
@@ -73,7 +73,7 @@ pub fn normalize_email(email: &str) -> String {
 
 /// A random account id. The caller must check that it is free.
 pub fn random_id(rng: &Rng) -> AccountId {
-    let value = AccountId::FIRST + rng.below(AccountId::FIRST_RESERVED - AccountId::FIRST);
+    let value = AccountId::FIRST + rng.below(AccountId::FIRST_RESERVED_FOR_TESTING - AccountId::FIRST);
     AccountId::new(value).expect("a value between FIRST and FIRST_RESERVED has twelve digits")
 }
 
@@ -139,12 +139,12 @@ mod tests {
 
     #[test]
     fn names_and_emails_are_checked() {
-        let longest = "é".repeat(NAME_CHARS_MAX);
+        let longest = "é".repeat(ACCOUNT_NAME_CHARS_MAX);
         for name in ["a", "Ada Lovelace", longest.as_str()] {
             assert_eq!(check_name(name), Ok(()), "{name:?}");
         }
 
-        let too_long = "a".repeat(NAME_CHARS_MAX + 1);
+        let too_long = "a".repeat(ACCOUNT_NAME_CHARS_MAX + 1);
         for name in ["", " ", " a", "a\n", "a\u{0}b", too_long.as_str()] {
             assert_eq!(check_name(name), Err(InvalidAccount::Name), "{name:?}");
         }

@@ -1,4 +1,4 @@
-//! The lifecycle of a cell and its legal transitions. [`CellState`] has the diagram.
+//! The lifecycle of a cell and its valid transitions. [`CellState`] has the diagram.
 //!
 //! Each transition is recorded before the next step begins, so that work resumes there after a crash. A cell becomes
 //! `Active` in two ways only: with a verified certificate, or because the configuration requires none.
@@ -8,7 +8,7 @@ use bulkhead_model::{CellId, restrictions::Restrictions, routing::NodeRoute};
 
 pub use bulkhead_api::dates::format_time;
 
-/// A name that a new cell may not have.
+/// The error for a name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a cell cannot be named router or control-plane, because those names are reserved for other processes")]
 pub struct ReservedName;
@@ -27,8 +27,8 @@ pub fn check_name(cell: &CellId) -> Result<(), ReservedName> {
     if matches!(cell.as_str(), "router" | "control-plane") { Err(ReservedName) } else { Ok(()) }
 }
 
-/// Whether a cell may change from one state to another. For the first activation of a cell, see [`may_be_opened`]
-/// instead.
+/// Whether a cell may change from one state to another. For the first activation of a cell, see
+/// [`is_opened_by_certificate`] instead.
 pub fn is_valid_transition(from: &CellState, to: &CellState) -> bool {
     use CellState::{
         Active, Certifying, Closed, Dismantling, Draining, Failed, Forming, Lost, Provisioning, Requested, Retired,
@@ -94,8 +94,9 @@ pub fn valid_source_states(to: &str) -> String {
     all_states().iter().filter(|from| can_reach_target(from)).map(state_name).collect::<Vec<_>>().join(" or ")
 }
 
-/// Whether a certificate, or a configuration that requires none, opens a cell in this state to accounts.
-pub fn may_be_opened(from: &CellState) -> bool {
+/// Whether a cell in this state is opened to new accounts when it gets a certificate, or when the configuration
+/// requires none.
+pub fn is_opened_by_certificate(from: &CellState) -> bool {
     matches!(from, CellState::Certifying | CellState::Closed { by: ClosedBy::Certificate { .. } })
 }
 
@@ -123,7 +124,7 @@ pub fn may_be_dismantled(from: &CellState, delete_record: bool) -> bool {
 }
 
 /// Returns whether a cell in this state may be written off because its data is lost. A cell that was never active has
-/// no tenant data, and is torn down instead.
+/// no tenant data, and is simply removed instead.
 pub fn may_be_written_off(from: &CellState) -> bool {
     matches!(from, CellState::Active | CellState::Closed { .. } | CellState::Draining)
 }
@@ -275,12 +276,12 @@ mod tests {
             let can_activate = is_valid_transition(&from, &CellState::Active);
             assert!(!can_activate || matches!(from, CellState::Closed { .. }), "{from:?}");
         }
-        let can_open: Vec<_> = states().iter().map(may_be_opened).collect();
+        let can_open: Vec<_> = states().iter().map(is_opened_by_certificate).collect();
         assert_eq!(can_open.iter().filter(|allowed| **allowed).count(), 2);
     }
 
     #[test]
-    fn opened_cell_keeps_its_record_and_retires_only_if_drained() {
+    fn cell_that_was_active_keeps_its_record_and_retires_only_if_drained() {
         for state in states() {
             let may_hold_data = is_routed(&state) || state == CellState::Draining || state == CellState::Retired;
             assert!(!may_hold_data || !may_be_dismantled(&state, true), "{state:?}");
@@ -292,7 +293,11 @@ mod tests {
     fn only_opened_cells_can_be_written_off_and_then_never_serve() {
         let can_write_off: Vec<_> = states().iter().map(may_be_written_off).collect();
         assert_eq!(can_write_off.iter().filter(|allowed| **allowed).count(), 5);
-        assert!(!should_run(&CellState::Lost) && !is_routed(&CellState::Lost) && !may_be_opened(&CellState::Lost));
+        assert!(
+            !should_run(&CellState::Lost)
+                && !is_routed(&CellState::Lost)
+                && !is_opened_by_certificate(&CellState::Lost)
+        );
     }
 
     #[test]

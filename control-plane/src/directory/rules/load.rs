@@ -1,4 +1,5 @@
-//! Pure rules for how much of its capacity a cell uses, and whether it can accept more.
+//! Pure rules for how much of its capacity a cell uses, and whether it can accept more. Capacity has four dimensions:
+//! accounts, bytes, objects and requests per second.
 
 use crate::limits::{
     ACCOUNT_SHARE_PERCENT_MAX, CELL_REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT,
@@ -46,8 +47,8 @@ impl CapacityUsage {
         })
     }
 
-    /// Returns the dimension with the smallest share remaining, or the first of several equal ones. A cell that
-    /// declares no capacity has nothing remaining.
+    /// Returns the dimension with the smallest fraction of its capacity remaining, or the first of several equal ones.
+    /// A cell that declares no capacity has nothing remaining.
     pub fn scarcest_dimension(&self) -> RemainingCapacity {
         let empty = RemainingCapacity { dimension: ResourceKind::Accounts, free: 0, limit: 0 };
         self.remaining()
@@ -127,9 +128,10 @@ impl CapacityUsage {
         })
     }
 
-    /// Returns the reason why an existing account cannot raise its reservation from `current` to `requested`, or `None`
-    /// if it can. `self.used` includes both `current` and the usage of other accounts. Lowering a reservation is never
-    /// rejected. The soft limits do not apply, because the capacity above them is meant for growth.
+    /// Returns the reason why an existing account cannot raise its reserved capacity from `current` to `requested`, or
+    /// `None` if it can. `self.used` includes both `current` and the usage of other accounts. Lowering a reservation is
+    /// never rejected. The soft limits do not apply, because the capacity above them is meant for the growth of
+    /// existing accounts.
     pub fn increase_rejection_reason(&self, current: ResourceAmounts, requested: ResourceAmounts) -> Option<String> {
         let raised_amounts =
             requested.zip_with(current, |requested, current| if requested > current { requested } else { 0 });

@@ -1,4 +1,5 @@
-//! The listener for joining machines. They have no TLS certificate yet, so they authenticate with an invitation.
+//! The HTTP routes through which machines join the fleet as hosts. They have no TLS certificate yet, so they
+//! authenticate with an invitation.
 
 use super::require_host_provisioner;
 use crate::{
@@ -7,7 +8,7 @@ use crate::{
         caller::{self, Caller},
         command::hosts::HostCommand,
         format, read,
-        record::hosts::{HostRecord, RestartPermit},
+        record::hosts::{HostRecord, MaintenanceState},
     },
     hosts::{
         endpoints::{ENROL, JOIN_REQUIREMENTS},
@@ -41,7 +42,7 @@ impl Context {
     pub fn enrolment_routes(self) -> Router {
         let routes = Router::new()
             .route(JOIN_REQUIREMENTS.spec.path, post(join_requirements))
-            .route(ENROL.spec.path, post(request));
+            .route(ENROL.spec.path, post(enrol));
         routes.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
@@ -69,7 +70,7 @@ async fn join_requirements(
     Ok(Json(JoinRequirements { az, roles, now, build, other_hosts: address_by_other_az.into_iter().collect() }))
 }
 
-async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolRequest>) -> ApiResult<EnrolResponse> {
+async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolRequest>) -> ApiResult<EnrolResponse> {
     let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, Some(&request.host_token)).await?;
     let host_provisioner = require_host_provisioner(&cx)?;
     validate_request(&request).map_err(HttpError::bad_request)?;
@@ -81,7 +82,7 @@ async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReq
         host_token,
         public_key,
         build,
-        machine,
+        hardware: machine,
         control_plane_node_id: existing_node_id,
     } = request;
     let raft_status = cx.directory.raft_replica().status();
@@ -100,7 +101,7 @@ async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReq
         control_plane_node_id: roles.control_plane.then_some(node),
         runs_router: roles.router,
         build,
-        restart_permit: RestartPermit::None,
+        maintenance_state: MaintenanceState::None,
         nodes: Vec::new(),
         version: 1,
     };
@@ -112,7 +113,7 @@ async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReq
         certificate: host_provisioner.issue_tls_certificate(&name, &record)?,
         ca: host_provisioner.ca_certificate()?,
         secrets: secrets.collect::<Result<_, HttpError>>()?,
-        control_plane: host_provisioner.control_plane_addresses(),
+        control_plane_addresses: host_provisioner.control_plane_addresses(),
         region: host_provisioner.config.region.clone(),
         domains: host_provisioner.config.domains.clone(),
     };
@@ -130,7 +131,7 @@ async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReq
 }
 
 fn validate_request(request: &EnrolRequest) -> Result<(), String> {
-    let EnrolRequest { name, address, host_token, public_key, build, machine, .. } = request;
+    let EnrolRequest { name, address, host_token, public_key, build, hardware: machine, .. } = request;
     let secret = host_token.0.strip_prefix(&format!("{name}."));
     if secret.is_none_or(|secret| Token::new(secret).is_err()) {
         return Err(format!("token must be `{name}.` followed by a secret"));
@@ -138,7 +139,7 @@ fn validate_request(request: &EnrolRequest) -> Result<(), String> {
     if hex::decode(public_key).map_or(true, |key| key.len() != PUBLIC_KEY_BYTES) {
         return Err(format!("public_key must be a P-256 point of {PUBLIC_KEY_BYTES} bytes in hex"));
     }
-    if machine.id.as_ref().is_some_and(|id| id.len() > 64) {
+    if machine.machine_id_digest.as_ref().is_some_and(|id| id.len() > 64) {
         return Err("machine.id must have at most 64 characters".into());
     }
     if address.is_loopback() || address.is_unspecified() || address.is_multicast() {

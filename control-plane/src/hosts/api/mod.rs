@@ -10,7 +10,7 @@ use crate::{
         caller,
         command::{Rejection, hosts::HostCommand},
         format, read,
-        record::hosts::RestartPermit,
+        record::hosts::MaintenanceState,
     },
     hosts::endpoints::InviteRequest,
     http::{
@@ -45,9 +45,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DRAIN, drain)
         .add(endpoints::RESUME, resume)
         .add(endpoints::REPORT, report)
-        .add(endpoints::BUILD, build)
+        .add(endpoints::DOWNLOAD_BUILD, download_build)
         .add(endpoints::SUPERVISOR_REPORT, supervisors::report)
-        .add(endpoints::SUPERVISOR_BUILD, supervisors::build)
+        .add(endpoints::SUPERVISOR_DOWNLOAD_BUILD, supervisors::build)
 }
 
 pub(super) fn require_host_provisioner(cx: &Context) -> Result<&HostProvisioner, HttpError> {
@@ -95,7 +95,7 @@ async fn invite(
     }
 
     let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificate()?)
-        .ok_or_else(|| HttpError::failed("the CA file contains no certificate"))?;
+        .ok_or_else(|| HttpError::execution_failed("the CA file contains no certificate"))?;
     let token = secrets::generate_secret(&cx.env.rng);
     let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(lifetime_seconds));
     let digest = token_digest(token.as_bytes());
@@ -109,8 +109,8 @@ async fn invite(
     propose(&cx, command).await?;
     let response = InviteResponse {
         token: Secret(token),
-        fingerprint,
-        control_plane: host_provisioner.control_plane_addresses(),
+        ca_fingerprint: fingerprint,
+        control_plane_addresses: host_provisioner.control_plane_addresses(),
         expires_at,
     };
     Ok((StatusCode::CREATED, Json(response)))
@@ -136,35 +136,35 @@ async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<S
 async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
     let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
     let boot_id = host.report.map(|report| report.boot_id);
-    update_restart_permit(cx, name, |permit| match permit {
-        RestartPermit::None => Some(RestartPermit::DrainRequested),
-        // A restarting host is already out of service, so it need not wait for a restart permit.
-        RestartPermit::Restarting => boot_id.map(|boot_id| RestartPermit::Drained { boot_id }),
-        RestartPermit::DrainRequested | RestartPermit::Drained { .. } => None,
+    update_maintenance_state(cx, name, |state| match state {
+        MaintenanceState::None => Some(MaintenanceState::DrainRequested),
+        // A restarting host is already out of service, so it can be drained at once.
+        MaintenanceState::Restarting => boot_id.map(|boot_id| MaintenanceState::Drained { boot_id }),
+        MaintenanceState::DrainRequested | MaintenanceState::Drained { .. } => None,
     })
     .await
 }
 
 async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
-    update_restart_permit(cx, name, |permit| match permit {
-        RestartPermit::DrainRequested => Some(RestartPermit::None),
-        RestartPermit::Drained { .. } => Some(RestartPermit::Restarting),
-        RestartPermit::None | RestartPermit::Restarting => None,
+    update_maintenance_state(cx, name, |state| match state {
+        MaintenanceState::DrainRequested => Some(MaintenanceState::None),
+        MaintenanceState::Drained { .. } => Some(MaintenanceState::Restarting),
+        MaintenanceState::None | MaintenanceState::Restarting => None,
     })
     .await
 }
 
-async fn update_restart_permit(
+async fn update_maintenance_state(
     cx: Context,
     raw_name: String,
-    next_permit: impl FnOnce(&RestartPermit) -> Option<RestartPermit>,
+    next_state: impl FnOnce(&MaintenanceState) -> Option<MaintenanceState>,
 ) -> ApiResult<Host> {
     let name: HostName = extract::parse_id(&raw_name)?;
     let record = read::hosts::host(&cx.directory.linearizable_view().await?, &name)?;
-    if let Some(from) = record.map(|record| record.restart_permit)
-        && let Some(to) = next_permit(&from)
+    if let Some(from) = record.map(|record| record.maintenance_state)
+        && let Some(to) = next_state(&from)
     {
-        propose(&cx, HostCommand::SetRestartPermit { name, from, to }).await?;
+        propose(&cx, HostCommand::SetMaintenanceState { name, from, to }).await?;
     }
     show(State(cx), Path(raw_name)).await
 }
@@ -183,33 +183,33 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
     let needs_tls_renewal = report
         .certificate_expires_at
         .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN));
-    let last_orders_tag = report.last_desired_state_etag.take().filter(|_| !needs_tls_renewal);
+    let last_etag = report.last_desired_state_etag.take().filter(|_| !needs_tls_renewal);
     host_provisioner.reports.record(name.clone(), report);
-    if let Some(last_orders_tag) = last_orders_tag {
+    if let Some(last_etag) = last_etag {
         cx.env
             .tasks
             .stop_token()
-            .run_until_cancelled(host_provisioner.wait_for_desired_state_change(&name, &last_orders_tag))
+            .run_until_cancelled(host_provisioner.wait_for_desired_state_change(&name, &last_etag))
             .await
             .transpose()?;
     }
 
-    // Send the host its orders (the processes and builds that it should run) only once the directory is known to be up
-    // to date. A directory restored from an old snapshot might order a running node to stop.
+    // Send the host its desired state (the processes and builds that it should run) only once the directory is known to
+    // be up to date. A directory restored from an old snapshot might tell a running node to stop.
     cx.require_directory_verified().await?;
 
     let view = cx.directory.linearizable_view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
     let certificate = needs_tls_renewal.then(|| host_provisioner.issue_tls_certificate(&name, &record)).transpose()?;
-    let orders = host_provisioner.build_desired_state(&view, &name, &record)?;
+    let desired_state = host_provisioner.build_desired_state(&view, &name, &record)?;
     Ok(Json(ReportResponse {
-        desired_state_etag: Some(long_poll::desired_state_etag(&orders)),
-        desired_state: orders,
+        desired_state_etag: Some(long_poll::desired_state_etag(&desired_state)),
+        desired_state,
         certificate,
     }))
 }
 
-async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {
+async fn download_build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {
     if !caller::current_name().starts_with(HOST_CALLER_PREFIX) {
         return Err(HttpError::forbidden("this host was removed"));
     }

@@ -28,7 +28,7 @@ pub async fn report(
     JsonBody(mut report): JsonBody<ServerReport>,
 ) -> ApiResult<ServerDesiredState> {
     let server = report.server.clone();
-    let last_orders_tag = report.last_desired_state_etag.take();
+    let last_etag = report.last_desired_state_etag.take();
     let is_worker = matches!(server, SupervisedServer::Worker { .. });
     if caller::current_name() == WORKER_CALLER && !is_worker {
         return Err(HttpError::forbidden("the workers' token can report only on workers"));
@@ -42,20 +42,23 @@ pub async fn report(
 
     let supervisors = require_supervisors(&cx)?;
     supervisors.record_report(report);
-    if let Some(last_orders_tag) = last_orders_tag {
+    if let Some(last_etag) = last_etag {
         cx.env
             .tasks
             .stop_token()
-            .run_until_cancelled(supervisors.wait_for_desired_state_change(&server, &last_orders_tag))
+            .run_until_cancelled(supervisors.wait_for_desired_state_change(&server, &last_etag))
             .await
             .transpose()?;
     }
 
-    // The supervisor's orders (the build that it should run) must include every change that was committed before this
-    // request.
+    // The supervisor's desired state (the build that it should run) must include every change that was committed before
+    // this request.
     drop(cx.directory.linearizable_view().await?);
-    let orders = supervisors.desired_state(&server)?;
-    Ok(Json(ServerDesiredState { desired_state_etag: Some(long_poll::desired_state_etag(&orders)), ..orders }))
+    let desired_state = supervisors.desired_state(&server)?;
+    Ok(Json(ServerDesiredState {
+        desired_state_etag: Some(long_poll::desired_state_etag(&desired_state)),
+        ..desired_state
+    }))
 }
 
 pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {

@@ -1,5 +1,5 @@
-//! Applies host commands: enrolment, node assignment, and changes of restart permits (permission to stop or restart a
-//! host's processes).
+//! Applies host commands: enrolment, node assignment, and changes of a host's maintenance state (whether it is being
+//! drained or restarted).
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -22,13 +22,14 @@ use bulkhead_hosting::protocol::NodeRef;
 use bulkhead_model::HostName;
 use std::time::Duration;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
+pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
     let rollout = read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress);
     let rollout_restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
 
-    // Increment the rollout's version, so that a rollout step that was decided before this permit change is rejected.
-    if let (HostCommand::SetRestartPermit { .. }, Some(rollout)) = (&command, rollout) {
+    // Increment the version of the running rollout's record, so that a rollout step that was decided before this change
+    // of maintenance state is rejected.
+    if let (HostCommand::SetMaintenanceState { .. }, Some(rollout)) = (&command, rollout) {
         changes.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
     }
 
@@ -67,8 +68,8 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
             }
 
             changes.remove_host(&name, record);
-            // Delete the role only if it exists. Older builds have no worker roles, and every replica must produce the
-            // same mutations for this command.
+            // Delete the host's transfer worker role only if it exists. Older builds have no such roles, and every
+            // replica must produce the same mutations for this command.
             if read::hosts::worker_role(changes.view, &name)?.is_some() {
                 changes.delete(keys::META, keys::worker_role(&name));
             }
@@ -77,15 +78,16 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
         HostCommand::PlaceNode { name, node, desired } => {
             update_host(changes, &name, |record| place_node(&name, record, node, desired))
         }
-        HostCommand::SetRestartPermit { name, from, to } => update_host(changes, &name, |record| {
-            if record.restart_permit != from || !from.can_transition_to(&to) {
+        HostCommand::SetMaintenanceState { name, from, to } => update_host(changes, &name, |record| {
+            if record.maintenance_state != from || !from.can_transition_to(&to) {
                 return Err(format!(
                     "host {name} was changed by another operation; check `bulkhead host list` and retry"
                 ));
             }
 
-            let other =
-                all_hosts.iter().find(|(_, other)| other.restart_permit.is_out_of_service() && other.az != record.az);
+            let other = all_hosts
+                .iter()
+                .find(|(_, other)| other.maintenance_state.is_out_of_service() && other.az != record.az);
             if let Some((other, _)) = other.filter(|_| to.is_out_of_service()) {
                 return Err(format!("host {other} in another AZ is still out of service"));
             }
@@ -93,7 +95,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
                 return Err(format!("a rollout is currently restarting {}", restart.process));
             }
 
-            record.restart_permit = to;
+            record.maintenance_state = to;
             Ok(())
         }),
     }

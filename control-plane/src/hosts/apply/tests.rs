@@ -7,16 +7,16 @@ use crate::{
         read,
         record::{
             Cell,
-            hosts::{DesiredState, HostRecord, PlacedNode, RestartPermit, WorkerRole},
+            hosts::{DesiredState, HostRecord, MaintenanceState, PlacedNode, WorkerRole},
         },
     },
-    hosts::rules::fit,
+    hosts::rules::blueprint_proposal,
     limits::hosts::{HOST_UNREACHABLE_AFTER, HOSTS_MAX},
     machine::tests::DirectoryFixture,
     provision::{
         blueprints::built_in,
         hosts::{
-            restart_permits::{self, PermitDecision},
+            maintenance::{self, MaintenanceDecision},
             rules::{ObservedHost, choose_hosts},
         },
         reports::LatestReports,
@@ -33,11 +33,11 @@ const GIB: u64 = 1 << 30;
 
 /// Returns the AZ of host `n`. Hosts rotate through three AZs, so hosts 1, 4 and 7 share one.
 fn az(n: u8) -> Az {
-    ["az-c", "az-a", "az-b"][usize::from(n % 3)].parse().expect("a label")
+    ["az-c", "az-a", "az-b"][usize::from(n % 3)].parse().expect("a valid name")
 }
 
 fn host_name(n: u8) -> HostName {
-    format!("h{n}").parse().expect("a label")
+    format!("h{n}").parse().expect("a valid name")
 }
 
 pub fn host_record(n: u8) -> HostRecord {
@@ -47,7 +47,7 @@ pub fn host_record(n: u8) -> HostRecord {
         token_digest: format!("t{n}"),
         public_key: "k".into(),
         machine: MachineHardware {
-            id: Some(format!("m{n}")),
+            machine_id_digest: Some(format!("m{n}")),
             cores: 4,
             memory_bytes: 16 * GIB,
             syncs_per_second: 900,
@@ -56,7 +56,7 @@ pub fn host_record(n: u8) -> HostRecord {
         control_plane_node_id: None,
         runs_router: false,
         build: "1".into(),
-        restart_permit: RestartPermit::None,
+        maintenance_state: MaintenanceState::None,
         nodes: Vec::new(),
         version: 1,
     }
@@ -65,7 +65,7 @@ pub fn host_record(n: u8) -> HostRecord {
 pub fn node(cell: &str, n: u8) -> NodeRef {
     let address = ([10, 0, 0, n], 9010).into();
     let node = CellNode { node: NodeId(n.into()), az: az(n), s3: address, admin: address, peer: address };
-    NodeRef { cell: cell.parse().expect("a label"), cell_created_at: Timestamp(5), node }
+    NodeRef { cell: cell.parse().expect("a valid name"), cell_created_at: Timestamp(5), node }
 }
 
 impl DirectoryFixture {
@@ -100,8 +100,8 @@ impl DirectoryFixture {
         fixture
     }
 
-    pub fn change_restart_permit(&mut self, n: u8, from: RestartPermit, to: RestartPermit) -> Result<(), String> {
-        self.apply_host_command(HostCommand::SetRestartPermit { name: host_name(n), from, to })
+    pub fn set_maintenance_state(&mut self, n: u8, from: MaintenanceState, to: MaintenanceState) -> Result<(), String> {
+        self.apply_host_command(HostCommand::SetMaintenanceState { name: host_name(n), from, to })
     }
 }
 
@@ -163,22 +163,23 @@ fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
 fn hosts_of_two_azs_are_never_out_of_service_together() {
     let mut fixture = DirectoryFixture::with_hosts(4);
     fixture
-        .change_restart_permit(1, RestartPermit::None, RestartPermit::Restarting)
+        .set_maintenance_state(1, MaintenanceState::None, MaintenanceState::Restarting)
         .expect("no host is out of service");
     assert_error_contains(
-        fixture.change_restart_permit(2, RestartPermit::None, RestartPermit::Restarting),
+        fixture.set_maintenance_state(2, MaintenanceState::None, MaintenanceState::Restarting),
         "host h1 in another AZ",
     );
 
     fixture
-        .change_restart_permit(4, RestartPermit::None, RestartPermit::DrainRequested)
+        .set_maintenance_state(4, MaintenanceState::None, MaintenanceState::DrainRequested)
         .expect("requesting a drain does not take the host out of service");
     fixture
-        .change_restart_permit(4, RestartPermit::DrainRequested, RestartPermit::Drained { boot_id: "b".into() })
+        .set_maintenance_state(4, MaintenanceState::DrainRequested, MaintenanceState::Drained { boot_id: "b".into() })
         .expect("the other out-of-service host is in the same AZ");
 }
 
-/// Returns hosts 1 to 3 and their cell. Each host runs a ready node whose configuration is outdated.
+/// Returns hosts 1 to 3 and their cell. Each host runs a ready node whose configuration is outdated, so the host needs
+/// a restart.
 pub fn serving_hosts() -> (Vec<ObservedHost>, Cell) {
     let observed_host = |n| {
         let process =
@@ -200,35 +201,35 @@ fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
     let decide_after = |change: fn(&mut [ObservedHost], &mut Cell)| {
         let (mut hosts, mut cell) = serving_hosts();
         change(&mut hosts, &mut cell);
-        restart_permits::FleetState::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).decide_permit(&hosts[0])
+        maintenance::FleetState::new(&hosts, &[("c1".parse().expect("a valid name"), cell)], 1).decide_maintenance(&hosts[0])
     };
 
     fn mark_not_ready(host: &mut ObservedHost) {
         host.report.iter_mut().for_each(|report| report.processes[0].is_ready = false);
     }
 
-    let waits_for = |condition: &str| PermitDecision::Wait(condition.into());
-    assert_eq!(decide_after(|_, _| ()), PermitDecision::ChangeTo(RestartPermit::Restarting));
+    let waits_for = |condition: &str| MaintenanceDecision::Wait(condition.into());
+    assert_eq!(decide_after(|_, _| ()), MaintenanceDecision::ChangeTo(MaintenanceState::Restarting));
     assert_eq!(decide_after(|hosts, _| mark_not_ready(&mut hosts[1])), waits_for("node c1-2 to be ready"));
     assert_eq!(decide_after(|hosts, _| hosts[2].report = None), waits_for("node c1-3 to be ready"));
     assert_eq!(
-        decide_after(|hosts, _| hosts[2].record.restart_permit = RestartPermit::Restarting),
+        decide_after(|hosts, _| hosts[2].record.maintenance_state = MaintenanceState::Restarting),
         waits_for("host h3 to return to service")
     );
 
     assert_eq!(decide_after(|_, cell| cell.state = CellState::Certifying), waits_for("cell c1 to be certified"));
     assert_eq!(
-        decide_after(|hosts, _| hosts[0].record.restart_permit = RestartPermit::Restarting),
-        PermitDecision::ChangeTo(RestartPermit::None)
+        decide_after(|hosts, _| hosts[0].record.maintenance_state = MaintenanceState::Restarting),
+        MaintenanceDecision::ChangeTo(MaintenanceState::None)
     );
 
     let stale_report_decision = decide_after(|hosts, _| {
-        (hosts[0].record.restart_permit, hosts[0].record.version) = (RestartPermit::Restarting, 2)
+        (hosts[0].record.maintenance_state, hosts[0].record.version) = (MaintenanceState::Restarting, 2)
     });
     assert_eq!(stale_report_decision, waits_for("the host to apply its new configuration"));
 
     let starting_decision = decide_after(|hosts, _| {
-        hosts[0].record.restart_permit = RestartPermit::Restarting;
+        hosts[0].record.maintenance_state = MaintenanceState::Restarting;
         mark_not_ready(&mut hosts[0]);
     });
     assert_eq!(starting_decision, waits_for("c1-1 to be ready"));
@@ -251,11 +252,12 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
             blockers: Vec::new(),
             build: String::new(),
             nodes: Vec::new(),
-            machine: machine.clone(),
+            hardware: machine.clone(),
             report: report.clone(),
         };
 
-        let fitted = fit::propose_blueprint("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
+        let fitted =
+            blueprint_proposal::propose_blueprint("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
         assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
         assert!(fitted.disk_space_bytes() > free_bytes / 2, "most of the disk is used");
 
@@ -268,7 +270,8 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
         assert_eq!(choose_hosts(&observed_hosts, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
         assert_eq!(choose_hosts(&observed_hosts, &az(1), &small_blueprint, 1).is_ok(), cores >= 4);
         assert!(
-            fit::propose_blueprint("fit", &[1, 2].map(host), None).is_err_and(|reason| reason.contains("--az az-c"))
+            blueprint_proposal::propose_blueprint("fit", &[1, 2].map(host), None)
+                .is_err_and(|reason| reason.contains("--az az-c"))
         );
     }
 }
@@ -278,7 +281,7 @@ fn only_format_12_command_enrols_more_than_512_hosts() {
     let mut fixture = DirectoryFixture::default();
     for n in 0..=512_u32 {
         let invitation = n.to_string();
-        let name: HostName = format!("h{n}").parse().expect("a label");
+        let name: HostName = format!("h{n}").parse().expect("a valid name");
         let address = n.to_be_bytes().into();
         let machine = MachineHardware::default();
         let host_record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..host_record(1) });
@@ -319,30 +322,25 @@ async fn every_host_of_largest_fleet_can_report_and_restart() {
     for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
         let (hosts, cell) = serving_hosts();
         for (ObservedHost { record: mut host_record, report, .. }, n) in hosts.into_iter().zip(1..=3) {
-            let name: HostName = format!("{id}-{n}").parse().expect("a label");
+            let name: HostName = format!("{id}-{n}").parse().expect("a valid name");
             let mut report = report.expect("serving");
             (host_record.nodes[0].node_ref, report.processes[0].name) = (node(&id, n), name.to_string());
             reports.record(name.clone(), report);
             all_hosts.push(ObservedHost { report: reports.get(&name), name, record: host_record });
         }
 
-        cells.push((id.parse().expect("a label"), cell));
+        cells.push((id.parse().expect("a valid name"), cell));
     }
 
-    let fleet_state = restart_permits::FleetState::new(&all_hosts, &cells, 1);
-    assert!(
-        all_hosts
-            .iter()
-            .all(|host| fleet_state.decide_permit(host) == PermitDecision::ChangeTo(RestartPermit::Restarting))
-    );
-    all_hosts[0].record.restart_permit = RestartPermit::Restarting;
+    let fleet_state = maintenance::FleetState::new(&all_hosts, &cells, 1);
+    assert!(all_hosts.iter().all(
+        |host| fleet_state.decide_maintenance(host) == MaintenanceDecision::ChangeTo(MaintenanceState::Restarting)
+    ));
+    all_hosts[0].record.maintenance_state = MaintenanceState::Restarting;
 
-    let fleet_state = restart_permits::FleetState::new(&all_hosts, &cells, 1);
-    assert!(
-        all_hosts[1..].iter().all(
-            |host| fleet_state.decide_permit(host) == PermitDecision::Wait("host c0-1 to return to service".into())
-        )
-    );
+    let fleet_state = maintenance::FleetState::new(&all_hosts, &cells, 1);
+    assert!(all_hosts[1..].iter().all(|host| fleet_state.decide_maintenance(host)
+        == MaintenanceDecision::Wait("host c0-1 to return to service".into())));
 }
 
 #[test]

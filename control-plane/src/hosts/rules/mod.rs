@@ -1,12 +1,12 @@
 //! Pure rules that decide whether an invitation may be used, and which blueprint fits the hosts.
 
-pub mod fit;
+pub mod blueprint_proposal;
 
 use super::record::Invitation;
 use crate::provision::hosts::rules::INVITATION_USED_MESSAGE;
 use bulkhead_model::Timestamp;
 
-/// Returns the invitation if the machine with this token may use it.
+/// Returns the invitation if the machine whose host token has the digest `token_digest` may use it.
 ///
 /// # Errors
 /// Returns the reason if the invitation is unknown, already used or expired.

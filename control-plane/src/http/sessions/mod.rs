@@ -1,8 +1,8 @@
-//! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an ID token.
+//! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an OpenID Connect ID token.
 //!
 //! A session token is `session:PAYLOAD.MAC`. Only revocations are stored, so every node can issue and check sessions
-//! without a quorum. The payload records the API token or the groups from which the session has its role, and these are
-//! checked again on every request.
+//! without a quorum. The payload records the API token or the single sign-on groups from which the session has its
+//! role, and these are checked again on every request.
 
 pub mod sso;
 
@@ -34,7 +34,7 @@ struct Payload {
     expires: Timestamp,
     #[serde(rename = "grant")]
     role_source: RoleSource,
-    /// Zero in sessions that older builds issued.
+    /// The time at which the session was issued, or zero if an older build issued it.
     #[serde(default)]
     issued: Timestamp,
 }
@@ -56,7 +56,7 @@ pub struct Sessions {
     fingerprint_key: hmac::Key,
     lifetime: Duration,
     sso: Option<SsoConfig>,
-    verifier: TokenVerifier,
+    id_token_verifier: TokenVerifier,
     clock: Clock,
 }
 
@@ -76,7 +76,7 @@ impl Sessions {
             fingerprint_key: derive("operator session fingerprint v1"),
             lifetime: Duration::from_secs(lifetime_minutes * 60),
             sso,
-            verifier: TokenVerifier::new(env.clone()),
+            id_token_verifier: TokenVerifier::new(env.clone()),
             clock: env.clock.clone(),
         }
     }
@@ -99,7 +99,7 @@ impl Sessions {
         // be able to choose that URL.
         sso.check_issuer_and_audience(&token.claims)?;
         token.claims.check_validity_period(self.clock.wall_time())?;
-        self.verifier.verify(None, &AllowedHosts::AnyHttpsOrLoopback, &token, deadline).await?;
+        self.id_token_verifier.verify(None, &AllowedHosts::AnyHttpsOrLoopback, &token, deadline).await?;
 
         let (caller, membership) = sso.identify(&token.claims)?;
         Ok(self.issue(caller, RoleSource::Sso(membership)))
@@ -135,7 +135,7 @@ impl Sessions {
                 }
             }
             RoleSource::Sso(membership) => {
-                if !self.sso.as_ref().is_some_and(|sso| sso.grants(&membership, role)) {
+                if !self.sso.as_ref().is_some_and(|sso| sso.still_grants_role(&membership, role)) {
                     return Err(session_error("single sign-on no longer grants the session's role"));
                 }
             }

@@ -1,6 +1,6 @@
-//! Single sign-on for operators: maps the claims of an ID token to a caller name and a role.
+//! Single sign-on for operators: maps the claims (fields) of an OpenID Connect ID token to a caller name and a role.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
     directory::caller::Caller,
@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The prefix of a person's caller name. The names of tokens, hosts and machines never contain a colon.
+/// The prefix of the caller name of a person who used single sign-on. No other caller name contains a colon.
 pub const SSO_CALLER_PREFIX: &str = "sso:";
 /// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
 const ESCAPED_CHARS: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
@@ -73,9 +73,9 @@ impl SsoConfig {
         }
     }
 
-    /// Checks the issuer and the audience of an ID token. This is stricter than STS, which ignores the audience (`aud`)
-    /// if there is an authorised party (`azp`): a token that the client has obtained for another service must not let
-    /// that service sign in here.
+    /// Checks the issuer and the audience of an ID token. This is stricter than Bulkhead's STS API for tenants, which
+    /// ignores the audience (`aud`) if there is an authorised party (`azp`): a token that the client has obtained for
+    /// another service must not let that service sign in here.
     pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), HttpError> {
         if claims.issuer != self.issuer {
             let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
@@ -116,8 +116,9 @@ impl SsoConfig {
         Ok((Caller { name, role }, membership))
     }
 
-    /// Whether this configuration still grants a role that was granted earlier.
-    pub(super) fn grants(&self, membership: &GroupMembership, role: Role) -> bool {
+    /// Returns whether this configuration still grants `role` to a person with the group membership that a session has
+    /// recorded.
+    pub(super) fn still_grants_role(&self, membership: &GroupMembership, role: Role) -> bool {
         let GroupMembership { issuer, client_id, claim, groups } = membership;
         (issuer, client_id, claim) == (&self.issuer, &self.client_id, &self.groups_claim)
             && self.highest_role(groups) >= Some(role)

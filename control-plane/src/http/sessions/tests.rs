@@ -1,7 +1,7 @@
-//! Tests of which callers get a session, under which name, and when the session expires or is revoked. The identity
-//! provider is a server on loopback.
+//! Tests of which callers get an operator session, under which name, and when the session expires or is revoked. The
+//! identity provider is a server on loopback.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use crate::{
@@ -16,7 +16,7 @@ use ring::{
 };
 use serde_json::{Value, json};
 
-/// Creates a token or a session, and returns its secret.
+/// Creates an API token or a session, and returns its secret.
 async fn create_credential(fixture: &ControlPlaneFixture, bearer: &str, path: &str, body: Value) -> String {
     let (status, response) = fixture.call_api_as(Some(bearer), Method::POST, path, Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
@@ -127,7 +127,7 @@ impl TestIdentityProvider {
 }
 
 #[tokio::test]
-async fn person_gets_highest_mapped_role_and_unambiguous_name() {
+async fn sso_user_gets_highest_role_of_their_groups_and_unambiguous_name() {
     let provider = TestIdentityProvider::start().await;
     for (claim_overrides, name, role) in [
         (json!({}), "sso:analyst@example.org", Role::Operator),
@@ -167,7 +167,7 @@ async fn invalid_id_token_is_rejected_with_reason() {
 }
 
 #[tokio::test]
-async fn session_is_valid_on_every_node_while_mapping_grants_its_role() {
+async fn session_is_valid_on_every_node_while_sso_config_grants_its_role() {
     let provider = TestIdentityProvider::start().await;
     let session = provider.sign_in(json!({})).await.expect("signed in");
     let authenticated_role = |secret, sso| {

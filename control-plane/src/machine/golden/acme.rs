@@ -1,4 +1,4 @@
-//! Golden bytes of the routers' ACME state, which directory format 12 added.
+//! Golden bytes of the state with which routers obtain TLS certificates through ACME. Directory format 12 added it.
 
 use super::GoldenLines;
 use crate::acme::{command::AcmeCommand, record::AcmeRecord};

@@ -1,9 +1,9 @@
-//! Golden tests of every persisted record and command: an encoding that changes without a new directory format fails
-//! here.
+//! Golden tests of every persisted record and command: they fail if an encoding changes without a new version of the
+//! directory's format.
 //!
 //! Each line of a `golden/*.txt` file holds a label and the hex bytes. Lines are added for new records, and never
-//! changed, so some labels are former names of types and variants. Values that fit directory format 1 are still written
-//! in that format: see [`crate::directory::format`].
+//! changed, so some labels are former names of types and variants. Values that directory format 1 can represent are
+//! still written in that format: see [`crate::directory::format`].
 
 use crate::directory::{
     command::{Command, CommandEnvelope, CommandOutcome, CommandResult, CreateAccount, DirectoryCommand, Rejection},
@@ -27,14 +27,14 @@ fn sample_key_id() -> AccessKeyId {
 }
 
 fn sample_cell_id() -> CellId {
-    "c1".parse().expect("a label")
+    "c1".parse().expect("a valid name")
 }
 
 fn sample_node() -> CellNode {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     CellNode {
         node: NodeId(3),
-        az: "az-a".parse().expect("a label"),
+        az: "az-a".parse().expect("a valid name"),
         s3: address(9_100),
         admin: address(9_101),
         peer: address(9_102),

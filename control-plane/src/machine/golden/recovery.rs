@@ -1,12 +1,13 @@
-//! Golden bytes of tombstones and of the recovery hold (the state in which a recovered directory waits for cells),
-//! which directory format 12 added.
+//! Golden bytes of tombstones and of the directory's hold (the state in which a recovered directory waits for cells),
+//! which directory format 12 added. The labels in the golden file never change, so some are former names of types and
+//! variants.
 
 use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id};
 use crate::directory::{
     command::{DisasterRecoveryCommand, hold::HoldCommand, recovery::ImportedCell},
     record::{
-        deleted_or_lost::StoredTombstone,
-        fleet::RecoveryHold,
+        disaster_recovery::StoredTombstone,
+        fleet::DirectoryHold,
         moves::{CopyRecord, StandbyPhase},
     },
 };
@@ -32,7 +33,7 @@ fn tombstone_and_hold_encodings_match_release() {
         );
     }
 
-    lines.add("Hold", &RecoveryHold { awaited_cells: [sample_cell_id()].into() });
+    lines.add("Hold", &DirectoryHold { awaited_cells: [sample_cell_id()].into() });
     lines.add_command(
         "AddTombstones",
         DisasterRecoveryCommand::AddTombstones(vec![tombstone(DeletedResource::Account)]),
@@ -41,7 +42,7 @@ fn tombstone_and_hold_encodings_match_release() {
     let epoch = Epoch(2);
     let copy = CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None);
 
-    let placeholder = ImportedCell {
+    let placeholder_cell = ImportedCell {
         cell: sample_cell_id(),
         blueprint: String::new(),
         blueprint_hash: String::new(),
@@ -56,7 +57,7 @@ fn tombstone_and_hold_encodings_match_release() {
     for (name, command) in [
         ("AwaitCells", HoldCommand::SetAwaitedCells { awaited_cells: [sample_cell_id()].into() }),
         ("LiftHold", HoldCommand::LiftHold),
-        ("RecordCell", HoldCommand::RecordCell(placeholder)),
+        ("RecordCell", HoldCommand::RecordCell(placeholder_cell)),
         (
             "RelocateAccount",
             HoldCommand::RelocateAccount { account, expected_epoch: Epoch(1), to: sample_cell_id(), epoch },

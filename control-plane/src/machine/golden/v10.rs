@@ -6,7 +6,7 @@ use crate::{
     directory::{
         command::{CommandOutcome, Rejection, hosts::HostCommand},
         record::{
-            hosts::{DesiredState, HostRecord, PlacedNode, RemovedHost, RestartPermit},
+            hosts::{DesiredState, HostRecord, MaintenanceState, PlacedNode, RemovedHost},
             rollout::{BuildProof, BuildProofs, BuildRollout, Restart, RolloutState as State, UpdatedProcess, Wave},
         },
     },
@@ -23,12 +23,12 @@ use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 fn directory_format_10_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let roles = HostRoles { control_plane: true, router: false };
-    let name = || "h1".parse::<HostName>().expect("a label");
+    let name = || "h1".parse::<HostName>().expect("a valid name");
     let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
         .map(|desired| PlacedNode { node_ref: node("c1", 2), desired })
         .into();
-    let permit = RestartPermit::Drained { boot_id: "b".into() };
-    let host = HostRecord { control_plane_node_id: Some(NodeId(3)), nodes, restart_permit: permit, ..host_record(1) };
+    let maintenance_state = MaintenanceState::Drained { boot_id: "b".into() };
+    let host = HostRecord { control_plane_node_id: Some(NodeId(3)), nodes, maintenance_state, ..host_record(1) };
     lines.add("HostRecord", &host);
     lines.add(
         "Invitation",
@@ -55,10 +55,10 @@ fn directory_format_10_encodings_match_release() {
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
         (
             "TurnHost",
-            HostCommand::SetRestartPermit {
+            HostCommand::SetMaintenanceState {
                 name: name(),
-                from: RestartPermit::DrainRequested,
-                to: RestartPermit::Restarting,
+                from: MaintenanceState::DrainRequested,
+                to: MaintenanceState::Restarting,
             },
         ),
     ] {
@@ -73,7 +73,7 @@ fn directory_format_10_encodings_match_release() {
 }
 
 fn add_rollouts(lines: &mut GoldenLines) {
-    let cell = || "c1".parse::<CellId>().expect("a label");
+    let cell = || "c1".parse::<CellId>().expect("a valid name");
     let process = || "c1-1".to_owned();
     let reason = || "w".to_owned();
     let first_waves =
@@ -100,14 +100,9 @@ fn add_rollouts(lines: &mut GoldenLines) {
     }
 
     let proven_at = Timestamp(300);
-    let certificate = Some("d".into());
-    let proof = BuildProof {
-        build: "2".into(),
-        blueprint_hash: "h".into(),
-        cell: cell(),
-        proven_at,
-        certificate_digest: certificate,
-    };
+    let certificate_digest = Some("d".into());
+    let proof =
+        BuildProof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), proven_at, certificate_digest };
     lines.add("Proofs", &BuildProofs(vec![proof.clone()]));
     for (name, command) in [
         ("StartRollout", RolloutCommand::StartRollout(Box::new(sample_rollout(Vec::new())))),

@@ -54,7 +54,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
         lines.add(&format!("MoveRecord.{purpose:?}"), &record);
     }
 
-    let position = Some(vec![1]);
+    let feed_position = Some(vec![1]);
     let unsent_count_and_error = Some((3, text("w")));
     lines.add(
         "FailoverRecord",
@@ -63,7 +63,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
             epoch,
             failed_over_at: TIME,
             sync_point,
-            feed_position: position,
+            feed_position,
             unsent_page_count: 4,
             unsent_count_and_error,
         },

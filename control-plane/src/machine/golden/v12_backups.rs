@@ -1,5 +1,6 @@
-//! Golden bytes of the records and commands that directory format 12 added for unusable backups and preserved drill
-//! results. The labels in the golden file never change, so some are former names of types and variants.
+//! Golden bytes of the records and commands that directory format 12 added to mark a backup as unusable, and to keep
+//! the result of a restore drill. The labels in the golden file never change, so some are former names of types and
+//! variants.
 
 use super::{GoldenLines, sample_account_id};
 use crate::transfers::backups::{command::BackupCommand, record::BackupRecord};

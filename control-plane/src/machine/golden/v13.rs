@@ -6,8 +6,8 @@ use crate::{
     accounts::command::MergeRestrictions,
     cell_recovery::command::{RecordExpelledWrites, RecordFreshnessMarker},
     directory::record::{
-        backups::{BackupTargetChangedAt, ScheduleChangedAt},
-        deleted_or_lost::{
+        backups::{BackupScheduleChangedAt, BackupTargetChangedAt},
+        disaster_recovery::{
             LastFreshnessMarker, ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffCell,
         },
         expelled::{ExpelledNode, ExpelledWriteRecovery},
@@ -66,7 +66,7 @@ fn directory_format_13_encodings_match_release() {
         .impose(Restriction::ExpelledNode { cell: sample_cell_id(), node: bulkhead_model::NodeId(2) }, Timestamp(3));
     lines.add("ExpelledNode", &StoredRestrictions(expulsion));
     lines.add("TargetChanged", &BackupTargetChangedAt(Timestamp(3)));
-    lines.add("ScheduleChanged", &ScheduleChangedAt(Timestamp(3)));
+    lines.add("ScheduleChanged", &BackupScheduleChangedAt(Timestamp(3)));
     lines.add_command(
         "ReserveNames",
         BackupCommand::ReserveBucketNames { account: sample_account_id(), names: vec!["b".into()] },
@@ -78,7 +78,7 @@ fn directory_format_13_encodings_match_release() {
     );
 
     let write_recovery =
-        ExpelledWriteRecovery::Failed { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
+        ExpelledWriteRecovery::Incomplete { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
     lines.add(
         "ExpelledWrites",
         &ExpelledNode { cell_created: Timestamp(2), write_recovery_state: write_recovery, loss_count: 4 },

@@ -66,7 +66,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         cell: cell.clone(),
         expected_state_entered_at: Timestamp(300),
         to,
-        note: name(),
+        progress_message: name(),
     };
     let certify =
         Command::CertifyCell { cell: cell.clone(), certificate_summary: certificate_summary(), document: "d".into() };

@@ -23,7 +23,7 @@ fn setting_value() -> SettingValue {
     }
 }
 
-fn record() -> SettingRecord {
+fn setting_record() -> SettingRecord {
     let choice = SettingValue::for_all_accounts(Value::Choice("off".into()));
     let cells = BTreeMap::from([(sample_cell_id(), choice)]);
     let configured =
@@ -66,7 +66,7 @@ fn commands() -> Vec<(&'static str, Command)> {
 #[test]
 fn directory_format_3_encodings_match_release() {
     let mut lines = GoldenLines::default();
-    lines.add("Setting", &record());
+    lines.add("Setting", &setting_record());
     lines.add("SettingsVersion", &SettingsVersion(7));
     for (name, command) in commands() {
         lines.add_command(name, command);

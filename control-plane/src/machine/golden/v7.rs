@@ -14,7 +14,7 @@ use crate::{
         },
         record::{
             Account, Cell, CertificateStatus,
-            deleted_or_lost::WrittenOffAccount,
+            disaster_recovery::WrittenOffAccount,
             fleet::{FleetRecord, RecoveryState},
         },
     },
@@ -101,10 +101,10 @@ fn commands() -> Vec<(&'static str, Command)> {
     let cell = sample_cell_id();
     let bucket = "abc".to_owned();
     vec![
-        ("SoftDeleteAccount", Command::SoftDeleteAccount { account, retention_seconds: 300 }),
+        ("SoftDeleteAccount", Command::SoftDeleteAccount { account, undelete_window_seconds: 300 }),
         ("RestoreAccount", Command::UndeleteAccount { account }),
         ("PurgeDeletedAccount", Command::PurgeDeletedAccount { account }),
-        ("WriteOffCell", Command::WriteOffCell { cell: cell.clone(), note: "n".into() }),
+        ("WriteOffCell", Command::WriteOffCell { cell: cell.clone(), progress_message: "n".into() }),
         ("WriteOffAccounts", Command::WriteOffAccounts { cell: cell.clone(), accounts: [account].into() }),
         ("WriteOffBuckets", Command::WriteOffBuckets { cell, buckets: [bucket].into() }),
     ]
@@ -114,11 +114,11 @@ fn commands() -> Vec<(&'static str, Command)> {
 fn directory_format_7_encodings_match_release() {
     let mut lines = GoldenLines::default();
     for (name, recovery) in [
-        ("Done", RecoveryState::Done),
+        ("Done", RecoveryState::NotRecovering),
         ("Importing", RecoveryState::Importing { snapshot_hash: "d".into() }),
         ("Comparing", RecoveryState::Comparing),
     ] {
-        lines.add(&format!("Fleet.{name}"), &FleetRecord { id: FLEET, since: Timestamp(300), recovery });
+        lines.add(&format!("Fleet.{name}"), &FleetRecord { id: FLEET, id_assigned_at: Timestamp(300), recovery });
     }
 
     let steps = recovery_steps().into_iter().map(|(name, step)| (format!("Recover.{name}"), Command::Recover(step)));
@@ -138,16 +138,13 @@ fn directory_format_7_encodings_match_release() {
     }
 
     let deleted_at = Timestamp(300);
-    let restorable_until = Timestamp(301);
+    let undelete_deadline = Timestamp(301);
     lines.add(
         "Account.Deleted",
-        &Account { state: AccountState::Deleted, ..suspended_account(deleted_at, restorable_until) },
+        &Account { state: AccountState::Deleted, ..suspended_account(deleted_at, undelete_deadline) },
     );
     lines.add("Cell.Lost", &Cell { state: CellState::Lost, ..certifying_cell(CertificateStatus::Waived) });
-    lines.add(
-        "Deletion",
-        &SoftDeletion { undelete_deadline: restorable_until, previous_state: AccountState::Suspended },
-    );
+    lines.add("Deletion", &SoftDeletion { undelete_deadline, previous_state: AccountState::Suspended });
     lines.add(
         "WrittenOff",
         &WrittenOffAccount {

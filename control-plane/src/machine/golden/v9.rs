@@ -23,7 +23,7 @@ fn add_records(lines: &mut GoldenLines) {
         ("Done", MoveStep::Done { pause_ms: Some(300) }),
         ("Failed", MoveStep::Failed { reason: "w".into() }),
     ] {
-        let to = "c2".parse().expect("a label");
+        let to = "c2".parse().expect("a valid name");
         let state = Move {
             from: sample_cell_id(),
             to,

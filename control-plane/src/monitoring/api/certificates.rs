@@ -5,13 +5,13 @@ use axum::{Extension, extract::State};
 use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates};
 use bulkhead_service::http::ClientAddress;
 
-pub async fn report(
+pub async fn record_certificate_report(
     State(cx): State<Context>,
     peer: Option<Extension<ClientAddress>>,
     JsonBody(mut report): JsonBody<ReportTlsCertificates>,
 ) {
-    // A router that listens on all addresses does not know at which one it can be reached, so use the source address of
-    // this connection.
+    // A router that listens on all interfaces does not know its own IP address, so use the source address of this
+    // connection.
     if let (FleetProcess::Router { admin_address }, Some(Extension(ClientAddress(peer_address)))) =
         (&mut report.process, peer)
         && admin_address.ip().is_unspecified()

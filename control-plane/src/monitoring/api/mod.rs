@@ -1,4 +1,4 @@
-//! `/v1/health`: the fleet's current problems.
+//! The routes of the monitoring API, and the handler of `/v1/health`, which lists the fleet's current problems.
 
 pub mod certificates;
 pub mod gauges;
@@ -22,7 +22,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SLO, slo::get_fleet_slo)
         .add(endpoints::ACCOUNT_SLO, slo::get_account_slo)
         .add(endpoints::TARGETS, targets::list)
-        .add(endpoints::REPORT_CERTIFICATES, certificates::report)
+        .add(endpoints::REPORT_CERTIFICATES, certificates::record_certificate_report)
 }
 
 pub async fn get_health(State(cx): State<Context>) -> ApiResult<HealthReport> {

@@ -40,7 +40,7 @@ pub async fn get_account_slo(State(cx): State<Context>, PathId(id): PathId<Accou
     Ok(Json(SloReport { from, to: now, cells: vec![cell_report], account: Some(account) }))
 }
 
-/// Returns the error budgets of the cells in the routing table. Each blueprint is parsed only once.
+/// Returns the error budgets of those `cells` that are in the routing table. Each blueprint is parsed only once.
 pub fn cell_slos(view: &dyn StateReader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
     let mut objectives_by_blueprint = BTreeMap::new();
     let mut reports = Vec::new();

@@ -19,8 +19,8 @@ use bulkhead_model::{
 };
 use serde::Deserialize;
 
-/// Usage figures that are older than this no longer change. Nodes report their requests within this time, even if their
-/// cell was without a leader for a while.
+/// Usage figures that are older than this no longer change. Nodes report their request counts within this time, even if
+/// their cell was without a leader for a while.
 const USAGE_FINAL_AFTER_MS: u64 = 2 * 3_600_000;
 
 #[derive(Deserialize)]

@@ -11,9 +11,9 @@ use super::{
     rules,
 };
 use crate::{
-    context::{Context, workers::Workers},
+    context::{Context, task_pool::RunningTasks},
     directory::DirectoryError,
-    limits::{CELL_OBSERVATION_INTERVAL, HEALTH_INTERVAL, POLL_INTERVAL, RECONCILE_INTERVAL, STAGGER_DELAY_MAX},
+    limits::{CELL_OBSERVATION_INTERVAL, HEALTH_CHECK_INTERVAL, POLL_INTERVAL, RECONCILE_INTERVAL, STAGGER_DELAY_MAX},
 };
 use bulkhead_api::health::{HealthReport, ProblemKind, Severity};
 use bulkhead_model::CellId;
@@ -25,14 +25,14 @@ pub struct HealthCheckJob(pub Context);
 
 impl Job for HealthCheckJob {
     const NAME: &'static str = "health";
-    const RETRY_DELAY_MAX: Duration = HEALTH_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = HEALTH_CHECK_INTERVAL;
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let health = check_health(&self.0).await.inspect_err(|error| {
             // Publish the failure as a problem, so that the metrics do not keep showing the last good result.
             let now = self.0.env.clock.wall_time();
-            let problem = rules::health_unknown("control plane", error.to_string());
+            let problem = rules::health_unknown_problem("control plane", error.to_string());
             publish_metrics(&HealthReport {
                 at: now,
                 checked_summary: String::new(),
@@ -42,42 +42,43 @@ impl Job for HealthCheckJob {
         })?;
 
         publish_metrics(&health);
-        Ok(HEALTH_INTERVAL)
+        Ok(HEALTH_CHECK_INTERVAL)
     }
 }
 
 /// Polls the status of each cell, independently of the other cells. Runs on every control plane node, because any node
-/// can place a new account and needs the cells' usage to do so.
+/// can assign a new account to a cell and needs the cells' usage to do so.
 pub struct CellObserverJob {
     cx: Context,
-    observers: Workers<CellId>,
+    polling_tasks: RunningTasks<CellId>,
 }
 
 impl CellObserverJob {
     pub fn new(cx: Context) -> Self {
-        Self { cx, observers: Workers::default() }
+        Self { cx, polling_tasks: RunningTasks::default() }
     }
 }
 
 impl Job for CellObserverJob {
     const NAME: &'static str = "usage of cells";
-    /// There is no backoff after a failure, because the observers of all cells make progress only while `step` runs.
+    /// There is no backoff after a failure, because the polling tasks of all cells make progress only while `step`
+    /// runs.
     const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { cx, observers } = self;
+        let Self { cx, polling_tasks } = self;
         let start_result = cx.directory.local_cells().map(|all_cells| {
             cx.cell_monitor.retain(|id| all_cells.get(id).is_some_and(cells::should_observe));
             for (cell_index, (id, _)) in
                 all_cells.iter().enumerate().filter(|(_, (_, record))| cells::should_observe(record))
             {
                 let delay = stagger_delay(cell_index, all_cells.len(), CELL_OBSERVATION_INTERVAL);
-                observers.start(id.clone(), |id| observe_periodically(cx.clone(), id, delay));
+                polling_tasks.start(id.clone(), |id| observe_periodically(cx.clone(), id, delay));
             }
         });
 
-        observers.run(&cx.env.clock, &cx.controller_wakeup, RECONCILE_INTERVAL).await?;
+        polling_tasks.run(&cx.env.clock, &cx.controller_wakeup, RECONCILE_INTERVAL).await?;
         start_result.map(|()| Duration::ZERO).map_err(|error| error.to_string())
     }
 }

@@ -1,5 +1,5 @@
-//! Probes, which are synthetic client requests. The leader writes, reads, lists and deletes an object in each cell,
-//! through two routers and through one node's endpoint, and records the results in the directory.
+//! Probes, which are synthetic client requests. The control plane's leader writes, reads, lists and deletes an object
+//! in each cell, through two routers and through one node's cell endpoint, and records the results in the directory.
 
 use super::{
     rotation::{EndpointRotation, RouterRotation},
@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::WorkerPool},
+    context::{Context, task_pool::TaskPool},
     directory::{
         DirectoryError,
         command::{
@@ -49,7 +49,7 @@ impl ProbeController {
     }
 }
 
-impl WorkerPool for ProbeController {
+impl TaskPool for ProbeController {
     const NAME: &'static str = "probes";
     const RUNS_ON_HOLD: bool = true;
     type Work = CellId;
@@ -67,7 +67,7 @@ impl WorkerPool for ProbeController {
         Ok(unprobed_cells.map(|(id, _)| id.clone()).collect())
     }
 
-    fn create_worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
+    fn create_task(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
         Box::pin(probe_periodically(cx, self.client.clone(), cell, self.interval))
     }
 }
@@ -81,9 +81,10 @@ async fn probe_periodically(cx: Context, client: Client, id: CellId, interval: D
     let mut prober = Prober::new(cx.clone(), client, id.clone(), &initial_record)?;
     prober.router_rotation.next_index = cell_index * ROUTERS_PER_PROBE;
 
-    // Stop if the cell is replaced by a new one of the same name, because the new cell has a different probe key.
-    let is_probed = |current: &Cell| cell::is_routed(&current.state) && current.created == initial_record.created;
-    while cx.directory.local_cells()?.get(&id).is_some_and(is_probed) {
+    // Stop if the cell is replaced by a new one of the same name, because the new cell's probe account has a different
+    // access key.
+    let should_probe = |current: &Cell| cell::is_routed(&current.state) && current.created == initial_record.created;
+    while cx.directory.local_cells()?.get(&id).is_some_and(should_probe) {
         let routers = cx.process_reports.router_s3_addresses();
         let started_at = cx.env.clock.now();
         if routers.is_empty() {
@@ -112,9 +113,9 @@ struct Prober {
     router_rotation: RouterRotation,
     /// The results that have not been written to the directory yet.
     unrecorded_results: ProbeResults,
-    /// When results were last written to the directory. `None` if that write failed, or if it contained a failed or
-    /// slow probe.
-    last_healthy_record_at: Option<Instant>,
+    /// When results were last written to the directory, provided that the write succeeded and reported no failed or
+    /// slow probe. Otherwise `None`.
+    good_results_recorded_at: Option<Instant>,
 }
 
 /// The outcome of a request, ordered from best to worst.
@@ -122,8 +123,9 @@ struct Prober {
 enum ProbeOutcome {
     Good,
     Slow(String),
-    /// An extra probe of a router that was already failing has failed too. It is not counted as a failed request,
-    /// because the router would then use more of the error budget than its share of the traffic.
+    /// The request was part of the extra probe that a failing router gets in every round, and it failed too. It is not
+    /// counted as a failed request, because the router would then use more of the error budget than its share of the
+    /// traffic.
     StillFailing(String),
     Failed(String),
 }
@@ -149,7 +151,7 @@ impl Prober {
             endpoint_rotation,
             router_rotation,
             unrecorded_results,
-            last_healthy_record_at: None,
+            good_results_recorded_at: None,
         })
     }
 
@@ -180,17 +182,17 @@ impl Prober {
         };
 
         // After a 403 response, fetch the probe account's access key again in the next round. A cell that was recovered
-        // from an older index may have lost the probe account, and recreates it when the key is fetched.
+        // from an older copy of its index may have lost the probe account, and recreates it when the key is fetched.
         if std::mem::take(self.was_key_rejected.get_mut()) {
             self.signer = None;
         }
         self.record_round(outcomes).await;
     }
 
-    /// Probes one node's endpoint. The same endpoint is probed in every round for as long as it fails, so that its
-    /// failures form one SLO breach.
+    /// Probes one node's cell endpoint. The same endpoint is probed in every round for as long as it fails, so that its
+    /// failures are recorded as one continuous SLO breach.
     async fn probe_endpoint(&self, signer: &Signer, rotation: &mut EndpointRotation) -> Vec<ProbeOutcome> {
-        let outcomes = match rotation.current(&self.cx, &self.cell, &self.client, signer).await {
+        let outcomes = match rotation.current_endpoint(&self.cx, &self.cell, &self.client, signer).await {
             Ok(Some(address)) => self.probe(signer, address).await,
             // Do not count a node that is down. Clients are not directed to it, and the health check already reports
             // it.
@@ -211,8 +213,8 @@ impl Prober {
         Ok(self.signer.insert(Signer::for_probe_account(secret_access_key)).clone())
     }
 
-    /// Sends the requests to one address. The requests after a failure also count as failed, so that a failed round has
-    /// the same weight as a successful one.
+    /// Sends a put, a get, a list and a delete request to one address. The requests that are skipped after a failure
+    /// also count as failed, so that every probe counts as four requests.
     async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<ProbeOutcome> {
         let clock = &self.cx.env.clock;
         let bucket = probe::bucket_name(&self.cell);
@@ -260,8 +262,8 @@ impl Prober {
         outcomes
     }
 
-    /// Records the outcomes of a round. They are written to the directory immediately when a problem starts and when it
-    /// ends.
+    /// Records the outcomes of a round. They are written to the directory immediately while there are failed or slow
+    /// probes and in the first round afterwards, and otherwise at most once per [`PROBE_RECORD_INTERVAL`].
     async fn record_round(&mut self, outcomes: Vec<ProbeOutcome>) {
         let count = |predicate: fn(&&ProbeOutcome) -> bool| outcomes.iter().filter(predicate).count() as u64;
         let failed = count(|outcome| matches!(outcome, ProbeOutcome::Failed(_)));
@@ -269,12 +271,11 @@ impl Prober {
         let still_failing = count(|outcome| matches!(outcome, ProbeOutcome::StillFailing(_)));
 
         // A `StillFailing` outcome is normally stored only as a description (`symptom`), without increasing the count
-        // of failed requests. The directory treats such a result as a failure only from version 12 of its format on,
-        // and only if the result has no slow requests. In all other cases, count the outcome as an ordinary failed
-        // request.
-        let can_omit_extra_failures = slow + self.unrecorded_results.counts.slow == 0
+        // of failed requests. The directory treats such a result as a failure only in directory format 12 or later, and
+        // only if the result has no slow requests. In all other cases, count the outcome as an ordinary failed request.
+        let can_omit_still_failing = slow + self.unrecorded_results.counts.slow == 0
             && self.cx.directory.raft_replica().format_version() >= format::V12;
-        let omitted_failures = if can_omit_extra_failures { still_failing } else { 0 };
+        let omitted_failures = if can_omit_still_failing { still_failing } else { 0 };
         let requests = outcomes.len() as u64 - omitted_failures;
         let failed = failed + still_failing - omitted_failures;
         for (outcome, count) in [("good", requests - failed - slow), ("slow", slow), ("failed", failed)] {
@@ -308,20 +309,21 @@ impl Prober {
 
         let now = self.cx.env.clock.now();
         let is_healthy = self.unrecorded_results.symptom.is_none();
-        if is_healthy && self.last_healthy_record_at.is_some_and(|written_at| now < written_at + PROBE_RECORD_INTERVAL)
+        if is_healthy
+            && self.good_results_recorded_at.is_some_and(|written_at| now < written_at + PROBE_RECORD_INTERVAL)
         {
             return;
         }
 
         let command = Command::RecordProbeResults { cell: self.cell.clone(), results: self.unrecorded_results.clone() };
-        self.last_healthy_record_at = None;
+        self.good_results_recorded_at = None;
         match self.cx.directory.propose(command).await {
             Ok(_) => {
-                (self.unrecorded_results, self.last_healthy_record_at) =
+                (self.unrecorded_results, self.good_results_recorded_at) =
                     (ProbeResults::default(), is_healthy.then_some(now))
             }
-            // Keep the results for the next round. If this write did succeed, they are counted twice, which is better
-            // than never recording a breach.
+            // Keep the results for the next round. If the write took effect despite the error, they are counted twice,
+            // which is better than never recording an SLO breach.
             Err(error) => {
                 tracing::warn!(cell = %self.cell, %error, "failed to record probe results; will retry in the next \
                     round")
@@ -380,7 +382,7 @@ mod tests {
     async fn prober(fixture: &ControlPlaneFixture, cell: &str) -> Prober {
         assert!(fixture.cx.directory.wait_until_format_supported(format::V8).await);
         let client = Client::new(None, None);
-        let id = cell.parse().expect("a label");
+        let id = cell.parse().expect("a valid name");
         Prober::new(fixture.cx.clone(), client, id, &fixture.cell_record(cell)).expect("readable")
     }
 

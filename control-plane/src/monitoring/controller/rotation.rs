@@ -12,14 +12,15 @@ use std::{collections::BTreeMap, net::SocketAddr};
 #[derive(Debug, Default)]
 pub struct EndpointRotation {
     node_index: usize,
-    /// The endpoints that have responded at least once. Other endpoints may be behind a firewall, and must not consume
-    /// the error budget.
+    /// The cell endpoints that have responded at least once. The others are not probed: they may be behind a firewall,
+    /// and must not consume the error budget.
     reachable: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl EndpointRotation {
-    /// Returns the address of the current node's endpoint, if it is ready and has responded at least once.
-    pub async fn current(
+    /// Returns the cell endpoint of the node whose turn it is, if that endpoint is ready and has responded at least
+    /// once.
+    pub async fn current_endpoint(
         &mut self,
         cx: &Context,
         cell: &CellId,
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_use_two_routers_in_rotation_and_keep_one_that_fails() {
+    fn probes_use_two_routers_in_rotation_plus_the_failing_router() {
         let addresses = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut rotation = RouterRotation::default();
         for (router_count, failing, expected) in [

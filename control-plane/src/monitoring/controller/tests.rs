@@ -1,4 +1,4 @@
-//! Tests of cell observation, and of the in-memory indexes of backups and standbys that the health check keeps.
+//! Tests of the polling of cells, and of the problems that the health check reports for backups and standbys.
 
 use super::{CellObserverJob, cells, check_health};
 use crate::{
@@ -30,23 +30,23 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 
 fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a label")
+    name.parse().expect("a valid name")
 }
 
-fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
+fn parse_json<T: serde::de::DeserializeOwned>(text: &str) -> T {
     serde_json::from_str(text).expect("valid")
 }
 
 fn node_summary(node: u64) -> NodeSummary {
     NodeSummary {
         status: node_status(node, 1, &[1, 2, 3], &[]),
-        load: parse(
+        load: parse_json(
             r#"{"node": 1, "isolation": true, "limit_units": 1, "held_units": 0, "queued": 0, "admitted": 0,
             "refused": {}, "accounts": []}"#,
         ),
         storage: disks::tests::node_response(node, 0, 0).storage.expect("present"),
         jobs: NodeJobs { node: NodeId(node), now: Timestamp(0), jobs: Vec::new(), queues: None },
-        endpoint: parse(r#"{"cell": "c1", "node": 1, "ready": true}"#),
+        endpoint: parse_json(r#"{"cell": "c1", "node": 1, "ready": true}"#),
         replication_revision: None,
         index_damage: None,
         recovery: None,
@@ -57,7 +57,8 @@ fn node_summary(node: u64) -> NodeSummary {
 
 #[derive(Default)]
 struct MockNodes {
-    /// The nodes that a cell summary includes. If empty, the mock acts as an older build that has no summary endpoint.
+    /// The nodes that are included in a response of the `summary` endpoint, which returns the status of a whole cell.
+    /// If empty, the mock acts as an older build that lacks this endpoint.
     summarised_nodes: Vec<u64>,
     unreachable_nodes: Vec<u64>,
     /// The summary and status calls that the nodes have received.
@@ -105,7 +106,7 @@ async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
         (0, vec![1, 2, 3], vec![], "summary 1", 0),
         (1, vec![1, 2], vec![], "status 3, summary 2", 0),
         (2, vec![], vec![], "status 1, status 2, status 3, summary 3", 0),
-        // Node 1 is reachable only from its peers.
+        // The control plane cannot reach node 1, but the cell's other nodes can.
         (0, vec![1, 2, 3], vec![1], "status 1, status 2, status 3, summary 1", 1),
         (0, vec![1, 2, 3], vec![1], "status 1, summary 2", 1),
         (0, vec![1, 2, 3], vec![1, 2, 3], "status 1, status 2, status 3, summary 2", 3),
@@ -166,16 +167,16 @@ async fn hung_cell_delays_neither_health_check_nor_other_observations() {
 async fn start_fixture_with_account() -> (ControlPlaneFixture, AccountId) {
     let fixture = ControlPlaneFixture::start().await;
     assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
-    let body = parse(r#"{"name": "a", "email": "a@example.com"}"#);
+    let body = parse_json(r#"{"name": "a", "email": "a@example.com"}"#);
     let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-    (fixture, parse(&response["account_id"].to_string()))
+    (fixture, parse_json(&response["account_id"].to_string()))
 }
 
 #[tokio::test]
 async fn backup_becomes_overdue_as_time_passes_or_interval_shrinks() {
     let (fixture, account) = start_fixture_with_account().await;
     let set_backup_interval = |hours: u32| {
-        BackupCommand::SetBackupTarget(parse(&format!(
+        BackupCommand::SetBackupTarget(parse_json(&format!(
             r#"{{"to": "", "key_file": "", "signing_region": "", "compliance": false,
             "every_hours": {hours}, "full_days": 30, "keep_days": 30, "drill_days": 0}}"#
         )))

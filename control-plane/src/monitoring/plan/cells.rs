@@ -1,4 +1,4 @@
-//! Observes one cell, and derives its problems from the last observation.
+//! Polls the status of one cell's nodes, and derives the cell's problems from the last result.
 
 use crate::{
     cell_client::{
@@ -15,20 +15,21 @@ use bulkhead_model::CellId;
 use futures::future::join;
 use std::sync::Arc;
 
-/// Returns whether a cell is observed. A cell that is being stamped (created) is not, because its usage during
-/// certification is unrelated to its later usage.
+/// Returns whether the status of a cell is polled. A cell that is being stamped (created) is not polled, because its
+/// usage during certification is unrelated to its later usage.
 pub fn should_observe(record: &Cell) -> bool {
     cell::should_run(&record.state) && !cell::is_being_stamped(&record.state)
 }
 
 /// Queries a cell for the state of its nodes, and stores the result. `round` selects the node that is queried first.
 pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
-    let mut report = cx.cell_admin.report(id, &record.nodes, round, cx.cell_monitor.recent_report(id).as_deref()).await;
+    let mut report =
+        cx.cell_admin.fetch_report(id, &record.nodes, round, cx.cell_monitor.recent_report(id).as_deref()).await;
     cx.cell_monitor.record_report(id, &report);
     if report.has_lost_chunks() {
         let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_unresponsive(node.node)).cloned().collect();
         let uses_only_replication =
-            cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
+            cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure_config().is_none());
         let erasure_coded_nodes = if uses_only_replication { &[] } else { &nodes[..] };
         let (lost, unavailable) =
             join(cx.cell_admin.lost_chunks(id, &nodes), cx.cell_admin.unavailable_chunks(id, erasure_coded_nodes))
@@ -36,8 +37,8 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
 
         // If these queries fail, the lists stay empty, and the health check reports each node's count of unreadable
         // chunks instead of the affected objects.
-        report.damaged = damaged_objects(lost.unwrap_or_default());
-        report.unavailable = damaged_objects(unavailable.unwrap_or_default());
+        report.damaged_objects = damaged_objects(lost.unwrap_or_default());
+        report.unavailable_objects = damaged_objects(unavailable.unwrap_or_default());
     }
 
     cx.cell_monitor.store_report(id, report);
@@ -68,13 +69,15 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up:
     }
 
     let Some(report) = current_report(cx, id, record) else {
-        all_problems
-            .push(rules::health_unknown(&format!("cell {id}"), "the status of its nodes has not been collected yet"));
+        all_problems.push(rules::health_unknown_problem(
+            &format!("cell {id}"),
+            "the status of its nodes has not been collected yet",
+        ));
         return all_problems;
     };
 
-    // Every node reports on the cell's queues, but a partitioned node has a stale index, so use the node that has
-    // applied the most entries.
+    // Every node reports on the cell's message queues, but a partitioned node has a stale index, so use the node that
+    // has applied the most Raft log entries.
     let queue_reports = report.nodes.iter().filter_map(|node_report| {
         Some((node_report.status.as_ref().ok()?.applied_index, node_report.jobs.as_ref()?.queues.as_ref()?))
     });
@@ -95,7 +98,8 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up:
 
         let write_recovery = read::expelled_write_recovery(&cx.directory.local_view(), id, node_report.node)
             .unwrap_or_else(|error| {
-                all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), error.to_string()));
+                all_problems
+                    .push(rules::health_unknown_problem(&format!("node {id}-{}", node_report.node), error.to_string()));
                 None
             });
 
@@ -119,7 +123,8 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up:
             }
             Err(error) if node_problems.is_empty() => {
                 let description = format!("the node does not report the status of its endpoint: {error}");
-                all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), description));
+                all_problems
+                    .push(rules::health_unknown_problem(&format!("node {id}-{}", node_report.node), description));
             }
             Ok(_) | Err(_) => {}
         }
@@ -151,8 +156,13 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up:
             .and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall_time)),
     );
     all_problems
-        .extend(report.accounts_needing_action().into_iter().flat_map(rules::decisions::action_needed_problems));
+        .extend(report.accounts_needing_action().into_iter().flat_map(rules::action_needed::action_needed_problems));
     rules::annotate_down_voters(id, &cx.cell_monitor.member_roles(id), &mut all_problems);
-    rules::replace_counts_with_damaged_objects(id, &report.damaged, &report.unavailable, &mut all_problems);
+    rules::replace_counts_with_damaged_objects(
+        id,
+        &report.damaged_objects,
+        &report.unavailable_objects,
+        &mut all_problems,
+    );
     all_problems
 }

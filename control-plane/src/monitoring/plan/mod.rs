@@ -1,14 +1,14 @@
-//! Lists the fleet's problems from the last observations and the directory.
+//! Lists the fleet's problems, based on the directory and on the status that each cell last reported.
 
+mod backups_and_copies;
 pub mod cells;
-mod protection;
 
 use super::rules::{self, DetectedProblem};
 use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::{Cell, deleted_or_lost::WriteRecoveryState},
+        record::{Cell, disaster_recovery::WriteRecoveryState},
     },
     limits::{
         DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK,
@@ -31,18 +31,18 @@ use std::{
 /// them.
 pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let all_cells = cx.directory.local_cells()?;
-    let mut observations = Vec::new();
+    let mut pending_polls = Vec::new();
     for (id, record) in all_cells.iter() {
-        if observations.len() < UNOBSERVED_CELLS_QUERIED_MAX
+        if pending_polls.len() < UNOBSERVED_CELLS_QUERIED_MAX
             && cells::should_observe(record)
             && cells::current_report(cx, id, record).is_none()
         {
-            observations.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
+            pending_polls.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
         }
     }
 
-    // A cell that does not respond in time is reported as unknown.
-    join_all(observations).await;
+    // If a cell does not respond in time, its health is reported as unknown.
+    join_all(pending_polls).await;
     let task_cx = cx.clone();
     let health = cx.env.tasks.run_blocking_work(move || build_health_report(&task_cx)).await;
     health.map_err(|error| StoreError::Store(format!("the health check did not finish: {error}")))?
@@ -50,7 +50,7 @@ pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> 
 
 fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     // Hold this lock throughout, so that an older result cannot replace a newer one.
-    let mut indexes = cx.health.data_protection_indexes.lock();
+    let mut protection_indexes = cx.health.data_protection_indexes.lock();
     let view = cx.directory.local_view();
     let now = cx.env.clock.wall_time();
     let all_cells = read::cells(&view)?;
@@ -70,7 +70,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         if host_provisioner.reports.is_report_grace_period_over() {
             detected_problems.extend(problems);
         } else if problems.next().is_some() {
-            detected_problems.push(rules::health_unknown(
+            detected_problems.push(rules::health_unknown_problem(
                 "hosts",
                 "the control plane has just started, and not all hosts have reported yet",
             ));
@@ -96,10 +96,11 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     detected_problems.extend(rules::stalled_replication_problems(&read::workers::stalled_replication(&view)?));
     let moves = moves::read::running_moves(&view)?;
     detected_problems.extend(moves.iter().filter_map(|(account, record)| rules::move_problem(*account, record, now)));
-    detected_problems.extend(protection::copy_problems(&mut indexes, &cx.directory, now)?);
+    detected_problems.extend(backups_and_copies::account_copy_problems(&mut protection_indexes, &cx.directory, now)?);
     detected_problems.extend(written_off_cell_problems(cx, &view)?);
 
-    let (backup_problems, backup_coverage) = protection::backup_problems(&mut indexes, &cx.directory, now)?;
+    let (backup_problems, backup_coverage) =
+        backups_and_copies::backup_problems(&mut protection_indexes, &cx.directory, now)?;
     detected_problems.extend(backup_problems);
     let (_, headroom) = headroom::fleet_headroom(cx, &view, &all_cells)?;
     let unobserved_cells = all_cells.iter().filter(|(_, record)| !cells::should_observe(record));
@@ -129,8 +130,10 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         ));
     }
 
-    let failover_candidates =
-        protection::failover_candidates(&indexes, &detected_problems.iter().filter_map(rules::down_cell).collect());
+    let failover_candidates = backups_and_copies::failover_candidates(
+        &protection_indexes,
+        &detected_problems.iter().filter_map(rules::down_cell).collect(),
+    );
     rules::suggest_failover(&mut detected_problems, &failover_candidates);
 
     let node_count: usize = running_cells.iter().map(|(_, record)| record.nodes.len()).sum();
@@ -164,7 +167,7 @@ fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec
     let mut detected_problems = Vec::new();
     for (account, cell) in read::moves::lost_standbys(view)? {
         if detected_problems.len() < HEALTH_PROBLEMS_MAX && read::account(view, account)?.is_some() {
-            detected_problems.push(rules::decisions::lost_standby_problem(account, &cell));
+            detected_problems.push(rules::action_needed::lost_standby_problem(account, &cell));
         }
     }
 
@@ -177,7 +180,7 @@ fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec
 
     for cell in BTreeSet::from_iter(cells_in_write_recovery.map(|(cell, _)| cell).chain(contacted_retired_cells.keys()))
     {
-        detected_problems.push(rules::decisions::removed_cell_running_problem(
+        detected_problems.push(rules::action_needed::removed_cell_running_problem(
             cell,
             written_off.get(cell).map(|record| &record.write_recovery_state),
         ));
@@ -186,19 +189,17 @@ fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec
     Ok(detected_problems)
 }
 
-/// Returns the last report times of the routers and control plane nodes, except the routers of removed hosts.
+/// Returns the time at which each router and control plane node last sent a report. Omits the routers of removed hosts.
 fn last_report_times(cx: &Context, view: &dyn StateReader) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
     let removed_hosts = read::hosts::removed_hosts(view)?;
     let hosts = cx.provisioner.host_provisioner().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
     let mut last_report_times = cx.process_reports.last_report_times();
-    let is_removed = |address| {
+    let is_removed_host_address = |address| {
         removed_hosts.iter().any(|(_, host)| host.address == address)
             && !hosts.routers.iter().any(|(_, host)| host.address == address)
     };
 
-    last_report_times.retain(
-        |(process, _)| !matches!(process, FleetProcess::Router { admin_address } if is_removed(admin_address.ip())),
-    );
+    last_report_times.retain(|(process, _)| !matches!(process, FleetProcess::Router { admin_address } if is_removed_host_address(admin_address.ip())));
     Ok(last_report_times)
 }
 
@@ -241,7 +242,7 @@ fn control_plane_problems(
     }
 
     let import_job = cx.job_runner.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB_NAME);
-    detected_problems.extend(import_job.as_ref().and_then(rules::decisions::restriction_import_problem));
+    detected_problems.extend(import_job.as_ref().and_then(rules::action_needed::restriction_import_problem));
     detected_problems.extend(rules::process_problems(report_times, &members, cx.node_id, uptime, now));
     detected_problems
 }
@@ -267,7 +268,7 @@ pub fn with_start_times(
         .collect();
 
     problems.sort_by(|a, b| (b.severity, a.since, &a.subject).cmp(&(a.severity, b.since, &b.subject)));
-    // Problems with tenants' queues must not displace the fleet's own problems when the list is truncated.
+    // Problems with tenants' message queues must not displace the fleet's own problems when the list is truncated.
     problems.sort_by_key(|problem| matches!(problem.kind, ProblemKind::QueuesFull | ProblemKind::MessagesLost));
     problems.truncate(HEALTH_PROBLEMS_MAX);
     problems

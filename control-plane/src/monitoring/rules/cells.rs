@@ -91,7 +91,8 @@ pub fn check_cell(
     problems
 }
 
-/// Reports a recovered cell that keeps some accounts out of service until its recovery has checked them.
+/// Reports that a recovered cell keeps some accounts out of service, because the recovery has not checked those
+/// accounts yet.
 pub fn unfinished_recovery_problem(id: &CellId) -> DetectedProblem {
     let description = "out of service until the cell's recovery has checked them";
     let remediation = format!("bulkhead cell recover {id}");
@@ -104,8 +105,8 @@ pub fn unfinished_recovery_problem(id: &CellId) -> DetectedProblem {
     )
 }
 
-/// Reports a recent recovery of the cell that no operator requested. Such a recovery expels no nodes, and happens when
-/// the nodes were started from older snapshots of their disks.
+/// Reports a recent recovery of the cell that no operator requested. The cell performs such a recovery when its nodes
+/// were started from older snapshots of their disks. It can be recognised by having no expelled nodes.
 pub fn check_disk_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<DetectedProblem> {
     (recovery.expelled.is_empty() && now < recovery.at.plus(DISK_ROLLBACK_REPORT_DURATION)).then(|| {
         let impact = format!("their changes after {} may be missing", format_time(recovery.last_change_at));
@@ -132,7 +133,8 @@ pub fn check_freshness_marker_writes(id: &CellId, failures: &FreshnessMarkerFail
     })
 }
 
-/// Adds a note to the problems of voters that are down, in a cell that also has learners.
+/// Extends the description of each problem about a down or wiped node to say that the node is a voter, if it is one.
+/// Does nothing if all nodes of the cell are voters.
 pub fn annotate_down_voters(cell: &CellId, roles: &[MemberRole], problems: &mut [DetectedProblem]) {
     let voters: Vec<_> =
         roles.iter().filter(|role| role.is_voter).map(|role| format!("{cell}-{}", role.node)).collect();
@@ -205,7 +207,7 @@ mod tests {
     #[test]
     fn failing_probes_are_reported_only_if_no_other_outage_explains_them() {
         use crate::directory::command::probes::{ProbeCounts, ProbeResults};
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         let mut history = ProbeHistory::default();
         for time in [NOW.minus(crate::limits::PROBE_FAILURE_REPORT_AFTER), NOW] {
             history.add(

@@ -1,12 +1,13 @@
 //! Reports objects that are damaged on all nodes of a cell, or that need a disk or node that is out of service.
 
 use super::{DetectedProblem, outage, warning};
-use crate::limits::damage::DAMAGED_OBJECTS_LISTED_MAX;
+use crate::limits::lost_chunks::DAMAGED_OBJECTS_LISTED_MAX;
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{CellId, api::control_plane::DamagedObject, text};
 
-/// Replaces the per-node counts of lost chunks in a cell's `problems` with a list of the affected objects. The counts
-/// are kept if no affected object is known.
+/// Replaces the per-node counts of lost chunks in a cell's `problems` with a list of the affected objects. `damaged`
+/// objects have no intact copy, and `unavailable` objects need a disk or node that is out of service. The counts are
+/// kept if both lists are empty.
 pub fn replace_counts_with_damaged_objects(
     cell: &CellId,
     damaged: &[DamagedObject],

@@ -9,7 +9,7 @@ use crate::{
         },
         rules::cell::format_time,
     },
-    limits::{OPERATION_STUCK_AFTER, standbys::OUT_OF_SYNC_AFTER},
+    limits::{OPERATION_STUCK_AFTER, standbys::STANDBY_OUT_OF_SYNC_REPORT_AFTER},
     transfers::backups::record::BackupRecord,
 };
 use bulkhead_api::{
@@ -20,7 +20,7 @@ use bulkhead_model::{AccountId, CellId, Timestamp, text};
 use bulkhead_worker::backups::repository::days;
 use std::time::Duration;
 
-fn warning(kind: ProblemKind, subject: String, description: String, remediation: &str) -> DetectedProblem {
+fn protection_warning(kind: ProblemKind, subject: String, description: String, remediation: &str) -> DetectedProblem {
     let tenant_impact = "none, unless their cell is lost".into();
     DetectedProblem {
         severity: Severity::Warning,
@@ -59,12 +59,12 @@ pub fn standby_problem(
             "add another standby with `bulkhead account standby add`, then remove this one",
         ),
         (StandbyPhase::Following, None) => {
-            let synced_at = last_synced_at.filter(|at| at.plus(OUT_OF_SYNC_AFTER) < now)?;
+            let synced_at = last_synced_at.filter(|at| at.plus(STANDBY_OUT_OF_SYNC_REPORT_AFTER) < now)?;
             (format!("last in sync at {}", format_time(synced_at)), "bulkhead account standby")
         }
     };
 
-    let mut problem = warning(
+    let mut problem = protection_warning(
         ProblemKind::StandbyBehind,
         format!("standby of account {account} in {cell}"),
         description,
@@ -101,7 +101,7 @@ pub fn backup_problem(
         None => return None,
     };
 
-    Some(warning(
+    Some(protection_warning(
         ProblemKind::AccountBackupOld,
         format!("backups of account {}", backup.account_id),
         description,
@@ -109,7 +109,7 @@ pub fn backup_problem(
     ))
 }
 
-/// Returns the time after which [`backup_problem`] reports this record, if it ever does.
+/// Returns the time after which [`backup_problem`] reports a problem for this record, or `None` if it never does.
 pub fn backup_overdue_at(backup_config: &BackupConfig, record: &BackupRecord) -> Option<Timestamp> {
     let interval =
         Duration::from_hours(backup_config.target.as_ref().filter(|_| !record.is_stopped)?.interval_hours.into());
@@ -118,8 +118,8 @@ pub fn backup_overdue_at(backup_config: &BackupConfig, record: &BackupRecord) ->
     [already_overdue_at, too_old_at, Some(record.backup.due_at.plus(interval))].into_iter().flatten().min()
 }
 
-/// Returns the time after which [`standby_problem`] or [`super::copy_problem`] reports this record, if one of them ever
-/// does.
+/// Returns the time after which [`standby_problem`] or [`super::leftover_copy_problem`] reports a problem for this
+/// copy, or `None` if neither ever does.
 pub fn copy_overdue_at(
     account: AccountId,
     cell: &CellId,
@@ -128,19 +128,19 @@ pub fn copy_overdue_at(
 ) -> Option<Timestamp> {
     match copy.standby_phase().and(copy.standby) {
         Some(_) if standby_problem(account, cell, copy, is_cell_draining, Timestamp(0)).is_some() => Some(Timestamp(0)),
-        Some(standby) => standby.sync_point.map(|sync_point| sync_point.at.plus(OUT_OF_SYNC_AFTER)),
+        Some(standby) => standby.sync_point.map(|sync_point| sync_point.at.plus(STANDBY_OUT_OF_SYNC_REPORT_AFTER)),
         None if copy.needs_operator_decision() => Some(Timestamp(0)),
         None => copy.last_error.as_ref().map(|_| copy.expires_at.plus(OPERATION_STUCK_AFTER)),
     }
 }
 
-/// How many accounts have a backup in the current target.
+/// How many accounts have a backup in the current backup target (the storage to which backups are written).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupCoverage {
     has_target: bool,
     /// The number of accounts in the fleet.
     accounts: u64,
-    /// The number of accounts for which backups were started.
+    /// The number of accounts for which backups are enabled.
     backup_enabled: u64,
     /// The number of those accounts that have a usable backup in the target.
     backed_up: u64,
@@ -156,8 +156,8 @@ impl BackupCoverage {
         }
     }
 
-    /// Reports a target that no account uses, or accounts that are still waiting for their first backup. Backing up
-    /// only some accounts is the operator's choice and is not a problem.
+    /// Reports a backup target that no account uses, or accounts that are still waiting for their first backup. Backing
+    /// up only some accounts is the operator's choice and is not a problem.
     pub fn problem(self) -> Option<DetectedProblem> {
         let (description, remediation) = if !self.has_target || self.accounts == 0 {
             return None;
@@ -177,7 +177,7 @@ impl BackupCoverage {
             return None;
         };
 
-        Some(warning(ProblemKind::AccountBackupMissing, "backups".into(), description, remediation))
+        Some(protection_warning(ProblemKind::AccountBackupMissing, "backups".into(), description, remediation))
     }
 
     pub fn summary(self) -> String {
@@ -224,7 +224,12 @@ pub fn drill_schedule_problem(
         Some((_, None)) | None => return None,
     };
 
-    Some(warning(ProblemKind::DrillFailedOrOverdue, "drills".into(), description, "bulkhead backup drill ACCOUNT"))
+    Some(protection_warning(
+        ProblemKind::DrillFailedOrOverdue,
+        "drills".into(),
+        description,
+        "bulkhead backup drill ACCOUNT",
+    ))
 }
 
 /// Reports an account whose last restore drill from the current backup target has failed. A successful drill of another
@@ -235,7 +240,12 @@ pub fn failed_drill_problem(backup_config: &BackupConfig, last_drill: &BackupRes
     let account = last_drill.account_id;
     let description = format!("the latest drill failed: {reason}");
     let remediation = format!("bulkhead backup drill {account}");
-    Some(warning(ProblemKind::DrillFailedOrOverdue, format!("drills of account {account}"), description, &remediation))
+    Some(protection_warning(
+        ProblemKind::DrillFailedOrOverdue,
+        format!("drills of account {account}"),
+        description,
+        &remediation,
+    ))
 }
 
 #[cfg(test)]
@@ -251,7 +261,7 @@ mod tests {
             BackupConfig { target: serde_json::from_str(target).expect("a target"), ..BackupConfig::default() };
         let is_reported_after = |age| {
             let at = Timestamp(1);
-            let cell = "c1".parse().expect("a label");
+            let cell = "c1".parse().expect("a valid name");
             let last = Some(BackupPoint {
                 at,
                 chain: String::new(),

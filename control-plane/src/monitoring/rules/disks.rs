@@ -8,8 +8,8 @@ use bulkhead_model::{
 };
 use std::time::Duration;
 
-/// Returns the storage problems of the node named `node`. `slow_operations` lists the operations for which it is much
-/// slower than the other nodes.
+/// Returns the storage problems of the node named `node`. `slow_operations` lists the disk operations that are much
+/// slower on this node than on the others.
 pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operations: &[String]) -> Vec<DetectedProblem> {
     let subject = &format!("node {node}");
     let mut problems = match storage.disks.len() {
@@ -65,7 +65,7 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
 }
 
 /// Explains why a node cannot store all its shards, if it cannot.
-pub fn shard_disk_shortage(
+pub fn describe_shard_disk_shortage(
     ShardDiskCounts { needed, writable, with_free_space, .. }: ShardDiskCounts,
 ) -> Option<String> {
     let (usable, state) =
@@ -83,7 +83,7 @@ fn shard_disk_shortage_problem(node: &str, disks: ShardDiskCounts) -> Option<Det
     };
     let tenant_impact = "none yet; new data is not coded, so the cell fills up faster";
     let remediation = format!("{first_action}, or run bulkhead disk add {node} MOUNT_POINT");
-    Some(warning(kind, &format!("node {node}"), shard_disk_shortage(disks)?, tenant_impact, remediation))
+    Some(warning(kind, &format!("node {node}"), describe_shard_disk_shortage(disks)?, tenant_impact, remediation))
 }
 
 /// Describes the remaining repair work, with the time until full redundancy.

@@ -12,7 +12,7 @@ pub struct FailoverCandidate {
     /// The cell that serves the account.
     pub current_cell: CellId,
     /// The cell that has the copy.
-    pub cell: CellId,
+    pub copy_cell: CellId,
     /// Whether the copy is a standby. Otherwise it is a copy that was kept after a move.
     pub is_standby: bool,
 }
@@ -28,14 +28,14 @@ pub fn down_cell(problem: &DetectedProblem) -> Option<CellId> {
 /// Adds the failover command to the outage of each cell whose accounts have a failover candidate in a working cell.
 pub fn suggest_failover(problems: &mut [DetectedProblem], candidates: &[FailoverCandidate]) {
     let down_cells: BTreeSet<_> = problems.iter().filter_map(down_cell).collect();
-    for outage in problems {
-        let Some(failed_cell) = down_cell(outage) else { continue };
+    for problem in problems {
+        let Some(failed_cell) = down_cell(problem) else { continue };
         let is_usable = |candidate: &&FailoverCandidate| {
-            candidate.current_cell == failed_cell && !down_cells.contains(&candidate.cell)
+            candidate.current_cell == failed_cell && !down_cells.contains(&candidate.copy_cell)
         };
         let usable_candidates: Vec<_> = candidates.iter().filter(is_usable).collect();
 
-        let Some(FailoverCandidate { account, current_cell, cell, is_standby }) =
+        let Some(FailoverCandidate { account, current_cell, copy_cell: cell, is_standby }) =
             usable_candidates.iter().max_by_key(|candidate| candidate.is_standby)
         else {
             continue;
@@ -53,7 +53,7 @@ pub fn suggest_failover(problems: &mut [DetectedProblem], candidates: &[Failover
             ),
         };
 
-        outage.remediation = format!("{}. If that takes too long, {advice}", outage.remediation);
+        problem.remediation = format!("{}. If that takes too long, {advice}", problem.remediation);
     }
 }
 
@@ -65,13 +65,13 @@ mod tests {
         let account = AccountId::new(AccountId::FIRST + account).expect("in range");
         FailoverCandidate {
             account,
-            current_cell: current_cell.parse().expect("a label"),
-            cell: cell.parse().expect("a label"),
+            current_cell: current_cell.parse().expect("a valid name"),
+            copy_cell: cell.parse().expect("a valid name"),
             is_standby,
         }
     }
 
-    /// Returns the advice for c1 while c1 and c2 are down.
+    /// Returns the remediation text for the outage of cell c1 while cells c1 and c2 are down.
     fn remediation_for(candidates: &[FailoverCandidate]) -> String {
         let mut problems =
             ["cell c1", "cell c2"].map(|cell| outage(ProblemKind::CellDown, cell, "", "", "start its nodes"));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_in_down_cells_or_of_other_accounts_are_not_suggested() {
+    fn copies_in_down_cells_or_of_unaffected_accounts_are_not_suggested() {
         assert_eq!(
             remediation_for(&[candidate(1, "c1", "c2", true), candidate(2, "c3", "c4", true)]),
             "start its nodes"

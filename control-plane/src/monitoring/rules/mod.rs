@@ -2,11 +2,11 @@
 //!
 //! A process that does not respond is never considered healthy.
 
+pub mod action_needed;
 mod cell_endpoints;
 mod cells;
 mod damage;
 pub mod data_protection;
-pub mod decisions;
 pub mod disks;
 mod failover;
 mod nodes;
@@ -25,7 +25,7 @@ pub use cells::{
 pub use damage::replace_counts_with_damaged_objects;
 pub use failover::{FailoverCandidate, down_cell, suggest_failover};
 pub use nodes::{NodeReports, index_damage_problem, node_problems};
-pub use operations::{copy_problem, move_problem, operation_problem, rollout_problem};
+pub use operations::{leftover_copy_problem, move_problem, operation_problem, rollout_problem};
 pub use processes::{directory_snapshot_problem, host_problem, process_problems, tls_certificate_problems};
 pub use queues::queue_problems;
 pub use requests::request_failure_problem;
@@ -78,7 +78,8 @@ fn outage(
     DetectedProblem { severity: Severity::Outage, ..warning(kind, subject, description, tenant_impact, remediation) }
 }
 
-/// Reports a recovery of the directory that has not finished, or that has left conflicts.
+/// Reports a recovery of the directory that has not finished, or after which the directory still conflicts with the
+/// cells. `has_unreviewed_token_misuse` means that a revoked API token has made changes that no operator has reviewed.
 pub fn directory_recovery_problem(
     is_on_hold: bool,
     has_unreviewed_token_misuse: bool,
@@ -107,7 +108,7 @@ pub fn directory_recovery_problem(
 }
 
 /// Reports that the health of `subject` could not be determined.
-pub fn health_unknown(subject: &str, description: impl Into<String>) -> DetectedProblem {
+pub fn health_unknown_problem(subject: &str, description: impl Into<String>) -> DetectedProblem {
     warning(
         ProblemKind::HealthUnknown,
         subject,

@@ -1,6 +1,6 @@
 //! Detects problems of one node of a cell: its process, its disks, its clock and its jobs.
 
-use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown, outage, warning};
+use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown_problem, outage, warning};
 use crate::{directory::record::expelled::ExpelledWriteRecovery, limits::JOB_FAILURES_BEFORE_REPORT};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_hosting::limits::CLOCK_SKEW_MAX;
@@ -20,8 +20,8 @@ pub struct NodeReports {
     /// The operations for which the node's disk is much slower than those of the other nodes.
     pub slow_disk_operations: Vec<String>,
     pub jobs: Option<NodeJobs>,
-    /// The progress of saving the node's writes. `None` unless the directory records that a cell recovery has expelled
-    /// the node.
+    /// The progress of saving the writes that only this node has. `None` unless the directory records that a cell
+    /// recovery has expelled the node.
     pub write_recovery: Option<ExpelledWriteRecovery>,
 }
 
@@ -131,7 +131,7 @@ pub fn node_problems(
     match &reports.jobs {
         Some(jobs) => problems.extend(jobs.jobs.iter().filter_map(|job| job_problem(cell, &subject, job))),
         None if problems.is_empty() => {
-            problems.push(health_unknown(&subject, "the node does not report its background jobs"))
+            problems.push(health_unknown_problem(&subject, "the node does not report its background jobs"))
         }
         None => {}
     }
@@ -159,7 +159,7 @@ fn expelled_node_problem(
                 "keep the node running while they are saved",
             )
         }
-        Some(ExpelledWriteRecovery::Failed { reason, .. }) => {
+        Some(ExpelledWriteRecovery::Incomplete { reason, .. }) => {
             let description = format!("{expelled_description}; some of its writes cannot be saved yet: {reason}");
             let remediation = format!(
                 "start all nodes of the cell with their disks, and wait for the next attempt; to give up these writes: \
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn unresponsive_node_is_reported_with_start_command() {
-        let cell: CellId = "c1".parse().expect("a label");
+        let cell: CellId = "c1".parse().expect("a valid name");
         let reports = NodeReports {
             node: NodeId(2),
             status: Err("refused".into()),
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn node_without_disk_status_is_not_healthy() {
-        let cell: CellId = "c1".parse().expect("a label");
+        let cell: CellId = "c1".parse().expect("a valid name");
         let status = crate::cells::rules::replacement::tests::node_status(2, 1, &[1, 2, 3], &[]);
         let reports = NodeReports {
             node: NodeId(2),
@@ -268,7 +268,7 @@ mod tests {
                 last_error: None,
             };
 
-            job_problem(&"c1".parse().expect("a label"), "node c1-1", &job).map(|problem| problem.kind)
+            job_problem(&"c1".parse().expect("a valid name"), "node c1-1", &job).map(|problem| problem.kind)
         };
 
         assert_eq!(problem_kind(JobState::Waiting, 1, &[]), None);

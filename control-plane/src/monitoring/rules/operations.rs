@@ -1,4 +1,5 @@
-//! Detects operations and account moves that make no progress, and rollouts that were rolled back.
+//! Detects operations and account moves that make no progress, rollouts that were rolled back, and leftover copies of
+//! accounts that need attention.
 
 use super::{DetectedProblem, outage, warning};
 use crate::{
@@ -71,8 +72,8 @@ pub fn rollout_problem(
     ))
 }
 
-/// Reports a move that makes no progress. The account is not served from the time it is fenced until the move finishes
-/// or is undone.
+/// Reports a move that makes no progress. This is an outage from the time the source cell is fenced until the move
+/// finishes or is undone, because the account is not served meanwhile.
 pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<DetectedProblem> {
     let Move { from, to, step, .. } = &record.state;
     let last_error = record.last_error.as_deref();
@@ -101,7 +102,12 @@ pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> 
 
 /// Reports an account's kept copy, or the copy left by a removed standby, if it needs an operator's decision or cannot
 /// be deleted.
-pub fn copy_problem(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<DetectedProblem> {
+pub fn leftover_copy_problem(
+    account: AccountId,
+    cell: &CellId,
+    record: &CopyRecord,
+    now: Timestamp,
+) -> Option<DetectedProblem> {
     let last_error = record.last_error.as_ref().filter(|_| record.standby_phase().is_none())?;
     let subject = format!("copy of account {account} in {cell}");
     if record.needs_operator_decision() {

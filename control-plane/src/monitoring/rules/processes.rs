@@ -1,6 +1,6 @@
 //! Detects problems with routers, hosts, the control plane's own nodes, and TLS certificates.
 
-use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown, outage, warning};
+use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown_problem, outage, warning};
 use crate::limits::PROCESS_DOWN_AFTER;
 use bulkhead_api::{TlsStatus, health::ProblemKind};
 use bulkhead_hosting::protocol::{Host, HostState};
@@ -49,7 +49,7 @@ pub fn process_problems(
         };
         if routers.is_empty() || !control_plane_nodes.iter().all(|node| *node == own_id || has_reported(node)) {
             let subject = FleetProcess::ControlPlane { node: own_id }.to_string();
-            problems.push(health_unknown(
+            problems.push(health_unknown_problem(
                 &subject,
                 "the node has just started, and has not heard from all other processes yet",
             ));
@@ -89,7 +89,8 @@ pub fn process_problems(
     problems
 }
 
-/// Reports a host that has stopped sending reports, is out of service, or cannot reach its desired state.
+/// Reports a host that has stopped sending reports, is out of service, or has errors while running its assigned
+/// processes.
 pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
     let name = &host.name;
     let details = host.blockers.join("; ");
@@ -112,10 +113,10 @@ pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
             format!("starting: {details}"),
             "wait; if this persists, check `bulkhead host list`".into(),
         ),
-        HostState::Serving | HostState::Waiting if has_errors => {
+        HostState::Serving | HostState::AwaitingPermission if has_errors => {
             (ProblemKind::HostNotReady, details, "run `journalctl -u bulkhead-host` on the host".into())
         }
-        HostState::Serving | HostState::Waiting => return None,
+        HostState::Serving | HostState::AwaitingPermission => return None,
     };
 
     Some(warning(kind, &format!("host {name}"), description, NO_IMPACT_WHILE_OTHERS_RUN, remediation))

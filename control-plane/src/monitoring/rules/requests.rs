@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 const REQUEST_GROUP_NAMES: [(RequestGroup, &str); 3] =
     [(RequestGroup::Reads, "reads"), (RequestGroup::Uploads, "uploads"), (RequestGroup::Others, "other requests")];
 
-/// Reports persistent request failures in a cell. `counts` come from all nodes of the cell that are ready.
+/// Reports persistent request failures in a cell. `counts` has the numbers of total and failed requests in each recent
+/// time interval, from every ready node of the cell.
 pub fn request_failure_problem(cell: &CellId, counts: &[&RequestCounts]) -> Option<DetectedProblem> {
     let failures: Vec<_> =
         REQUEST_GROUP_NAMES.into_iter().filter_map(|(group, name)| describe_failures(group, name, counts)).collect();
@@ -59,7 +60,7 @@ mod tests {
 
     #[test]
     fn only_failures_that_persist_are_an_outage() {
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         let reads =
             RequestCounts { group: RequestGroup::Reads, interval_number: 3, total: 9_000, failed: 0, error: None };
         for (case, uploads, expected) in [

@@ -1,4 +1,4 @@
-//! `/v1/fleet`: the usage and capacity of every cell, and what the control plane will do next with it.
+//! `/v1/fleet`: the usage and capacity of every cell, and the control plane's next action for each cell.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,7 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
     let configured_blueprint = &cx.headroom_config.blueprint;
     let least_headroom_and_action =
         regions::region_with_least_headroom(&regions, configured_blueprint).map(|(region, percent)| {
-            let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
+            let (deciding_blueprint, _) = region.blueprint_for_stamp_decision(configured_blueprint);
             let region_headroom =
                 headroom.iter().find(|entry| entry.region == region.name && entry.blueprint == deciding_blueprint);
             (percent, region_headroom.map(|entry| entry.next_action.clone()).unwrap_or_default())

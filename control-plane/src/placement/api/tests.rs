@@ -1,6 +1,6 @@
-//! Tests of quotas, reservations and region selection.
+//! Tests of quotas, capacity reservations and region selection.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use crate::{
     directory::command::Command,
@@ -120,12 +120,12 @@ async fn new_account_reserves_quota_by_default_and_cell_is_notified() {
 async fn bytes_used_by_other_accounts_cannot_be_reserved() {
     let fixture = ControlPlaneFixture::start().await;
     let ada = create_account_ok(&fixture, "ada", json!({ "unlimited": ["bytes"] })).await;
-    fixture.fake_cell.lock().extra_usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
+    fixture.fake_cell.lock().reported_usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
     fixture.fake_cell.lock().stored_bytes.insert(ada, 2 * GIB);
     fixture
         .cx
         .cell_monitor
-        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a label"), &fixture.cell_record("c1"))
+        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &fixture.cell_record("c1"))
         .await;
 
     let (status, response) = put_setting(&fixture, ada, "reservation", json!({ "bytes": 8 * GIB })).await;
@@ -174,7 +174,7 @@ async fn region_is_not_guessed_when_there_are_several() {
 #[tokio::test]
 async fn cell_recorded_without_region_is_in_default_region() {
     let fixture = ControlPlaneFixture::start().await;
-    let cell: CellId = "c0".parse().expect("a label");
+    let cell: CellId = "c0".parse().expect("a valid name");
     let nodes = fixture.cell_record("c1").nodes;
     let blueprint = "dev".to_owned();
     let blueprint_hash = fixture.cell_record("c1").blueprint_hash;

@@ -53,7 +53,7 @@ pub struct HeadroomController {
 }
 
 /// A cache of the cells whose certificates were found valid, each with its record and build at that time. Without it,
-/// verifying every signature in every pass would keep the leader of a large fleet busy.
+/// verifying the signature of every certificate in every check would keep the leader of a large fleet busy.
 #[derive(Default)]
 struct VerifiedCertificates {
     expires_at: Timestamp,
@@ -74,8 +74,8 @@ impl Controller for HeadroomController {
     const WAKES_ON_CHANGE: bool = false;
 }
 
-/// The job that updates the headroom gauges. It runs on every node. The second field holds the (region, blueprint)
-/// labels of the gauges that it set last time.
+/// The job that updates the headroom gauges. It runs on every control plane node. The second field holds the (region,
+/// blueprint) labels of the gauges that it set last time.
 pub struct HeadroomGaugeJob(pub HeadroomController, pub BTreeSet<(String, String)>);
 
 impl Job for HeadroomGaugeJob {
@@ -145,7 +145,7 @@ impl HeadroomController {
     pub async fn check_cells(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.linearizable_view().await?)?;
         self.record_proven_builds(&cells).await?;
-        self.expire_certificate_cache()?;
+        self.clear_certificate_cache_if_stale()?;
         for (id, cell) in &cells {
             tokio::task::coop::consume_budget().await;
             let transition = self.next_state(id, cell)?;
@@ -169,7 +169,7 @@ impl HeadroomController {
                     cell: id.clone(),
                     expected_state_entered_at: cell.state_entered_at,
                     to,
-                    note,
+                    progress_message: note,
                 };
                 if let Err(error) = self.directory.propose(command).await {
                     tracing::warn!(cell = %id, %error, "failed to record the cell's new state");
@@ -180,13 +180,13 @@ impl HeadroomController {
         self.stamp_cell_if_needed().await
     }
 
-    /// Records a build as proven if a cell has a certificate for it, regardless of how the certificate entered the
-    /// directory.
+    /// Records a build as proven if a cell has a certificate for that build, regardless of which command stored the
+    /// certificate.
     async fn record_proven_builds(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
         let supports_proven_builds = self.directory.raft_replica().format_version() >= format::V10;
         let mut proofs = read::proven_builds(&self.directory.local_view())?;
         for proof in cells.iter().filter(|_| supports_proven_builds).filter_map(|(id, cell)| cell.build_proof(id)) {
-            if proofs.is_new_or_stronger(&proof) {
+            if proofs.is_new_or_adds_certificate(&proof) {
                 self.directory.propose(RolloutCommand::RecordBuildProof(proof)).await?;
                 proofs = read::proven_builds(&self.directory.local_view())?;
             }
@@ -203,11 +203,12 @@ impl HeadroomController {
         }
 
         let observation = self.cell_monitor.recent_observation(id);
-        // A cell reopens only when its usage is known, and request rates cannot be computed from a single observation.
-        let is_fully_observed = observation.as_ref().is_some_and(|observation| {
+        // Reopen a cell only when its usage is known. This takes two observations, because request rates are computed
+        // from their difference.
+        let is_usage_known = observation.as_ref().is_some_and(|observation| {
             observation.has_previous_observation && observation.all_responded && observation.build.is_ok()
         });
-        if matches!(cell.state, CellState::Closed { .. }) && !is_fully_observed {
+        if matches!(cell.state, CellState::Closed { .. }) && !is_usage_known {
             return Ok(None);
         }
 
@@ -239,7 +240,7 @@ impl HeadroomController {
         })
     }
 
-    fn expire_certificate_cache(&self) -> Result<(), StoreError> {
+    fn clear_certificate_cache_if_stale(&self) -> Result<(), StoreError> {
         let proofs = read::proven_builds(&self.directory.local_view())?;
         let now = self.clock.wall_time();
         let mut cache = self.certificate_cache.lock();
@@ -323,7 +324,7 @@ impl HeadroomController {
                     record_blocked_stamp_metric(region)
                 }
                 StampDecision::Stamp => {
-                    if let Some(command) = self.next_cell_command(&view, &cells, region) {
+                    if let Some(command) = self.request_next_cell_command(&view, &cells, region) {
                         self.directory.propose(command).await?;
                     }
                 }
@@ -333,24 +334,25 @@ impl HeadroomController {
         Ok(())
     }
 
-    /// Returns whether a cell is closed because it runs a build that its certificate does not cover, and a rollout may
-    /// reopen it soon. Stamping another cell would then enlarge the fleet unnecessarily.
+    /// Returns whether a cell is closed because it runs a build that its certificate does not cover, and may soon
+    /// reopen because a rollout is running or could still be started. Stamping another cell would then enlarge the
+    /// fleet unnecessarily.
     fn may_rollout_reopen_cell(&self, view: &dyn StateReader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
         let is_rollout_running = read::last_rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
         Ok(cells.iter().any(|(id, cell)| {
             let running_build = self.cell_monitor.recent_observation(id).and_then(|observation| observation.build.ok());
-            let has_other_build = running_build
+            let runs_uncertified_build = running_build
                 .zip(cell.build_proof(id))
                 .is_some_and(|(running_build, proof)| running_build != proof.build);
             let is_closed = matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
             is_closed
-                && has_other_build
+                && runs_uncertified_build
                 && (is_rollout_running || self.clock.wall_time() < cell.state_entered_at.plus(UNPROVEN_BUILD_GRACE))
         }))
     }
 
     /// Returns the command that requests the next cell in this region, or `None` if there is no valid blueprint.
-    fn next_cell_command(
+    fn request_next_cell_command(
         &self,
         view: &dyn StateReader,
         cells: &[(CellId, Cell)],
@@ -377,7 +379,7 @@ impl HeadroomController {
             return None;
         }
 
-        let (_, percent) = region.deciding_blueprint(blueprint_name);
+        let (_, percent) = region.blueprint_for_stamp_decision(blueprint_name);
         let floor = self.config.floor_percent;
         let region = region.name.clone();
         tracing::info!(cell = %name, region, percent, floor, "headroom is low; stamping the next cell");
@@ -390,7 +392,7 @@ impl HeadroomController {
         })
     }
 
-    /// Returns a failed cell of the region that is due for another attempt.
+    /// Returns a cell of the region whose stamping has failed and is due to be retried.
     fn cell_to_retry(
         &self,
         view: &dyn StateReader,

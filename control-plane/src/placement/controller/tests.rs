@@ -1,10 +1,10 @@
 //! Tests that the headroom controller closes and reopens cells, and stamps (creates) another cell in time.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::HeadroomController;
 use crate::{
-    certification::gate::tests::{passing_statement, signed_document},
+    certification::verification::tests::{passing_statement, signed_document},
     context::config::HeadroomConfig,
     directory::{format, read},
     limits::STAMP_ATTEMPTS_MAX,
@@ -33,9 +33,9 @@ fn new_controller(fixture: &ControlPlaneFixture, floor_percent: u64, cells_max: 
 }
 
 /// Sets the usage that the fake cell reports, and makes the cell monitor observe the cell.
-async fn set_used_bytes(fixture: &ControlPlaneFixture, bytes: u64) {
-    fixture.fake_cell.lock().extra_usage = CellUsage { bytes, ..CellUsage::default() };
-    let cell = "c1".parse().expect("a label");
+async fn observe_cell_with_used_bytes(fixture: &ControlPlaneFixture, bytes: u64) {
+    fixture.fake_cell.lock().reported_usage = CellUsage { bytes, ..CellUsage::default() };
+    let cell = "c1".parse().expect("a valid name");
     fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
 }
 
@@ -48,7 +48,7 @@ async fn create_account(fixture: &ControlPlaneFixture, n: usize) -> (StatusCode,
 async fn full_cell_closes_and_reopens_well_below_soft_limit() {
     let fixture = ControlPlaneFixture::start().await;
     let controller = new_controller(&fixture, 0, 8);
-    set_used_bytes(&fixture, 14 * GIB).await;
+    observe_cell_with_used_bytes(&fixture, 14 * GIB).await;
 
     let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(
@@ -70,14 +70,14 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
         "{fleet}"
     );
 
-    set_used_bytes(&fixture, 13 * GIB).await;
+    observe_cell_with_used_bytes(&fixture, 13 * GIB).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, closed_state, "the cell stays closed just below the soft limit");
 
     let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
-    let next = fleet["cells"][0]["next"].as_str().unwrap_or_default();
-    assert!(next.contains("it uses 13.0 GiB"), "the message gives the current usage: {next}");
-    set_used_bytes(&fixture, 12 * GIB).await;
+    let next_action = fleet["cells"][0]["next"].as_str().unwrap_or_default();
+    assert!(next_action.contains("it uses 13.0 GiB"), "the message gives the current usage: {next_action}");
+    observe_cell_with_used_bytes(&fixture, 12 * GIB).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
@@ -91,14 +91,14 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
         let cell_count = || read::cells(&fixture.cx.directory.local_view()).expect("readable").len();
         let get_fleet = async || fixture.call_api(Method::GET, "/v1/fleet", None).await.1;
         if is_observed_before_outage {
-            set_used_bytes(&fixture, 0).await;
+            observe_cell_with_used_bytes(&fixture, 0).await;
             let fleet = get_fleet().await;
             assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["down"]), (&json!(100), &Value::Null));
         }
 
         fixture.fake_cell.lock().is_unready = true;
         if is_observed_before_outage {
-            set_used_bytes(&fixture, 0).await;
+            observe_cell_with_used_bytes(&fixture, 0).await;
         }
 
         let (status, response) = create_account(&fixture, 1).await;
@@ -117,7 +117,7 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
         );
 
         fixture.fake_cell.lock().is_unready = false;
-        set_used_bytes(&fixture, 0).await;
+        observe_cell_with_used_bytes(&fixture, 0).await;
         assert_eq!(get_fleet().await["headroom_percent"], 100);
         assert_eq!(
             create_account(&fixture, 1).await.0,
@@ -130,10 +130,10 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
 #[tokio::test]
 async fn commands_recheck_cell_that_was_down_at_last_observation() {
     let fixture = ControlPlaneFixture::start().await;
-    let cell = "c1".parse().expect("a label");
+    let cell = "c1".parse().expect("a valid name");
     let simulate_brief_outage = async || {
         fixture.fake_cell.lock().is_unready = true;
-        set_used_bytes(&fixture, 0).await;
+        observe_cell_with_used_bytes(&fixture, 0).await;
         fixture.fake_cell.lock().is_unready = false;
         assert!(fixture.cx.cell_monitor.outage(&cell).is_some());
     };
@@ -142,7 +142,7 @@ async fn commands_recheck_cell_that_was_down_at_last_observation() {
     let (status, account) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::CREATED, "{account}");
 
-    // The fake cell cannot transfer accounts, so these commands fail at a later step.
+    // The fake cell cannot transfer accounts, so these commands fail, but only after they have checked the cell again.
     for command in ["move", "failover"] {
         simulate_brief_outage().await;
         let path = format!("/v1/accounts/{}/{command}", account["account_id"].as_str().expect("an id"));
@@ -154,7 +154,7 @@ async fn commands_recheck_cell_that_was_down_at_last_observation() {
 #[tokio::test]
 async fn cell_without_majority_gets_no_account_and_email_stays_free() {
     let fixture = ControlPlaneFixture::start().await;
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     fixture.fake_cell.lock().has_lost_quorum = true;
 
     let (status, response) = create_account(&fixture, 1).await;
@@ -175,9 +175,9 @@ async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
     assert_eq!(fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
     for (stored_gib, reserved_unused, used_gib) in [(9, Some(5), 14), (9, Some(0), 9), (9, None, 9), (2, Some(4), 6)] {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
-        fixture.fake_cell.lock().extra_usage =
+        fixture.fake_cell.lock().reported_usage =
             CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
         let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
         assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used_gib * GIB, "{stored_gib} {reserved_unused:?}");
@@ -192,7 +192,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
     let controller = new_controller(&fixture, 0, 8);
     controller.check_cells().await.expect("readable");
     fixture.fake_cell.lock().build = Some("0.2.0".into());
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
 
     let closed_state = fixture.cell_record("c1").state;
@@ -208,14 +208,14 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
     fixture.fake_cell.lock().build = None;
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
 
     // Both cells run the new build, and the second was certified with it.
     fixture.fake_cell.lock().build = Some("0.2.0".into());
     fixture.add_cell("c2", "us-east-1", 100).await;
-    let c2 = "c2".parse().expect("a label");
+    let c2 = "c2".parse().expect("a valid name");
     let hash = fixture.cell_record("c2").blueprint_hash;
     fixture
         .store_certificate(
@@ -223,7 +223,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
             &signed_document(passing_statement(&c2, &hash, "0.2.0", fixture.cx.env.clock.wall_time())),
         )
         .await;
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
@@ -271,7 +271,7 @@ async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
     let controller = new_controller(&fixture, 0, 8);
     assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
     fixture.fake_cell.lock().build = Some("0.2.0".into());
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
 
     let closed_state = fixture.cell_record("c1").state;
@@ -283,8 +283,8 @@ async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
     }
 
     fixture.fake_cell.lock().build = None;
-    set_used_bytes(&fixture, 0).await;
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
@@ -297,7 +297,7 @@ async fn cell_closed_by_operator_stays_closed_at_any_usage() {
     let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
     fixture.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
-        set_used_bytes(&fixture, bytes).await;
+        observe_cell_with_used_bytes(&fixture, bytes).await;
         controller.check_cells().await.expect("readable");
         assert_eq!(fixture.cell_record("c1").state, closed_by_operator());
     }
@@ -307,7 +307,7 @@ async fn cell_closed_by_operator_stays_closed_at_any_usage() {
 async fn low_headroom_requests_one_cell_up_to_the_maximum() {
     let fixture = ControlPlaneFixture::start().await;
     let controller = new_controller(&fixture, 50, 2);
-    set_used_bytes(&fixture, 7 * GIB).await;
+    observe_cell_with_used_bytes(&fixture, 7 * GIB).await;
     controller.check_cells().await.expect("readable");
 
     let list_cells = async |fixture: &ControlPlaneFixture| {
@@ -321,7 +321,7 @@ async fn low_headroom_requests_one_cell_up_to_the_maximum() {
     };
 
     assert_eq!(list_cells(&fixture).await, ["c1"], "headroom is still 50%");
-    set_used_bytes(&fixture, 8 * GIB).await;
+    observe_cell_with_used_bytes(&fixture, 8 * GIB).await;
     for _ in 0..3 {
         controller.check_cells().await.expect("readable");
     }
@@ -344,7 +344,7 @@ async fn failed_stamps_are_retried_until_two_cells_are_abandoned() {
         read::cells(&fixture.cx.directory.local_view()).expect("readable").len()
     };
 
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     for (cell, expected_count) in [("c2", 2), ("c3", 3)] {
         assert_eq!(run_and_count_cells().await, expected_count);
         for attempt in 1..STAMP_ATTEMPTS_MAX {
@@ -375,10 +375,10 @@ async fn closed_cell_stays_closed_until_observed_twice() {
     fixture.set_cell_state("c1", closed_state()).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, closed_state(), "the cell has not been observed yet");
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, closed_state(), "one observation gives no request rate");
-    set_used_bytes(&fixture, 0).await;
+    observe_cell_with_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
@@ -433,12 +433,12 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
 #[tokio::test]
 async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
     let fixture = ControlPlaneFixture::start().await;
-    fixture.fake_cell.lock().extra_usage =
+    fixture.fake_cell.lock().reported_usage =
         CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
     fixture
         .cx
         .cell_monitor
-        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a label"), &fixture.cell_record("c1"))
+        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &fixture.cell_record("c1"))
         .await;
     assert_eq!(create_account(&fixture, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
 }
@@ -453,12 +453,12 @@ async fn erasure_coded_blueprint_requires_directory_format_12() {
         let mut controller = new_controller(&fixture, 50, 8);
         let view = fixture.cx.directory.local_view();
         assert!(
-            controller.next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
+            controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
             "the dev blueprint has no options that require format 12"
         );
         controller.config.blueprint = "dev-coded".into();
         assert_eq!(
-            controller.next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
+            controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
             is_stamped,
             "format {version}"
         );

@@ -17,8 +17,8 @@ pub fn closed_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option
     closed_reason.or_else(|| down_reason(cx, id, record).map(|reason| format!("it is down: {reason}")))
 }
 
-/// Returns why a cell that should serve requests does not, and how to start it. Returns `None` while it serves
-/// requests.
+/// Returns why a cell that should be serving requests is down, with a hint on how to start it. Returns `None` if it is
+/// not down.
 pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let outage = cx.cell_monitor.outage(id).filter(|_| cell::is_routed(&record.state))?;
     let unreachable_node = outage.unreachable_node.filter(|_| cx.provisioner.local_provisioner().is_some());
@@ -26,7 +26,7 @@ pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<S
     Some(outage.reason + &start_hint)
 }
 
-/// Returns why a cell rejects even an account without reservations.
+/// Returns why a cell would reject even an account that reserves no capacity, or `None` if it would accept one.
 pub fn rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one_account = ResourceAmounts { accounts: 1, ..ResourceAmounts::default() };
     closed_reason(cx, id, record)

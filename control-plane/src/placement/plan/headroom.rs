@@ -39,7 +39,7 @@ pub fn fleet_headroom(
     for (region, stamp_decision) in
         regions::stamp_decisions(&regions, configured_blueprint, *floor_percent, cell_count < *cells_max)
     {
-        let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
+        let (deciding_blueprint, _) = region.blueprint_for_stamp_decision(configured_blueprint);
         for (blueprint, percent) in region.headroom_by_blueprint() {
             let next_action = match stamp_decision {
                 _ if *floor_percent == 0 => "nothing: automatic stamping is off".to_owned(),
@@ -135,7 +135,8 @@ pub fn declared_capacity(capacity: &Capacity) -> ResourceAmounts {
     }
 }
 
-/// Counts the attempts to stamp a cell among the operations that are still retained.
+/// Counts the attempts to stamp a cell. Only the attempts that are still in the directory's limited history of
+/// operations are counted.
 pub fn count_stamp_attempts(view: &dyn StateReader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
     let operations = read::recent_operations(view, OPERATIONS_KEPT as usize)?;
     let stamps_of_cell = operations.iter().filter(|(_, operation)| {

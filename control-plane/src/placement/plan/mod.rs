@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 
 const RESERVE_LESS_HINT: &str = "; use `--reserve-bytes` and `--reserve-objects` to reserve less than the quota";
 
-/// The ids and the cell that were reserved for a new account.
+/// The account id, access key id and cell that were reserved for a new account.
 pub struct ReservedAccount {
     pub account: AccountId,
     pub key: AccessKeyId,
@@ -37,15 +37,15 @@ pub struct ReservedAccount {
     pub quota: Quota,
 }
 
-/// Reserves ids and capacity in a cell. Retries a few times, because a random id may be in use and candidates may fill
-/// up.
+/// Reserves an account id, an access key id and capacity in a cell for a new account. Retries a few times, because a
+/// random id may be in use and the candidate cells may fill up.
 pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, HttpError> {
     let mut last_rejection =
         Rejection::NoCellFits { reason: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let account = account::random_id(&cx.env.rng);
         let key = secrets::generate_access_key_id(&cx.env.rng);
-        let Candidates { nearest, default_quotas, excluded_cells, regions } =
+        let Candidates { candidate_cells, default_quotas, excluded_cells, regions } =
             find_candidates(cx, account, request).await?;
         let placement = command::PlaceAccount {
             account,
@@ -56,14 +56,14 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
             quota: request.quota,
             regions: request.regions.clone(),
             anti_affinity_group: request.anti_affinity_group.clone(),
-            candidates: nearest.clone(),
+            candidates: candidate_cells.clone(),
             excluded_cells,
         };
 
         match propose_placement(cx, request, placement, regions, default_quotas.clone()).await {
             Ok((CommandResult::AccountPlaced { cell, .. }, has_default_quotas)) => {
                 let position =
-                    nearest.iter().position(|candidate| candidate.cell == cell).filter(|_| has_default_quotas);
+                    candidate_cells.iter().position(|candidate| candidate.cell == cell).filter(|_| has_default_quotas);
                 let default_quota = position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default();
                 return Ok(ReservedAccount { account, key, cell, quota: request.quota.or(default_quota) });
             }
@@ -76,10 +76,10 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
                 | CommandResult::DuplicateRequest { .. },
                 _,
             )) => {
-                return Err(HttpError::failed("the directory returned an unexpected result"));
+                return Err(HttpError::execution_failed("the directory returned an unexpected result"));
             }
             // There were no candidates at all, so another attempt would fail in the same way.
-            Err(error @ DirectoryError::Rejected(Rejection::NoCellFits { .. })) if nearest.is_empty() => {
+            Err(error @ DirectoryError::Rejected(Rejection::NoCellFits { .. })) if candidate_cells.is_empty() => {
                 return Err(error.into());
             }
             Err(DirectoryError::Rejected(
@@ -102,11 +102,11 @@ fn reservation(request: &CreateAccount) -> ResourceAmounts {
     Reservation { bytes, objects, ..reserve }.into()
 }
 
-/// Proposes the placement with the newest command that all control plane nodes can read. Returns the result, and
-/// whether the account got default quotas.
+/// Proposes the placement with the newest variant of the command that all control plane nodes can read. Returns the
+/// result, and whether the account got default quotas.
 ///
-/// Default quotas require version 5 of the directory's format. Explicit reservations require version 7; before that,
-/// capacity equal to the account's limits and quota is reserved instead.
+/// Default quotas require directory format 5. Explicit reservations require format 7; before that, capacity equal to
+/// the account's limits and quota is reserved instead.
 async fn propose_placement(
     cx: &Context,
     request: &CreateAccount,
@@ -133,8 +133,8 @@ async fn propose_placement(
 /// The candidate cells for a new account.
 struct Candidates {
     /// The first eligible cells that follow the account's id on the hash ring, in that order.
-    nearest: Vec<CandidateCell>,
-    /// The default quota in each candidate.
+    candidate_cells: Vec<CandidateCell>,
+    /// The account's default quota in each of `candidate_cells`.
     default_quotas: Vec<Quota>,
     /// The other cells, each with the reason why it is not a candidate.
     excluded_cells: Vec<(CellId, String)>,
@@ -150,12 +150,12 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
     let required = ResourceAmounts { accounts: 1, ..reservation(request) };
     let cell_records = read::cells(&view)?;
     let regions = allowed_regions(cx, request, &cell_records)?;
-    reject_if_too_large(&cell_records, required)?;
+    reject_oversized_reservation(&cell_records, required)?;
 
     let partition_cells = || {
         let mut eligible = Vec::new();
         let mut excluded_cells = Vec::new();
-        // The hint is the same for all cells, so it is given only once.
+        // The hint to reserve less is the same for all cells, so it is added to only one cell's reason.
         let mut hint = Some(RESERVE_LESS_HINT);
         for (id, cell) in &cell_records {
             let group_conflict = match &request.anti_affinity_group {
@@ -192,37 +192,40 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
         (eligible, excluded_cells) = partition_cells()?;
     }
 
-    let mut nearest = rules::candidates(account, &eligible);
+    let mut candidate_cells = rules::candidates(account, &eligible);
     loop {
-        let unusable = find_unusable_cells(cx, &view, &cell_records, &nearest).await?;
+        let unusable = find_unusable_cells(cx, &view, &cell_records, &candidate_cells).await?;
         if unusable.is_empty() {
             break;
         }
         eligible.retain(|id| !unusable.iter().any(|(other, _)| other == id));
         excluded_cells.extend(unusable);
-        nearest = rules::candidates(account, &eligible);
+        candidate_cells = rules::candidates(account, &eligible);
     }
 
-    let remaining_cells = eligible.into_iter().filter(|id| !nearest.contains(id));
+    let remaining_cells = eligible.into_iter().filter(|id| !candidate_cells.contains(id));
     excluded_cells.extend(remaining_cells.map(|id| (id, "other cells come first on the hash ring".to_owned())));
     excluded_cells.truncate(EXCLUSION_REASONS_LISTED_MAX);
 
     let mut candidates = Vec::new();
     let mut default_quotas = Vec::new();
-    for id in nearest {
+    for id in candidate_cells {
         let Some((_, cell)) = cell_records.iter().find(|(cell_id, _)| *cell_id == id) else { continue };
         default_quotas.push(default_quota(cx, &view, &id, cell, request)?);
         candidates.push(CandidateCell { usage: cx.cell_monitor.used_capacity(&id, cell), cell: id });
     }
 
-    Ok(Candidates { nearest: candidates, default_quotas, excluded_cells, regions })
+    Ok(Candidates { candidate_cells: candidates, default_quotas, excluded_cells, regions })
 }
 
 /// Rejects a reservation that exceeds, in every cell, the share of the cell's capacity that one account may reserve.
 /// Stamping another cell of the same size would not help.
-fn reject_if_too_large(cell_records: &[(CellId, record::Cell)], required: ResourceAmounts) -> Result<(), Rejection> {
-    let serving_cells = cell_records.iter().filter(|(_, cell)| cell::is_routed_or_being_stamped(&cell.state));
-    let reasons: Option<Vec<_>> = serving_cells
+fn reject_oversized_reservation(
+    cell_records: &[(CellId, record::Cell)],
+    required: ResourceAmounts,
+) -> Result<(), Rejection> {
+    let current_cells = cell_records.iter().filter(|(_, cell)| cell::is_routed_or_being_stamped(&cell.state));
+    let reasons: Option<Vec<_>> = current_cells
         .map(|(_, cell)| cell.capacity_usage(ResourceAmounts::default()).account_share_rejection_reason(required))
         .collect();
     let Some(reason) = reasons.and_then(|mut reasons| reasons.pop()) else { return Ok(()) };
@@ -289,8 +292,8 @@ fn default_quota(
     })
 }
 
-/// Returns the cells that have no valid certificate for their current build or do not serve requests, each with the
-/// reason. Cells without a recent observation are first observed concurrently.
+/// Returns those of the `selected` cells that have no valid certificate for their current build or do not serve
+/// requests, each with the reason. Cells whose status is not known from a recent poll are first polled concurrently.
 pub async fn find_unusable_cells(
     cx: &Context,
     view: &View,

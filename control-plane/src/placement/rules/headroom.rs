@@ -2,8 +2,8 @@
 //! cell is stamped (created). Performs no I/O.
 //!
 //! A cell accepts new accounts while it is below its soft limits. The limit on throughput leaves enough capacity to
-//! carry all load after the loss of an AZ. The limits on data and accounts let existing accounts grow. The used
-//! capacity is the larger of the measured usage and the reservations.
+//! carry all load after the loss of an AZ. The limits on data and accounts leave room for existing accounts to grow.
+//! The used capacity is the larger of the measured usage and the capacity that accounts have reserved.
 
 use crate::{
     directory::rules::load::{CapacityUsage, format_amount},
@@ -74,8 +74,8 @@ pub enum CellHeadroom {
     StampFailed,
     /// Stamping failed too often and is not retried.
     Abandoned,
-    /// The cell is down. `percent_on_return` is the percentage that will be free when it recovers, or 0 after a long
-    /// outage.
+    /// The cell is down. `percent_on_return` is the percentage of its capacity that will be free when it is up again.
+    /// It is 0 if the cell has been down so long that it is no longer counted on.
     Down { percent_on_return: u64 },
     /// The cell accepts no new accounts.
     Closed,
@@ -114,10 +114,10 @@ pub fn total_percent(cells: &[CellHeadroom]) -> u64 {
 /// fleet has fewer cells than its maximum.
 pub fn stamp_decision(cells: &[CellHeadroom], floor_percent: u64, is_below_cell_limit: bool) -> StampDecision {
     let is_stamping = cells.contains(&CellHeadroom::BeingStamped);
-    let percent_after_recovery = |cell: &CellHeadroom| {
+    let percent_once_up_again = |cell: &CellHeadroom| {
         if let CellHeadroom::Down { percent_on_return: percent } = cell { *percent } else { 0 }
     };
-    let down_cells_headroom_percent: u64 = cells.iter().map(percent_after_recovery).sum();
+    let down_cells_headroom_percent: u64 = cells.iter().map(percent_once_up_again).sum();
     let abandoned_count = cells.iter().filter(|cell| **cell == CellHeadroom::Abandoned).count();
 
     match total_percent(cells) >= floor_percent {
@@ -131,8 +131,8 @@ pub fn stamp_decision(cells: &[CellHeadroom], floor_percent: u64, is_below_cell_
     }
 }
 
-/// Returns the headroom entry of a cell that could not be stamped in `attempts` attempts: it is either retried or
-/// abandoned.
+/// Returns the [`CellHeadroom`] of a cell that could not be stamped in `attempts` attempts. The cell is either retried
+/// or abandoned.
 pub fn headroom_after_failed_stamps(attempts: u32) -> CellHeadroom {
     if attempts < STAMP_ATTEMPTS_MAX { CellHeadroom::StampFailed } else { CellHeadroom::Abandoned }
 }

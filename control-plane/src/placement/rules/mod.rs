@@ -1,9 +1,9 @@
 //! Placement of a new account: a hash ring gives candidate cells, and the one with the most free capacity (headroom) is
 //! chosen.
 //!
-//! The node that proposes the command computes the candidates and includes them, so that replicas of different builds
-//! cannot disagree. Only the comparison of headroom happens inside `apply`. The test `ring_matches_golden_vectors`
-//! guards against accidental changes to the ring.
+//! The node that proposes the placement computes the candidates and includes them in the command, so that Raft replicas
+//! of different builds cannot disagree. Only the comparison of headroom happens when the command is applied. The test
+//! `ring_matches_golden_vectors` guards against accidental changes to the ring.
 
 pub mod headroom;
 pub mod regions;
@@ -46,8 +46,8 @@ pub fn candidates(account: AccountId, eligible: &[CellId]) -> Vec<CellId> {
     Ring::new(eligible).candidates(account)
 }
 
-/// Returns the position of the candidate that has free capacity and the most headroom, or the earlier one in a tie.
-/// Returns `None` if all candidates are full.
+/// Chooses a cell by the rules of directory format 1, which measure capacity only in accounts. Returns the position of
+/// the candidate with the largest free share, or the earlier one in a tie. Returns `None` if all candidates are full.
 pub fn choose_by_account_count(candidates: &[AccountLoad]) -> Option<usize> {
     let mut best: Option<(usize, AccountLoad)> = None;
     for (position, &load) in candidates.iter().enumerate().filter(|(_, load)| load.has_capacity()) {
@@ -67,7 +67,7 @@ mod tests {
     }
 
     fn cell_ids(cells: usize) -> Vec<CellId> {
-        (1..=cells).map(|n| format!("c{n}").parse().expect("a label")).collect()
+        (1..=cells).map(|n| format!("c{n}").parse().expect("a valid name")).collect()
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl RegionHeadroom {
     /// Returns the blueprint whose headroom decides whether the region needs a cell, together with that headroom. This
     /// is the configured blueprint, which the next cell will use. If no cell of the region uses that blueprint, the one
     /// with the least headroom is returned instead.
-    pub fn deciding_blueprint(&self, configured_blueprint: &str) -> (&str, u64) {
+    pub fn blueprint_for_stamp_decision(&self, configured_blueprint: &str) -> (&str, u64) {
         let configured_entry = self.headroom_by_blueprint().find(|(name, _)| *name == configured_blueprint);
         let scarcest_entry = || self.headroom_by_blueprint().min_by_key(|(_, percent)| *percent);
         configured_entry.or_else(scarcest_entry).unwrap_or((&self.name, 0))
@@ -97,15 +97,17 @@ impl RegionHeadroom {
         floor_percent: u64,
         is_below_cell_limit: bool,
     ) -> StampDecision {
-        let (deciding_blueprint, _) = self.deciding_blueprint(configured_blueprint);
-        let cells = self.cells_by_blueprint.get(deciding_blueprint).into_iter().flatten().chain(&self.failed_cells);
+        let (blueprint_for_stamp_decision, _) = self.blueprint_for_stamp_decision(configured_blueprint);
+        let cells =
+            self.cells_by_blueprint.get(blueprint_for_stamp_decision).into_iter().flatten().chain(&self.failed_cells);
         headroom::stamp_decision(&cells.copied().collect::<Vec<_>>(), floor_percent, is_below_cell_limit)
     }
 }
 
-/// Returns the decision for each region. Cells are stamped (created) for only one region at a time, for two reasons.
-/// The control plane's leader runs the load test of every new cell. Also, once a new cell has certified a new build,
-/// the cells that were closed for running that build reopen in all regions, so more cells may not be needed.
+/// Decides for each region whether to stamp (create) another cell. Cells are stamped in only one region at a time, for
+/// two reasons. First, the control plane's leader runs the load test of every new cell. Second, once a new cell has
+/// certified a new build, the cells that were closed for running that build reopen in all regions, so more cells may
+/// not be needed.
 pub fn stamp_decisions<'a>(
     regions: &'a [RegionHeadroom],
     configured_blueprint: &str,
@@ -142,7 +144,7 @@ pub fn region_with_least_headroom<'a>(
     regions: &'a [RegionHeadroom],
     configured_blueprint: &str,
 ) -> Option<(&'a RegionHeadroom, u64)> {
-    let headrooms = regions.iter().map(|region| (region, region.deciding_blueprint(configured_blueprint).1));
+    let headrooms = regions.iter().map(|region| (region, region.blueprint_for_stamp_decision(configured_blueprint).1));
     headrooms.min_by_key(|(_, percent)| *percent)
 }
 
@@ -164,7 +166,7 @@ mod tests {
     fn decisions(cells: &[(&str, &str, CellHeadroom)]) -> Vec<(String, u64, StampDecision)> {
         let regions = regions_of(cells);
         let to_row = |(region, stamp_decision): (&RegionHeadroom, StampDecision)| {
-            (region.name.clone(), region.deciding_blueprint("small").1, stamp_decision)
+            (region.name.clone(), region.blueprint_for_stamp_decision("small").1, stamp_decision)
         };
         super::stamp_decisions(&regions, "small", 50, true).into_iter().map(to_row).collect()
     }

@@ -3,10 +3,10 @@
 
 use super::{HostProvisioner, rollouts};
 use crate::{
-    authority,
+    certificate_authority,
     directory::{
         format, read,
-        record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
+        record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
     },
     limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
     provision::{
@@ -29,8 +29,8 @@ use bulkhead_raft_store::StateReader;
 use bulkhead_service::auth::Token;
 use std::{fs, net::IpAddr, path::Path};
 
-/// The inputs that the desired states of all hosts share: the version of the host index, the control plane's addresses,
-/// the directory's format version, and whether all routers serve only plain HTTP, on all addresses.
+/// The inputs that the desired states of all hosts share: the version of the in-memory index of host records, the
+/// control plane's addresses, the directory's format version, and the result of `routers_serve_only_plain_http`.
 pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>);
 
 fn read_text(file: &Path) -> Result<String, ProvisionError> {
@@ -68,10 +68,10 @@ impl HostProvisioner {
         }
 
         let worker = self.worker_setup(view, name, host)?;
-        let mode = match &host.restart_permit {
-            RestartPermit::None | RestartPermit::DrainRequested => HostMode::Serve,
-            RestartPermit::Restarting => HostMode::RestartOutdated,
-            RestartPermit::Drained { boot_id } => HostMode::StopUntilReboot { boot_id: boot_id.clone() },
+        let mode = match &host.maintenance_state {
+            MaintenanceState::None | MaintenanceState::DrainRequested => HostMode::Serve,
+            MaintenanceState::Restarting => HostMode::RestartOutdated,
+            MaintenanceState::Drained { boot_id } => HostMode::StopUntilReboot { boot_id: boot_id.clone() },
         };
 
         Ok(HostDesiredState {
@@ -85,7 +85,7 @@ impl HostProvisioner {
                 .map(|rollout| rollouts::build_assignments(name, host, worker.is_some(), &rollout))
                 .unwrap_or_default(),
             control_plane_addresses: self.control_plane_addresses(),
-            control_plane_node: host.control_plane_node_id,
+            control_plane_node_id: host.control_plane_node_id,
             runs_router: host.runs_router,
             routers_serve_only_plain_http: self.routers_serve_only_plain_http()?,
             worker,
@@ -110,8 +110,9 @@ impl HostProvisioner {
         self.long_poll.wait(shared_inputs, is_unchanged).await
     }
 
-    /// Returns the host's worker role, if any. No host runs a worker before version 12 of the directory's format,
-    /// because until then the fleet can roll back to a build without the role.
+    /// Returns the settings with which the host runs a transfer worker, or `None` if it runs none. No host runs a
+    /// worker before directory format 12, because until then the fleet can roll back to a build whose hosts cannot run
+    /// one.
     pub(super) fn worker_role(
         &self,
         view: &dyn StateReader,
@@ -141,8 +142,9 @@ impl HostProvisioner {
         Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
     }
 
-    /// Returns whether all routers serve only plain HTTP, on all addresses. The result is false as soon as one router
-    /// is configured differently. Otherwise it is known only if the host of every router has reported.
+    /// Returns whether every router serves only plain HTTP and listens on all network interfaces. The result is false
+    /// as soon as one router reports a different configuration. Otherwise it is `None` until the host of every router
+    /// has reported.
     fn routers_serve_only_plain_http(&self) -> Result<Option<bool>, ProvisionError> {
         // Cached, because every host needs the result and computing it reads the reports of all routers.
         let mut cached = self.plain_http_only_cache.lock();
@@ -174,7 +176,7 @@ impl HostProvisioner {
             default_build: String::new(),
             builds: BuildAssignments::default(),
             control_plane_addresses: self.control_plane_addresses(),
-            control_plane_node: None,
+            control_plane_node_id: None,
             runs_router: false,
             routers_serve_only_plain_http: None,
             worker: None,
@@ -207,15 +209,15 @@ impl HostProvisioner {
 
     /// The certificate of the fleet's CA.
     pub fn ca_certificate(&self) -> Result<String, ProvisionError> {
-        read_text(&self.config.host_dir().tls().ca)
+        read_text(&self.config.host_dir().mutual_tls_files().ca)
     }
 
-    /// Issues a certificate for a host's key and address. The CA's certificate is appended for machines that know only
-    /// its fingerprint.
+    /// Issues a TLS certificate for a host's public key and address. The CA's certificate is appended for machines that
+    /// know only the CA's fingerprint.
     pub fn issue_tls_certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
         let ca_key = self.secret(FleetSecret::CaKey)?;
         let key = hex::decode(&host.public_key).unwrap_or_default();
-        let certificate = authority::issue_for_public_key(
+        let certificate = certificate_authority::issue_for_public_key(
             &ca_key.0,
             name.as_str(),
             host.address,

@@ -19,12 +19,12 @@ pub struct HostIndex {
 }
 
 impl HostProvisioner {
-    /// Returns the host index for this node's copy of the directory. It is rebuilt only after a host's record has
-    /// changed.
+    /// Returns the host index, built from this node's copy of the directory. It is rebuilt only after a host's record
+    /// has changed.
     pub fn index(&self) -> Result<Arc<HostIndex>, StoreError> {
         let mut guard = self.index.lock();
         let (tracker, index) = &mut *guard;
-        if tracker.take_changed(&self.directory) {
+        if tracker.take_has_changed(&self.directory) {
             let mut rebuilt = HostIndex { version: index.version + 1, ..HostIndex::default() };
             for host in read::hosts::hosts(&self.directory.local_view()).inspect_err(|_| tracker.reset())? {
                 let (_, record) = &host;

@@ -3,12 +3,12 @@
 //! The provisioner only writes desired states into the directory. Each host fetches its desired state from any control
 //! plane node, and sends status reports to all of them. Reports are kept only in memory.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod desired_state;
 pub mod index;
+pub mod maintenance;
 mod nodes;
-pub mod restart_permits;
 mod rollouts;
 pub mod rules;
 #[cfg(test)]
@@ -17,7 +17,7 @@ mod tests;
 use super::{ProvisionError, blueprints::BlueprintStore, long_poll::LongPoll, reports::LatestReports};
 use crate::{
     directory::{
-        Directory, changes::ChangeTracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState,
+        Directory, change_tracking::ChangeTracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState,
     },
     limits::hosts::HOST_UNREACHABLE_AFTER,
 };
@@ -66,13 +66,13 @@ pub struct HostProvisioner {
     directory: Directory,
     blueprints: BlueprintStore,
     pub reports: LatestReports<HostName, HostReport>,
-    /// The hosts whose drain or restart is delayed because a cell needs the data on them, each with that cell, as of
-    /// the last check.
+    /// The hosts whose drain or restart is delayed because a cell needs the data on them. Each is paired with that
+    /// cell. The list is replaced whenever drains and restarts are checked.
     pub hosts_with_needed_data: Mutex<Vec<(HostName, CellId)>>,
     /// The cached result of `routers_serve_only_plain_http`, with the time at which it was computed.
     plain_http_only_cache: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that are not serving or report a problem, with the revision for which it is valid.
-    pub hosts_needing_attention: Mutex<Option<(HostsRevision, Vec<Host>)>>,
+    pub cached_hosts_with_problems: Mutex<Option<(HostsRevision, Vec<Host>)>>,
     index: Mutex<(ChangeTracker, Arc<index::HostIndex>)>,
     long_poll: LongPoll<desired_state::SharedInputs>,
     clock: Clock,
@@ -86,7 +86,7 @@ impl HostProvisioner {
     pub fn new(config: HostsConfig, directory: Directory, blueprints: BlueprintStore, clock: Clock) -> Self {
         Self {
             config,
-            hosts_needing_attention: Mutex::default(),
+            cached_hosts_with_problems: Mutex::default(),
             index: Mutex::new((ChangeTracker::new(keys::META, keys::HOST_PREFIX), Arc::default())),
             long_poll: LongPoll::new(directory.clone()),
             directory,
@@ -105,7 +105,7 @@ impl HostProvisioner {
     }
 
     /// Returns all hosts from this node's copy of the directory, which may be stale. This is safe because the leader
-    /// sees all its own writes, and `apply` validates each command again.
+    /// sees all its own writes, and each command is validated again when it is applied.
     fn hosts_from_local_view(&self) -> Result<Vec<ObservedHost>, StoreError> {
         self.observed_hosts(&self.directory.local_view())
     }
@@ -120,13 +120,14 @@ impl HostProvisioner {
         Ok(self.directory.propose(command).await.map(drop)?)
     }
 
-    /// Deletes the entry of each node that its host has finished removing, so that the host can take another node.
+    /// Deletes each node that its host has finished removing from that host's record, so that the host can take another
+    /// node.
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
     pub async fn delete_removed_node_entries(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
         for host in hosts {
-            let Some(report) = host.current_report() else { continue };
+            let Some(report) = host.up_to_date_report() else { continue };
             let is_removed =
                 |node: &NodeRef| report.nodes.iter().all(|reported_node| reported_node.name() != node.name());
             for placed_node in

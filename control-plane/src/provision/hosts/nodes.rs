@@ -3,13 +3,13 @@
 
 use super::{
     HostProvisioner,
-    restart_permits::is_process_ready,
+    maintenance::is_process_ready,
     rules::{ObservedHost, allocate_node, choose_hosts},
 };
 use crate::{
     directory::{
         DirectoryError, read,
-        record::hosts::{DesiredState, PlacedNode, RestartPermit},
+        record::hosts::{DesiredState, MaintenanceState, PlacedNode},
     },
     limits::STAMPING_STEP_TIMEOUT,
     provision::{
@@ -55,24 +55,22 @@ impl HostProvisioner {
         is_selected: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
         let is_written_off = read::written_off_cell(&self.directory.local_view(), cell)?.is_some();
-        for host in self.hosts_of_cell(cell, |placed| is_selected(placed.node_ref.node.node))? {
+        for host in self.hosts_of_cell(cell, |placed_node| is_selected(placed_node.node_ref.node.node))? {
             // Leave the nodes of a written-off cell unchanged on an unreachable host. Otherwise the host would delete
             // them when it reconnects, although they may hold writes that have not been recovered yet.
             if is_written_off && host.report.is_none() {
                 continue;
             }
 
-            let cell_nodes = host
-                .record
-                .nodes
-                .iter()
-                .filter(|placed| placed.node_ref.cell == *cell && is_selected(placed.node_ref.node.node));
+            let cell_nodes = host.record.nodes.iter().filter(|placed_node| {
+                placed_node.node_ref.cell == *cell && is_selected(placed_node.node_ref.node.node)
+            });
 
-            for placed in cell_nodes
-                .filter(|placed| ![desired, DesiredState::Remove].contains(&placed.desired))
+            for placed_node in cell_nodes
+                .filter(|placed_node| ![desired, DesiredState::Remove].contains(&placed_node.desired))
                 .collect::<Vec<_>>()
             {
-                self.set_desired_state(&host, &placed.node_ref, Some(desired)).await?;
+                self.set_desired_state(&host, &placed_node.node_ref, Some(desired)).await?;
             }
         }
 
@@ -105,12 +103,13 @@ fn find_host_for_in_place_replacement<'h>(
     }
 
     hosts.iter().find(|host| {
-        let is_replaceable = |placed: &PlacedNode| {
-            placed.node_ref.cell == *cell_ref.id
-                && (placed.desired == DesiredState::Stop || placed.node_ref.node.node == old.node)
+        let is_replaceable = |placed_node: &PlacedNode| {
+            placed_node.node_ref.cell == *cell_ref.id
+                && (placed_node.desired == DesiredState::Stop || placed_node.node_ref.node.node == old.node)
         };
-        let is_available =
-            host.record.az == old.az && host.record.restart_permit == RestartPermit::None && host.report.is_some();
+        let is_available = host.record.az == old.az
+            && host.record.maintenance_state == MaintenanceState::None
+            && host.report.is_some();
         is_available && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_replaceable)
     })
 }
@@ -136,9 +135,9 @@ impl NodeProvisioner for HostProvisioner {
         for (first_node_number, az) in (1..).zip(azs) {
             let mut unplaced = Vec::new();
             for node in (first_node_number..=u64::from(blueprint.node_count())).step_by(azs.len()).map(NodeId) {
-                // An earlier pass may already have placed some of the nodes.
+                // An earlier call may already have placed some of the nodes.
                 match find_node(&hosts, cell_ref.id, node) {
-                    Some((_, placed)) => nodes.push(placed.node_ref.node.clone()),
+                    Some((_, placed_node)) => nodes.push(placed_node.node_ref.node.clone()),
                     None => unplaced.push(node),
                 }
             }
@@ -170,8 +169,8 @@ impl NodeProvisioner for HostProvisioner {
         let hosts = self.hosts_from_local_view()?;
         let blueprint =
             self.blueprints.for_cell(cell_ref.id, &cell_ref.record.blueprint, &cell_ref.record.blueprint_hash)?;
-        if let Some((_, placed)) = find_node(&hosts, cell_ref.id, new) {
-            return Ok(Progress::Done(placed.node_ref.node.clone()));
+        if let Some((_, placed_node)) = find_node(&hosts, cell_ref.id, new) {
+            return Ok(Progress::Done(placed_node.node_ref.node.clone()));
         }
 
         let lost_node = read::lost_node(&self.directory.local_view(), cell_ref.id).map_err(DirectoryError::from)?;
@@ -194,17 +193,19 @@ impl NodeProvisioner for HostProvisioner {
     }
 
     /// Does nothing, because the agent on each host writes its nodes' files.
-    fn prepare(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
+    fn prepare_node_files(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
         Ok(())
     }
 
     async fn ensure_running(&self, cell_ref: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let hosts = self.hosts_of_cell(cell_ref.id, |placed| placed.node_ref.node.node == node.node)?;
+        let hosts = self.hosts_of_cell(cell_ref.id, |placed_node| placed_node.node_ref.node.node == node.node)?;
         let hosts = if hosts.is_empty() { self.hosts_from_local_view()? } else { hosts };
         let is_being_replaced =
             cell_ref.record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
         let node_to_start = match find_node(&hosts, cell_ref.id, node.node) {
-            Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node_ref)),
+            Some((host, placed_node)) => {
+                (placed_node.desired == DesiredState::Stop).then_some((host, &placed_node.node_ref))
+            }
             // No host record lists the node. This happens if the directory was lost and the cell's record was rebuilt
             // from its nodes, so look for the node in the hosts' reports.
             None => hosts.iter().find_map(|host| {
@@ -228,15 +229,17 @@ impl NodeProvisioner for HostProvisioner {
     }
 
     fn may_be_running(&self, cell_ref: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError> {
-        let hosts = self.hosts_of_cell(cell_ref.id, |placed| placed.node_ref.node.node == node)?;
-        let Some((host, placed)) = find_node(&hosts, cell_ref.id, node) else { return Ok(is_responding) };
+        let hosts = self.hosts_of_cell(cell_ref.id, |placed_node| placed_node.node_ref.node.node == node)?;
+        let Some((host, placed_node)) = find_node(&hosts, cell_ref.id, node) else { return Ok(is_responding) };
         // Once the hosts have had time to report after the control plane started, treat a node on an unreachable host
         // as stopped. The host stops the node as soon as it reconnects, and by then routers no longer send it requests.
-        let may_be_running_on_host = match host.current_report() {
-            Some(report) => report.process(&placed.node_ref.name()).is_some_and(|process| process.running.is_some()),
+        let may_be_running_on_host = match host.up_to_date_report() {
+            Some(report) => {
+                report.process(&placed_node.node_ref.name()).is_some_and(|process| process.running.is_some())
+            }
             None => host.report.is_some() || !self.reports.is_report_grace_period_over(),
         };
-        Ok(is_responding || placed.desired == DesiredState::Run || may_be_running_on_host)
+        Ok(is_responding || placed_node.desired == DesiredState::Run || may_be_running_on_host)
     }
 
     async fn retire_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {

@@ -28,11 +28,17 @@ fn host_processes(name: &HostName, host: &HostRecord, has_worker: bool) -> Vec<(
         )
     };
 
-    let control_plane = host
-        .control_plane_node_id
-        .map(|node| role_process(CONTROL_PLANE_PROCESS, ProcessGroup::ControlPlane, node, ports::API, None));
+    let control_plane = host.control_plane_node_id.map(|node| {
+        role_process(CONTROL_PLANE_PROCESS, ProcessGroup::ControlPlane, node, ports::CONTROL_PLANE_API, None)
+    });
     let router = host.runs_router.then(|| {
-        role_process(ROUTER_PROCESS, ProcessGroup::Routers, NodeId(1), ports::ROUTER_ADMIN, Some(address(ports::S3)))
+        role_process(
+            ROUTER_PROCESS,
+            ProcessGroup::Routers,
+            NodeId(1),
+            ports::ROUTER_ADMIN,
+            Some(address(ports::ROUTER_S3)),
+        )
     });
     let worker =
         has_worker.then(|| role_process(WORKER_PROCESS, ProcessGroup::Workers, NodeId(1), ports::WORKER_ADMIN, None));
@@ -67,8 +73,9 @@ pub fn build_assignments(
 }
 
 impl HostProvisioner {
-    /// Returns whether the host may be running a worker. An older agent ignores the worker in its desired state, and a
-    /// rollout must not wait for that worker. Such a host reports no worker and has never registered one.
+    /// Returns whether the host may be running a transfer worker. An older agent ignores the worker in its desired
+    /// state, and a rollout must not wait for that worker. Such a host reports no worker process, and its worker has
+    /// never registered in the directory.
     fn may_be_running_worker(
         &self,
         view: &dyn StateReader,
@@ -100,13 +107,13 @@ impl RolloutProvisioner for HostProvisioner {
                     started_with_build: report
                         .process(&local_name)
                         .and_then(|process| process.last_started_build.clone()),
-                    is_expected_down: record.restart_permit.is_out_of_service()
+                    is_expected_down: record.maintenance_state.is_out_of_service()
                         || report
                             .process(&local_name)
                             .map_or(local_name == WORKER_PROCESS, |process| process.is_stopped_by_operator),
                     is_ready: local_name == WORKER_PROCESS
                         && report.process(WORKER_PROCESS).is_some_and(|process| process.is_ready),
-                    has_rollout_build: report.builds.iter().any(|installed| installed == build),
+                    has_rollout_build: report.installed_builds.iter().any(|installed| installed == build),
                     ..process
                 },
                 None => process,

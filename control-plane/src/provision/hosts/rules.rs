@@ -1,6 +1,6 @@
 //! Decides whether a host can join or leave the fleet, and which host runs a node. Performs no I/O.
 
-use crate::directory::record::hosts::{DesiredState, HostRecord, RestartPermit};
+use crate::directory::record::hosts::{DesiredState, HostRecord, MaintenanceState};
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{
     hardware,
@@ -26,8 +26,8 @@ pub struct ObservedHost {
 }
 
 impl ObservedHost {
-    /// Returns the report if the host has applied the desired state of its current record.
-    pub fn current_report(&self) -> Option<&HostReport> {
+    /// Returns the host's report, but only if the host had applied its latest desired state when it sent the report.
+    pub fn up_to_date_report(&self) -> Option<&HostReport> {
         self.report.as_ref().filter(|report| report.desired_state_version == self.record.version)
     }
 }
@@ -59,7 +59,9 @@ pub fn join_rejection_reason(hosts: &[(HostName, HostRecord)], name: &HostName, 
                  first",
                 new.address
             ))
-        } else if record.machine.id.is_some() && record.machine.id == new.machine.id {
+        } else if record.machine.machine_id_digest.is_some()
+            && record.machine.machine_id_digest == new.machine.machine_id_digest
+        {
             Some(format!(
                 "this machine has the same /etc/machine-id as host {existing_name}. If it is the same machine, run \
                  {remove_command} first. If it is a clone, run: sudo rm /etc/machine-id && sudo \
@@ -112,7 +114,7 @@ fn unsuitable_reason(host: &ObservedHost, blueprint: &Blueprint) -> Option<Strin
     let Some(report) = &host.report else { return Some("is not reporting".into()) };
     if let Some(node) = host.record.nodes.iter().map(|placed_node| &placed_node.node_ref).chain(&report.nodes).next() {
         Some(format!("has node {}", node.name()))
-    } else if host.record.restart_permit != RestartPermit::None {
+    } else if host.record.maintenance_state != MaintenanceState::None {
         Some("is being drained or restarted".into())
     } else {
         hardware::too_small_reason(&host.record.machine, report, blueprint)
@@ -153,7 +155,7 @@ pub fn choose_hosts<'h>(
     Ok(free_hosts)
 }
 
-/// Returns the addresses for a new node on a host, or `None` while its earlier nodes use all the ports.
+/// Returns the addresses for a new node on a host, or `None` if the host's running nodes use all the ports.
 pub fn allocate_node(host: &HostRecord, node: NodeId) -> Option<CellNode> {
     let is_taken = |port| {
         host.nodes

@@ -6,7 +6,7 @@ use crate::{
         command::{hosts::HostCommand, workers::WorkerCommand},
         format, read,
         record::{
-            hosts::{HostRecord, RestartPermit, WorkerRole},
+            hosts::{HostRecord, MaintenanceState, WorkerRole},
             workers::WorkerRecord,
         },
     },
@@ -24,10 +24,10 @@ use std::pin::pin;
 use tokio::time::{advance, pause, timeout};
 
 fn host_name(n: u8) -> HostName {
-    format!("h{n}").parse().expect("a label")
+    format!("h{n}").parse().expect("a valid name")
 }
 
-/// Host 1 runs the control plane, and host 2 has no role.
+/// Returns a provisioner with two hosts. Host 1 runs the control plane, and host 2 has no role.
 async fn provisioner_with_two_hosts(fixture: &ControlPlaneFixture) -> HostProvisioner {
     let cx = &fixture.cx;
     let dir = fixture.temp_dir.path().to_owned();
@@ -65,7 +65,7 @@ fn desired_state(provisioner: &HostProvisioner, n: u8) -> HostDesiredState {
 }
 
 #[tokio::test]
-async fn only_current_hosts_with_the_worker_role_have_a_token() {
+async fn only_enrolled_hosts_with_worker_role_have_a_worker_token() {
     let fixture = ControlPlaneFixture::start().await;
     let provisioner = provisioner_with_two_hosts(&fixture).await;
     enrol_host(&fixture, 3, host_record(3), Some(WorkerRole { region: Some("eu".into()) })).await;
@@ -105,10 +105,10 @@ async fn long_poll_returns_when_desired_state_changes_or_report_is_due() {
     let mut second_poll = pin!(provisioner.wait_for_desired_state_change(&names[1], &etags[1]));
     assert!(futures::poll!(&mut first_poll).is_pending() && futures::poll!(&mut second_poll).is_pending());
 
-    let drain = HostCommand::SetRestartPermit {
+    let drain = HostCommand::SetMaintenanceState {
         name: host_name(2),
-        from: RestartPermit::None,
-        to: RestartPermit::DrainRequested,
+        from: MaintenanceState::None,
+        to: MaintenanceState::DrainRequested,
     };
     fixture.cx.directory.propose(drain).await.expect("applied");
     pause();

@@ -12,15 +12,16 @@ use std::{
 };
 use toml::toml;
 
-/// The first address of the endpoints. It skips 127.0.1.1, which Debian uses for the machine's host name.
+/// The first loopback address that cell endpoints use. It is above 127.0.1.1, which Debian uses for the machine's host
+/// name.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 2, 0);
 /// The endpoints' ports, as offsets from the router's port. The control plane listens on the same ports, but only on
 /// 127.0.0.1.
 const HTTP_PORT_OFFSET: u16 = 5;
 const HTTPS_PORT_OFFSET: u16 = 6;
 
-/// The settings that all endpoints share. `dev up` saves them beside the directory of the cells, because an older
-/// control plane would reject them in its configuration.
+/// The settings that all cell endpoints share. `bulkhead dev up` saves them in a separate file next to the cells' file
+/// system directory, because an older control plane would reject them in its own configuration file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LocalEndpointSettings {
     pub router_port: u16,
@@ -50,7 +51,7 @@ pub fn configure(cells_dir: &Path, config_path: &Path, internal_s3_address: Sock
 }
 
 impl LocalEndpointSettings {
-    #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
+    #[expect(clippy::disallowed_methods, reason = "the `toml!` macro calls `unwrap`")]
     fn node_config_text(self, internal_s3_address: SocketAddr) -> String {
         let address = address(internal_s3_address.port().wrapping_sub(self.router_port));
         let listen = |offset| format!("{address}:{}", self.router_port.saturating_add(offset));

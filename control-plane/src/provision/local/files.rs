@@ -1,4 +1,5 @@
-//! The files of a local cell: blueprint, tokens, key, and a configuration for each node.
+//! The files of a cell that runs on this machine: its blueprint, its admin and peer tokens, its cell key, and a
+//! configuration for each node.
 //!
 //! Secrets are generated once, readable by their owner only, and never overwritten. The other files are rewritten as a
 //! whole.
@@ -97,8 +98,8 @@ pub(super) fn write_cell_files(
     Ok(())
 }
 
-/// Returns whether the cell's key file is missing although a node already has an index that was encrypted with that
-/// key.
+/// Returns whether the file with the cell key is missing although a node already has an index that contains secrets
+/// encrypted with that key.
 fn is_key_lost(cell_dir: &Path, key_file: &Path) -> io::Result<bool> {
     if !key_file.try_exists()? {
         for node_entry in entries(cell_dir)? {
@@ -228,7 +229,7 @@ mod tests {
 
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let nodes = super::super::plan::plan_nodes(&blueprint, 9100, &[], |_| true).expect("ports");
-        let cell: CellId = "c1".parse().expect("a label");
+        let cell: CellId = "c1".parse().expect("a valid name");
         let write = || write_cell_files(&config, &fleet_settings, &cell, &blueprint, &nodes).expect("writable");
         write();
 

@@ -3,7 +3,7 @@
 //! The processes outlive the control plane that started them. It finds them again through their run files, which record
 //! each process's PID and command line. There is no other state.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 pub mod endpoints;
 pub mod files;
@@ -21,7 +21,7 @@ use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
     process::{self, ProcessManager, ProcessSpec, StartOutcome, StopMode, listener_addresses, path_to_string},
     process_record::{ProcessRecord, ProcessRole},
-    restarts::RestartBackoff,
+    restart_backoff::RestartBackoff,
 };
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use bulkhead_service::Env;
@@ -93,7 +93,7 @@ impl LocalProvisioner {
             if process_record.is_alive() {
                 self.restart_backoff.lock().record_alive(&name, now);
             } else if !process_record.is_stopped_by_operator
-                && self.restart_backoff.lock().record_dead_and_check_restart(&name, now)
+                && self.restart_backoff.lock().record_dead_and_should_restart(&name, now)
                 && self.processes.restart_unless_stopped(process_record)? == StartOutcome::Started
             {
                 tracing::warn!(name, "restarted the process after it exited");
@@ -162,13 +162,17 @@ impl NodeProvisioner for LocalProvisioner {
             .map(Progress::Done)
     }
 
-    fn prepare(&self, CellRef { id, record: cell }: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+    fn prepare_node_files(
+        &self,
+        CellRef { id, record: cell }: CellRef<'_>,
+        nodes: &[CellNode],
+    ) -> Result<(), ProvisionError> {
         files::mark_cell_dir_owner(
             &self.config.cells_dir.join(id.as_str()),
             cell.created,
             cell.state == CellState::Provisioning,
         )?;
-        // Cell records in version 1 of the directory's format have no region, so use the configured region for them.
+        // Cell records in directory format 1 have no region, so use the configured region for them.
         let config = LocalConfig { region: cell.region_or(&self.config.region).into(), ..self.config.clone() };
         let blueprint =
             BlueprintStore::new(config.cells_dir.clone(), None).for_cell(id, &cell.blueprint, &cell.blueprint_hash)?;
@@ -194,9 +198,9 @@ impl NodeProvisioner for LocalProvisioner {
 
         // The first start does not count as a restart.
         let may_start =
-            process_record.is_none() || self.restart_backoff.lock().record_dead_and_check_restart(&name, now);
+            process_record.is_none() || self.restart_backoff.lock().record_dead_and_should_restart(&name, now);
         if may_start
-            && self.processes.start(&self.process_spec(id, node)?, process::OperatorStopPolicy::Respect)?
+            && self.processes.start(&self.process_spec(id, node)?, process::OperatorStopPolicy::LeaveStopped)?
                 == StartOutcome::Started
         {
             tracing::info!(cell = %id, node = %node.node, "node process started");

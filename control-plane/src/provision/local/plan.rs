@@ -6,7 +6,7 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{Az, Blueprint, NodeId};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-/// Listeners of one node: S3, admin, peer.
+/// The number of ports on which one node listens: S3, admin and peer.
 const LISTENERS_PER_NODE: usize = 3;
 
 /// Plans the nodes of a cell, spread over its AZs, on the first ports from `port_base` upward for which `is_free`

@@ -27,7 +27,7 @@ impl LocalProvisioner {
         HostDir { dir: self.builds_parent_dir() }
     }
 
-    /// Returns the directory of the programs with which a node should start.
+    /// Returns the directory with the executables of the build that the node called `name` should run.
     pub(super) fn program_dir(&self, name: &str, cell: &CellId) -> Result<PathBuf, ProvisionError> {
         let rollout = read::last_rollout(&self.directory.local_view())?;
         let installed_dir = rollout
@@ -36,8 +36,8 @@ impl LocalProvisioner {
         Ok(installed_dir.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries_dir.clone()))
     }
 
-    /// Installs copies of the running programs so that a rollback is possible, because their files may already have
-    /// been replaced. From now on the processes start from these copies.
+    /// Copies the executables of the running processes into `builds/`, so that a rollback is possible even if the
+    /// original files have been replaced. From then on, the processes start from these copies.
     async fn install_running_programs(&self) -> Result<(), ProvisionError> {
         let host_dir = self.host_dir();
         let processes = self.processes.clone();
@@ -66,7 +66,7 @@ impl LocalProvisioner {
     }
 
     /// Restarts this control plane process with the build in `build_dir`. A process cannot restart itself, so a helper
-    /// process does it. The helper runs the current program, which is known to work.
+    /// process does it. The helper runs the current executable, which is known to work.
     fn restart_self_with_build(&self, process_record: &ProcessRecord, build_dir: &Path) -> Result<(), ProvisionError> {
         let argv = [
             "/proc/self/exe",

@@ -64,7 +64,7 @@ impl Subcommand {
     }
 }
 
-/// Runs Terraform in the directory of one cell.
+/// Runs Terraform in the working directory of one cell.
 #[derive(Debug, Clone)]
 pub struct TerraformRunner {
     pub program: PathBuf,

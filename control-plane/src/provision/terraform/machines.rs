@@ -1,7 +1,7 @@
 //! Computes the machines that one cell should have, and runs Terraform to create or destroy them.
 //!
-//! Each cell has its own directory, its own Terraform state and its own copy of the module, so a changed module affects
-//! only cells that are stamped later. Every step is safe to retry.
+//! Each cell has its own working directory, its own Terraform state and its own copy of the Terraform module, so a
+//! changed module affects only cells that are stamped later. Every step is safe to retry.
 
 use super::{
     TerraformConfig,
@@ -24,14 +24,15 @@ use std::{
 
 /// The Terraform variables that differ between cells. They are derived from the cell's record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Variables {
+pub struct CellVariables {
     pub cell: CellId,
     pub region: String,
     /// The file with the blueprint's canonical form, in the directory of the root module.
     blueprint_file: &'static str,
     blueprint_hash: String,
-    /// `added` holds the nodes that the blueprint does not define. `removed` holds the blueprint's nodes that have been
-    /// replaced. `kept_volumes` holds the nodes that are being replaced, whose volumes outlive their machines.
+    /// `added` holds the nodes that were created in addition to the blueprint's initial nodes. `removed` holds the
+    /// initial nodes that have been replaced. `kept_volumes` holds the nodes that are being replaced, whose volumes
+    /// outlive their machines.
     added: BTreeMap<NodeId, Az>,
     removed: BTreeSet<NodeId>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -43,7 +44,7 @@ pub struct Variables {
 pub struct DesiredMachines {
     /// The time at which the cell was requested. It distinguishes the cell from others of the same name.
     requested_at: Timestamp,
-    variables: Variables,
+    variables: CellVariables,
     blueprint_json: String,
     nodes: BTreeMap<NodeId, Az>,
 }
@@ -60,7 +61,7 @@ impl DesiredMachines {
         let recorded_nodes = cell.nodes.iter().chain(replacement_nodes).map(|node| (node.node, node.az.clone()));
         let nodes = if cell.nodes.is_empty() { initial_nodes } else { recorded_nodes.collect() };
 
-        let variables = Variables {
+        let variables = CellVariables {
             cell: id.clone(),
             region: cell.region.clone(),
             blueprint_file: BLUEPRINT_FILE,
@@ -109,7 +110,7 @@ impl DesiredMachines {
     }
 }
 
-/// The needed fields of the Terraform module's output value named `cell`.
+/// The fields that the control plane reads from the Terraform module's output value named `cell`.
 #[derive(Debug, Deserialize)]
 struct CellOutput {
     cell: CellId,
@@ -122,7 +123,7 @@ struct CellOutput {
 /// # Errors
 /// Returns a [`TerraformError`] if a step fails. Another attempt continues where this one failed.
 pub async fn reconcile(config: &TerraformConfig, desired: &DesiredMachines) -> Result<Vec<CellNode>, TerraformError> {
-    let terraform_runner = prepare(config, desired).await?;
+    let terraform_runner = init_working_dir(config, desired).await?;
     apply(&terraform_runner, &[]).await?;
     let json = terraform_runner.run(Subcommand::Output, &["-json".into(), "cell".into()]).await?;
     let cell = &desired.variables.cell;
@@ -149,12 +150,15 @@ pub async fn reconcile(config: &TerraformConfig, desired: &DesiredMachines) -> R
 /// # Errors
 /// Fails like [`reconcile`].
 pub async fn destroy(config: &TerraformConfig, desired: &DesiredMachines) -> Result<(), TerraformError> {
-    let terraform_runner = prepare(config, desired).await?;
+    let terraform_runner = init_working_dir(config, desired).await?;
     apply(&terraform_runner, &["-destroy".into()]).await
 }
 
 /// Writes the cell's Terraform working directory and runs `terraform init` there.
-async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<TerraformRunner, TerraformError> {
+async fn init_working_dir(
+    config: &TerraformConfig,
+    desired: &DesiredMachines,
+) -> Result<TerraformRunner, TerraformError> {
     // Name the work directory after the time at which the cell was requested, because files of an earlier cell of the
     // same name may still exist.
     let work_dir =
@@ -193,7 +197,7 @@ async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<
     Ok(terraform_runner)
 }
 
-/// Plans and applies. Plans again if another run changed the state in between.
+/// Runs `terraform plan` and `terraform apply`. Repeats both if another run changed the Terraform state in between.
 async fn apply(terraform_runner: &TerraformRunner, plan_arguments: &[String]) -> Result<(), TerraformError> {
     let lock_argument = || format!("-lock-timeout={}s", TERRAFORM_LOCK_TIMEOUT.as_secs());
     let mut attempts = 0;
@@ -238,7 +242,7 @@ mod tests {
         let address = ([127, 0, 0, 1], 1).into();
         CellNode {
             node: NodeId(number),
-            az: "az-a".parse().expect("a label"),
+            az: "az-a".parse().expect("a valid name"),
             s3: address,
             admin: address,
             peer: address,
@@ -246,13 +250,13 @@ mod tests {
     }
 
     fn added_and_removed_json(desired: DesiredMachines) -> String {
-        let Variables { added, removed, .. } = desired.variables;
+        let CellVariables { added, removed, .. } = desired.variables;
         serde_json::to_string(&(added, removed)).expect("serializable")
     }
 
     #[test]
     fn terraform_variables_follow_from_cell_record() {
-        let id = "c1".parse().expect("a label");
+        let id = "c1".parse().expect("a valid name");
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let mut cell = Cell::new("dev".into(), blueprint.hash(), CellState::Requested, 0, Timestamp(1));
         let initial = DesiredMachines::for_cell(&id, &cell, &blueprint);
@@ -260,7 +264,7 @@ mod tests {
         assert_eq!(added_and_removed_json(initial), r#"[{},[]]"#);
         cell.nodes = (1..=3).map(node).collect();
 
-        let az = "az-a".parse().expect("a label");
+        let az = "az-a".parse().expect("a valid name");
         let with_new_node = DesiredMachines::for_cell(&id, &cell, &blueprint).with_node(&blueprint, NodeId(4), &az);
         assert_eq!(added_and_removed_json(with_new_node.clone()), r#"[{"4":"az-a"},[]]"#);
         assert_eq!(added_and_removed_json(with_new_node.without_node(&blueprint, NodeId(1))), r#"[{"4":"az-a"},[1]]"#);

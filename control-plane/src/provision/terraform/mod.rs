@@ -1,9 +1,10 @@
 //! The Terraform provisioner: creates a machine for each node of a cell. Each cell has its own Terraform state.
 //!
-//! The desired machines are derived from the cell's record, so runs are idempotent. Active runs are tracked in memory
-//! only. After a crash they start again, and wait for any surviving Terraform process to release its lock.
+//! The desired machines are derived from the cell's record, so running Terraform is idempotent. Runs that are in
+//! progress are tracked in memory only. After a crash of the control plane they start again, and wait for any surviving
+//! Terraform process to release its lock.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod command;
 mod machines;
@@ -107,7 +108,8 @@ struct TerraformRun {
 enum RunState {
     Running,
     Succeeded(Vec<CellNode>),
-    /// The error, which is taken when it is first returned, and the earliest time of the next attempt.
+    /// The run has failed. Holds the error until it has been returned to a caller once, and the earliest time of the
+    /// next attempt.
     Failed(Option<TerraformError>, Instant),
 }
 

@@ -59,7 +59,7 @@ impl NodeProvisioner for TerraformProvisioner {
         Ok(Progress::from_option(node, "terraform is creating a machine"))
     }
 
-    fn prepare(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
+    fn prepare_node_files(&self, _: CellRef<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
         Ok(())
     }
 

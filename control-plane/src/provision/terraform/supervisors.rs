@@ -96,8 +96,8 @@ impl RolloutProvisioner for Supervisors {
         self.reports.is_report_grace_period_over()
     }
 
-    /// Takes the nodes of cells and of the control plane from the directory. Routers can be added and removed at any
-    /// time, so they are known only from their reports.
+    /// Lists the fleet's processes. The nodes of cells and of the control plane are known from the directory. Routers
+    /// can be added and removed at any time, so they are known only from their supervisors' reports.
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
         let mut processes = Vec::new();
         for member in self.directory.raft_replica().status().members {
@@ -158,7 +158,9 @@ impl RolloutProvisioner for Supervisors {
         }
 
         let with_report = |process: Process| match self.reports.get(&process.name) {
-            Some(ServerReport { running, last_started_build, last_stopped_instance, builds, .. }) => {
+            Some(ServerReport {
+                running, last_started_build, last_stopped_instance, installed_builds: builds, ..
+            }) => {
                 let has_build = builds.iter().any(|installed| installed == build);
                 Process {
                     running,
@@ -222,14 +224,14 @@ mod tests {
         assert!(expected_down_flags("2").is_empty());
 
         let server =
-            SupervisedServer::Worker { name: "w".parse().expect("a label"), admin: fixture.cell_admin_address };
+            SupervisedServer::Worker { name: "w".parse().expect("a valid name"), admin: fixture.cell_admin_address };
         let builds = Vec::new();
         supervisors.record_report(ServerReport {
             server,
             running: None,
             last_started_build: None,
             last_stopped_instance: None,
-            builds,
+            installed_builds: builds,
             last_desired_state_etag: None,
         });
 

@@ -51,7 +51,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ADD_NODE, add_node)
 }
 
-/// The number of frames of a snapshot that are buffered for a slow client.
+/// The number of frames (parts of the HTTP response body) of a snapshot that are buffered for a slow client.
 const BUFFERED_FRAMES: usize = 4;
 const FRAME_BYTES: usize = 256 << 10;
 
@@ -98,9 +98,9 @@ pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let view = cx.directory.linearizable_view().await?;
     let fleet = read::fleet(&view)?;
     let is_on_hold = read::is_on_hold(&view)?;
-    let is_routing_published = fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done)
+    let is_routing_published = fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::NotRecovering)
         && cx.directory_verification.has_finished_comparison();
-    let hold = read::recovery_hold(&view)?;
+    let hold = read::directory_hold(&view)?;
     let mut blockers =
         cx.directory_verification.wait_reasons_with_pending_cells(hold.iter().flat_map(|hold| &hold.awaited_cells));
 
@@ -127,9 +127,10 @@ pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
 /// the operator has reviewed the changes that were made with revoked tokens.
 pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let deadline = cx.env.clock.now() + RECOVERY_FINISH_WAIT;
-    // Wait until the hold has been recorded, which happens after all reachable cells have been imported.
+    // Wait until the directory records which cells it is still waiting for. That happens after all reachable cells have
+    // been compared and imported.
     let is_comparing =
-        |view: View| Ok::<_, HttpError>(read::is_on_hold(&view)? && read::recovery_hold(&view)?.is_none());
+        |view: View| Ok::<_, HttpError>(read::is_on_hold(&view)? && read::directory_hold(&view)?.is_none());
     while is_comparing(cx.directory.linearizable_view().await?)? {
         if cx.env.clock.now() >= deadline {
             let wait_reasons = cx.directory_verification.wait_reasons().join("; ");
@@ -140,7 +141,7 @@ pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    let hold = read::recovery_hold(&cx.directory.linearizable_view().await?)?;
+    let hold = read::directory_hold(&cx.directory.linearizable_view().await?)?;
     let is_routing_published = cx.directory_verification.unverified_reason(&cx.directory)?.is_none();
     if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_routing_published) {
         cx.directory.propose(Command::Recover(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) })).await?;

@@ -25,7 +25,7 @@ use futures::future::join_all;
 use http::StatusCode;
 use std::cmp::Reverse;
 
-/// Reports the accounts, buckets and copies that a write-off would lose.
+/// Reports the accounts, buckets and account copies that would be lost in a write-off.
 pub async fn impact(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<WriteOffImpact> {
     let record = require_cell(&cx, &id).await?;
     assess_impact(&cx, id, &record).await.map(Json)
@@ -54,7 +54,7 @@ pub async fn start(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Res
             of that time; look for backups from this cell with `bulkhead backup list --stored`";
     }
 
-    let result = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
+    let result = cx.directory.propose(Command::WriteOffCell { cell: id, progress_message: note }).await?;
     operations::api::accepted_response(&cx, result).await
 }
 
@@ -68,7 +68,7 @@ pub async fn discard_unsent_writes(
     cx.directory
         .propose(StandbyCommand::RecordWriteRecovery {
             cell,
-            write_recovery: record::deleted_or_lost::WriteRecoveryState::Discarded,
+            write_recovery: record::disaster_recovery::WriteRecoveryState::Discarded,
         })
         .await?;
     Ok(StatusCode::NO_CONTENT)
@@ -85,7 +85,7 @@ pub async fn list(
     let accounts =
         crate::recovery::read::written_off_accounts(&cx.directory.linearizable_view().await?, &id, after, page_limits)?;
     let to_api_account =
-        |(account_id, record, buckets): (AccountId, record::deleted_or_lost::WrittenOffAccount, Vec<String>)| {
+        |(account_id, record, buckets): (AccountId, record::disaster_recovery::WrittenOffAccount, Vec<String>)| {
             WrittenOffAccount {
                 account_id,
                 display_name: record.display_name,
@@ -104,16 +104,20 @@ async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, HttpErr
 }
 
 async fn assess_impact(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, HttpError> {
-    // Also check the new node of a replacement in progress, because it may already have copied the data.
+    // Also check a node that is joining the cell as a replacement, because it may already have copied the data.
     let joining_nodes = record.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
     let nodes = record.nodes.iter().chain(joining_nodes).filter(|_| cell::may_be_written_off(&record.state));
     let node_rejection_reasons = join_all(nodes.map(|node| node_rejection_reason(cx, &cell, node))).await;
     let rejection_reason =
         node_rejection_reasons.into_iter().flatten().next().map(|reason| format!("cell {cell} is not lost: {reason}"));
-    let rejection_reason = rejection_reason
-        .or(crate::transfers::standbys::api::write_off_blocker(&cx.directory.linearizable_view().await?, &cell)?);
-    let copies =
-        crate::transfers::standbys::api::copies::affected_copies(&cx.directory.linearizable_view().await?, &cell)?;
+    let rejection_reason = rejection_reason.or(crate::transfers::standbys::api::write_off_rejection_reason(
+        &cx.directory.linearizable_view().await?,
+        &cell,
+    )?);
+    let copies = crate::transfers::standbys::api::copies::copies_that_could_take_over(
+        &cx.directory.linearizable_view().await?,
+        &cell,
+    )?;
     let cells = read::cells(&cx.directory.local_view())?;
     cx.cell_monitor
         .recheck_down_cells(&cx.cell_admin, &cells, |id| {
@@ -121,8 +125,8 @@ async fn assess_impact(cx: &Context, cell: CellId, record: &record::Cell) -> Res
         })
         .await;
 
-    // A copy whose cell is also down must not block the write-off. The account can still fail over to that copy
-    // afterwards.
+    // A usable copy of an account in another cell blocks the write-off, unless that cell is also down. The account can
+    // still fail over to such a copy afterwards.
     let usable_copy = copies.iter().find(|copy| copy.receives_changes && cx.cell_monitor.outage(&copy.cell).is_none());
     let rejection_reason = rejection_reason
         .or(usable_copy.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
@@ -186,8 +190,8 @@ async fn node_rejection_reason(cx: &Context, id: &CellId, node: &CellNode) -> Op
              {stop_hint}"
         )),
         Err(CellError::Unreachable { .. } | CellError::OutcomeUnknown { no_response: true, .. }) => None,
-        // The admin token may have been lost with the cell's files. In that case, check only whether the node responds
-        // at all.
+        // The cell's admin token may have been lost with the cell's files. In that case, check only whether the node
+        // responds at all.
         Err(CellError::AdminToken(_)) if cx.cell_admin.is_unresponsive(node).await => None,
         Err(error) => Some(format!(
             "a process is still listening at {}, the address of node {node_id}: {error}; {stop_hint}",
@@ -197,7 +201,7 @@ async fn node_rejection_reason(cx: &Context, id: &CellId, node: &CellNode) -> Op
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
     use crate::{recovery::controller::write_off, testing::ControlPlaneFixture};
@@ -228,7 +232,7 @@ mod tests {
         }
 
         let record = fixture.cell_record("c1");
-        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &"c1".parse().expect("a label"), &record).await;
+        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &record).await;
         let (_, impact) = fixture.call_api(Method::GET, "/v1/cells/c1/write-off", None).await;
         assert_eq!((&impact["accounts"], &impact["buckets"]), (&json!(2), &json!(2)), "{impact}");
         assert_eq!((&impact["held"]["bytes"], &impact["largest"][0]["account_id"]), (&json!(0), &json!(ada_id)));

@@ -1,12 +1,13 @@
-//! Restores the settings, the build, the write-offs and the reserved bucket names that are missing from a recovered
-//! directory. They come from the *recovery notes*, a copy of the fleet's configuration that every cell stores.
+//! Restores the settings, the last rollout, the write-offs and the reserved bucket names that are missing from a
+//! recovered directory. They come from the *recovery notes*, a copy of the fleet's configuration that every cell
+//! stores.
 
 use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         keys, read,
-        record::{Cell, deleted_or_lost::ReservedBucketName, rollout::BuildRollout, setting::SettingsVersion},
+        record::{Cell, disaster_recovery::ReservedBucketName, rollout::BuildRollout, setting::SettingsVersion},
     },
     recovery::command::{RestoreConfiguration, SavedWriteOff},
     settings::{self, record::SettingRecord},
@@ -16,8 +17,8 @@ use bulkhead_raft_store::{StateReader, StoreError};
 
 const RECOVERED_FROM_CELLS_TEXT: &str = "recovered from the cells";
 
-/// Removes the records that the directory already has in the same or a newer version. Returns the rest of the command,
-/// or `None` if nothing remains.
+/// Removes from `command` the records that the directory already has in the same or a newer version. Returns the rest
+/// of the command, or `None` if nothing remains.
 pub fn without_outdated_records(
     view: &dyn StateReader,
     mut command: RestoreConfiguration,
@@ -50,9 +51,9 @@ pub fn without_outdated_records(
 
     let existing = read::last_rollout(view)?;
     let operation = existing.as_ref().map(|existing| read::operation(view, existing.operation)).transpose()?.flatten();
-    let is_rollout_newer_than_notes = operation.is_some_and(|operation| operation.started_at > command.saved_at);
+    let is_existing_rollout_newer = operation.is_some_and(|operation| operation.started_at > command.saved_at);
     command.rollout.take_if(|rollout| {
-        is_rollout_newer_than_notes || existing.is_some_and(|existing| existing.version >= rollout.version)
+        is_existing_rollout_newer || existing.is_some_and(|existing| existing.version >= rollout.version)
     });
 
     let is_empty = command.rollout.is_none()

@@ -1,12 +1,13 @@
-//! Applies the commands that put the directory on hold, and that record unreachable cells and account copies during a
-//! recovery. While the directory is on hold, nothing is deleted and no names are assigned.
+//! Applies the commands that are valid only while the directory is on hold during a recovery. They record unreachable
+//! cells, the locations of accounts and their copies, and end the hold. During the hold, nothing is deleted and no
+//! names are assigned.
 
 use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection, hold::HoldCommand},
         read,
-        record::{Account, Cell, fleet::RecoveryHold},
+        record::{Account, Cell, fleet::DirectoryHold},
         rules::account::is_routed,
     },
     transfers::moves,
@@ -25,10 +26,10 @@ pub fn apply_hold_command(changes: &mut ChangeSet<'_>, command: HoldCommand) -> 
 
     match command {
         HoldCommand::SetAwaitedCells { awaited_cells } => {
-            changes.put_or_delete_hold(Some(&RecoveryHold { awaited_cells }))?
+            changes.put_or_delete_hold(Some(&DirectoryHold { awaited_cells }))?
         }
-        // Keep the hold while an operator must review the misuse of a revoked token. The misuse may have been detected
-        // after this command was proposed.
+        // Keep the hold while an operator must review the changes that were made with a revoked API token. Those
+        // changes may have been detected after this command was proposed.
         HoldCommand::LiftHold if read::has_unreviewed_token_misuse(changes.view)? => {}
         HoldCommand::LiftHold => changes.put_or_delete_hold(None)?,
         HoldCommand::RecordCell(cell) => return super::record_cell(changes, cell),

@@ -1,8 +1,8 @@
 //! Applies the commands that set the fleet id and import records from a snapshot or from the cells.
 //!
-//! Cells are authoritative for the accounts, keys and bucket names that they store. An import never reassigns a bucket
-//! name, access key or email address. If two accounts claim one, the second claim is skipped and reported as a
-//! conflict.
+//! Cells are authoritative for the accounts, access keys and bucket names that they store. An import never reassigns a
+//! bucket name, access key or email address. If two accounts have the same one, it is skipped for the second account
+//! and reported as a conflict.
 
 pub mod configuration;
 pub mod hold;
@@ -56,7 +56,7 @@ pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResul
         RecoveryStep::DropKeysAndAccounts { keys, accounts } => drop_keys_and_accounts(changes, keys, accounts),
         RecoveryStep::FinishRecovery { last_claim } => finish_recovery(changes, last_claim),
         RecoveryStep::AdvanceRoutingVersion { to } => {
-            // Leave a gap in the routing versions, which forces routers to fetch the whole table.
+            // Leave a gap in the routing table's version numbers, which forces routers to fetch the whole table.
             changes.meta.routing_version = changes.meta.routing_version.max(to);
             Ok(CommandResult::Ok)
         }
@@ -65,7 +65,11 @@ pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResul
 
 fn create_fleet(changes: &mut ChangeSet<'_>, id: FleetId) -> ApplyResult {
     if read::fleet(changes.view)?.is_none() {
-        changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery: RecoveryState::Done })?;
+        changes.put_fleet(&FleetRecord {
+            id,
+            id_assigned_at: changes.command_time(),
+            recovery: RecoveryState::NotRecovering,
+        })?;
     }
     Ok(CommandResult::Ok)
 }
@@ -78,7 +82,7 @@ fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Optio
         Some(existing) if existing.id == id && existing.recovery == recovery => Ok(CommandResult::Ok),
         Some(existing) => Err(Rejection::FleetIdAlreadySet(existing.id).into()),
         None => {
-            changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery })?;
+            changes.put_fleet(&FleetRecord { id, id_assigned_at: changes.command_time(), recovery })?;
             Ok(CommandResult::Ok)
         }
     }
@@ -89,8 +93,8 @@ fn import_snapshot_rows(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> 
         return Err(Rejection::NotRecovering.into());
     }
 
-    // Do not import the snapshot's hold record. It belongs to an earlier recovery, and would allow this recovery to
-    // finish before any cell is compared.
+    // Do not import the snapshot's record of the cells that a recovery is waiting for. It belongs to an earlier
+    // recovery, and would allow this recovery to finish before any cell is compared.
     for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
         let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
         let unknown_family_error =
@@ -113,7 +117,7 @@ fn finish_import(changes: &mut ChangeSet<'_>) -> ApplyResult {
 }
 
 fn mark_directory_out_of_date(changes: &mut ChangeSet<'_>) -> ApplyResult {
-    if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == RecoveryState::Done) {
+    if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == RecoveryState::NotRecovering) {
         changes.put_fleet(&FleetRecord { recovery: RecoveryState::Comparing, ..fleet })?;
     }
     Ok(CommandResult::Ok)
@@ -125,9 +129,9 @@ fn finish_recovery(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyRes
             return Err(Rejection::NotRecovering.into());
         }
         Some(fleet) if fleet.recovery == RecoveryState::Comparing => {
-            changes.put_fleet(&FleetRecord { recovery: RecoveryState::Done, ..fleet })?;
+            changes.put_fleet(&FleetRecord { recovery: RecoveryState::NotRecovering, ..fleet })?;
             if read::has_unreviewed_token_misuse(changes.view)? {
-                changes.hold_for_review()?;
+                changes.hold_for_token_misuse_review()?;
             }
         }
         Some(_) | None => {}
@@ -147,7 +151,8 @@ fn import_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> ApplyResu
     put_imported_cell(changes, imported)
 }
 
-/// Records a cell that is missing from the directory, or whose record is outdated or a placeholder. See
+/// Records a cell that is missing from the directory, whose record says that it never went into service, or whose
+/// record is only a placeholder for an unreachable cell. See
 /// [`crate::directory::command::hold::HoldCommand::RecordCell`].
 pub(super) fn record_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> ApplyResult {
     let existing = read::cell(changes.view, &imported.cell)?;
@@ -205,7 +210,7 @@ fn put_imported_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> App
 fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<ImportedAccount>) -> ApplyResult {
     let original_cell = changes.require_cell(cell)?;
     let mut updated_cell = original_cell.clone();
-    // Reservations to release, by cell.
+    // The reserved capacity that accounts give back, each with the cell in which it was reserved.
     let mut released_reservations: Vec<(CellId, ResourceAmounts)> = Vec::new();
     for imported in accounts {
         let id = imported.account;
@@ -337,8 +342,8 @@ fn update_account(
         && is_recovering(changes)?;
 
     if imported.settings_version > existing.settings_version || may_be_restored_from_backup {
-        // Copy the disabled flag from the cell, because keys that were disabled before version 13 of the directory's
-        // format have no restriction record that could restore it.
+        // Copy each access key's disabled flag from the cell, because keys that were disabled before directory format
+        // 13 have no restriction from which the flag could be restored.
         for key in &imported.disabled_keys {
             if let Some(record) = read::access_key(changes.view, key)?
                 .filter(|record| changes.format_version >= V13 && record.account == id)
@@ -356,7 +361,7 @@ fn update_account(
         if existing.state == AccountState::Deleted {
             // Cancel the scheduled purge, because the account may have been undeleted after the snapshot. If it was in
             // fact still deleted, it becomes suspended, which also blocks access but never leads to a purge.
-            changes.remove_deletion_record(id);
+            changes.remove_soft_deletion(id);
         }
 
         if existing.state != state {
@@ -385,7 +390,7 @@ fn update_account(
     Ok(existing.reserved)
 }
 
-/// Records the keys that do not belong to another account, and returns them.
+/// Records those of the access keys that do not belong to another account, and returns them.
 fn add_access_keys(
     changes: &mut ChangeSet<'_>,
     account: AccountId,
@@ -448,7 +453,7 @@ fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<ImportedBucket>) -> 
 
 fn is_recovering(changes: &ChangeSet<'_>) -> Result<bool, StoreError> {
     Ok(read::fleet(changes.view)?.is_some_and(|fleet| fleet.recovery == RecoveryState::Comparing)
-        || read::recovery_hold(changes.view)?.is_some())
+        || read::directory_hold(changes.view)?.is_some())
 }
 
 fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> ApplyResult {
@@ -459,7 +464,7 @@ fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> A
     let mut bucket_counts_by_account = BTreeMap::new();
     for (name, claim) in buckets {
         let Some(bucket) = read::bucket(changes.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
-        buckets::apply::release_name(changes, name.clone());
+        buckets::apply::remove_name_record(changes, name.clone());
         *bucket_counts_by_account.entry(bucket.account).or_insert(0_u64) += 1;
     }
 

@@ -134,7 +134,7 @@ fn reservations_are_imported_from_the_cell() {
 fn account_possibly_undeleted_since_snapshot_is_not_purged() {
     for (suspended, state) in [(true, AccountState::Suspended), (false, AccountState::Active)] {
         let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), retention_seconds: 0 });
+        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), undelete_window_seconds: 0 });
         let import_command = |suspended, settings_version| {
             let accounts = vec![ImportedAccount { suspended, settings_version, ..imported_account(1) }];
             recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts })
@@ -188,7 +188,10 @@ fn stale_records_are_dropped_only_during_recovery() {
 
     let meta = read::meta(&fixture.store).expect("readable");
     assert_eq!((meta.routing_version, meta.last_claim), (900, ClaimId(70)));
-    assert_eq!(read::fleet(&fixture.store).expect("readable").map(|fleet| fleet.recovery), Some(RecoveryState::Done));
+    assert_eq!(
+        read::fleet(&fixture.store).expect("readable").map(|fleet| fleet.recovery),
+        Some(RecoveryState::NotRecovering)
+    );
     assert!(
         routing::read::routing_changes_after(&fixture.store, 899, 10).expect("readable").is_none(),
         "the gap in versions forces a router to fetch the whole table"
@@ -197,11 +200,11 @@ fn stale_records_are_dropped_only_during_recovery() {
 
 #[test]
 fn snapshot_import_into_empty_directory_preserves_counts() {
-    let mut old = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-    old.apply_ok(Command::ClaimBucket { bucket: "a".into(), account: account_id(1) });
+    let mut original_directory = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+    original_directory.apply_ok(Command::ClaimBucket { bucket: "a".into(), account: account_id(1) });
     let mut rows = Vec::new();
     for family in keys::FAMILIES.iter().filter(|family| **family != keys::ROUTING_CHANGES) {
-        let mut cursor = bulkhead_raft_store::StateReader::cursor(&old.store, *family);
+        let mut cursor = bulkhead_raft_store::StateReader::cursor(&original_directory.store, *family);
         cursor.seek(&[]).expect("readable");
         while let Some((key, value)) = cursor.entry() {
             rows.push(ImportedRow { family: family.index, key: key.into(), value: value.into() });
@@ -209,24 +212,26 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
         }
     }
 
-    let mut new = DirectoryFixture::default();
+    let mut recovered_directory = DirectoryFixture::default();
     let import = |rows: &[ImportedRow]| recovery_command(RecoveryStep::ImportSnapshotRows { rows: rows.to_vec() });
-    assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
-    new.apply_ok(recovery_command(RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
+    assert_eq!(recovered_directory.apply(import(&rows)), Err(Rejection::NotRecovering));
+    recovered_directory
+        .apply_ok(recovery_command(RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
     for _ in 0..2 {
-        rows.chunks(3).for_each(|rows| new.apply_ok(import(rows)));
+        rows.chunks(3).for_each(|rows| recovered_directory.apply_ok(import(rows)));
     }
 
-    let early_result = new.apply(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) }));
+    let early_result =
+        recovered_directory.apply(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) }));
     assert_eq!(early_result, Err(Rejection::NotRecovering), "the snapshot import may be incomplete");
-    new.apply_ok(recovery_command(RecoveryStep::FinishImport));
-    assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
+    recovered_directory.apply_ok(recovery_command(RecoveryStep::FinishImport));
+    assert_eq!(recovered_directory.apply(import(&rows)), Err(Rejection::NotRecovering));
 
     let read_state = |fixture: &DirectoryFixture| {
         let account = read::account(&fixture.store, account_id(1)).expect("readable").expect("known");
         (format::encode(&account), read::meta(&fixture.store).expect("readable"), owner_and_committed(fixture, "a"))
     };
-    assert_eq!(read_state(&new), read_state(&old));
+    assert_eq!(read_state(&recovered_directory), read_state(&original_directory));
 }
 
 #[test]
@@ -235,7 +240,7 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
     let address = |port| ([127, 0, 0, 1], port).into();
     let node = CellNode {
         node: NodeId(1),
-        az: "az-a".parse().expect("a label"),
+        az: "az-a".parse().expect("a valid name"),
         s3: address(1),
         admin: address(2),
         peer: address(3),

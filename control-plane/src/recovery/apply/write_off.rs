@@ -1,12 +1,12 @@
-//! Applies the write-off of a lost cell: releases its accounts and bucket names, and keeps a list so that their owners
-//! can be notified.
+//! Applies the write-off of a lost cell: removes its accounts, releases their bucket names, and keeps a list of both so
+//! that the owners can be notified.
 //!
 //! The first command removes the cell from the routing table. Accounts are removed next, so that they cannot claim more
-//! bucket names, and the names are released last. Each command is bounded and idempotent.
+//! bucket names, and the names are released last. Each command does a limited amount of work and is idempotent.
 
 use crate::{
     accounts::apply::{release_capacity, remove_account_records, unpublish_routes},
-    buckets::apply::release_name,
+    buckets::apply::remove_name_record,
     cells::apply::lifecycle,
     directory::{
         change_set::{ApplyResult, ChangeSet},
@@ -15,7 +15,7 @@ use crate::{
         keys, read,
         record::{
             Cell,
-            deleted_or_lost::{
+            disaster_recovery::{
                 ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffAccount, WrittenOffCell,
             },
             moves::StandbyPhase,
@@ -29,7 +29,7 @@ use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState, restri
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
-/// Writes off a cell. Safe to retry.
+/// Starts the write-off of a cell by marking it as lost. Safe to retry.
 pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> ApplyResult {
     let mut record = changes.require_cell(&id)?;
     if let (CellState::Lost, Some(operation)) = (&record.state, record.last_operation_id) {
@@ -82,7 +82,7 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
         let reason = format!("its cell {id} is written off");
         changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
         if changes.format_version >= V13 && record.bucket_count > 0 {
-            record_lost_replicas(changes, account)?;
+            record_lost_s3_replicas(changes, account)?;
         }
         if changes.format_version >= V13 {
             expire_kept_copies(changes, account)?;
@@ -118,9 +118,9 @@ fn expire_kept_copies(changes: &mut ChangeSet<'_>, account: AccountId) -> Result
     Ok(())
 }
 
-/// Records that the S3 replicas in the account's buckets are lost, so that their source buckets in other accounts do
-/// not wait for a restore of this account that may never happen.
-fn record_lost_replicas(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
+/// Records that the replicas which S3 replication wrote to the account's buckets are lost. Otherwise their source
+/// buckets in other accounts would wait for a restore of this account that may never happen.
+fn record_lost_s3_replicas(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
     let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last_backup);
     let mut restrictions = read::restrictions(changes.view, Some(account))?;
     restrictions.impose(
@@ -159,7 +159,7 @@ pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<
             if changes.format_version >= V13 {
                 changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(bucket.account));
             }
-            release_name(changes, name.clone());
+            remove_name_record(changes, name.clone());
             last_bucket = Some(name);
         }
     }

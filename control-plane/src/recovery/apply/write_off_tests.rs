@@ -22,12 +22,12 @@ fn fixture() -> DirectoryFixture {
         fixture.apply_ok(Command::ClaimBucket { bucket: name.into(), account: account_id(n) });
     }
 
-    fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(2), retention_seconds: 60 });
+    fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(2), undelete_window_seconds: 60 });
     fixture
 }
 
 fn write_off() -> Command {
-    Command::WriteOffCell { cell: cell_id("c1"), note: "n".into() }
+    Command::WriteOffCell { cell: cell_id("c1"), progress_message: "n".into() }
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Compares the directory with the cells, and imports the accounts, keys, bucket names and tombstones that are missing
-//! from the directory.
+//! Compares the directory with the cells, and imports the accounts, access keys, bucket names and tombstones that are
+//! missing from the directory.
 //!
-//! Each cell first reports a digest of its accounts, keys and bucket names. It lists them only if the digest differs
-//! from the directory's.
+//! Each cell first reports a digest (hash) of its accounts, keys and bucket names. It lists them only if that digest
+//! differs from the one computed from the directory.
 
 use super::RecoveryError;
 use crate::{
@@ -49,7 +49,7 @@ pub struct ComparisonResult {
     pub unreachable_cells: BTreeMap<CellId, String>,
     pub conflicts: Vec<String>,
     pub last_claim: ClaimId,
-    /// Whether the directory or a cell has changed, in which case the comparison must be repeated.
+    /// Whether the comparison must be repeated, because the directory or a cell changed during it.
     pub has_changed: bool,
 }
 
@@ -61,17 +61,17 @@ struct CellListing {
 }
 
 impl DirectoryReconciler {
-    /// Compares the directory with its cells and imports missing records. `view_before` was taken before any cell was
-    /// queried. Unless a recovery is running, passes after the first query only the cells in `uncompared_cells`.
+    /// Compares the directory with its cells and imports missing records. Unless a recovery is running, only the first
+    /// call queries every cell. Later calls query only `uncompared_cells`.
     pub(super) async fn compare_with_cells(
         &self,
-        view_before: &Arc<View>,
+        view_before_cell_queries: &Arc<View>,
         uncompared_cells: &BTreeSet<CellId>,
     ) -> Result<ComparisonResult, RecoveryError> {
-        let is_on_hold = read::is_on_hold(&**view_before)?;
-        let is_directory_empty = read::accounts_after(&**view_before, None, 1)?.is_empty();
+        let is_on_hold = read::is_on_hold(&**view_before_cell_queries)?;
+        let is_directory_empty = read::accounts_after(&**view_before_cell_queries, None, 1)?.is_empty();
         let mut comparison = ComparisonResult::default();
-        let digests = self.fetch_digests(view_before, uncompared_cells, &mut comparison).await?;
+        let digests = self.fetch_digests(view_before_cell_queries, uncompared_cells, &mut comparison).await?;
 
         // Return early if no cell responded. A cell that stays down is queried every few seconds, and each attempt must
         // not scan the directory.
@@ -101,39 +101,49 @@ impl DirectoryReconciler {
             }
 
             // Normally all cells are listed before any is compared, because an account missing from one may have moved
-            // to another. An empty directory has no records to delete by mistake, so import each batch immediately
-            // instead of keeping the lists of the whole fleet in memory.
+            // to another. An empty directory has no records that could be deleted by mistake, so in that case import
+            // each batch of cells immediately instead of keeping the listings of the whole fleet in memory.
             if is_directory_empty {
-                // Pass empty directory records. A scan of `view_before` would find nothing, but would have to skip
-                // every row that has been imported since.
+                // Pass empty directory records. A scan of `view_before_cell_queries` would find nothing, but would have
+                // to skip every row that has been imported since.
                 for (id, contents) in std::mem::take(&mut differing_contents) {
-                    self.compare_cell(view_before, &id, contents, DirectoryRecords::default(), &mut comparison).await?;
+                    self.compare_cell(
+                        view_before_cell_queries,
+                        &id,
+                        contents,
+                        DirectoryRecords::default(),
+                        &mut comparison,
+                    )
+                    .await?;
                 }
             }
         }
 
-        self.compare_cells(view_before, differing_contents, &mut comparison).await?;
+        self.compare_cells(view_before_cell_queries, differing_contents, &mut comparison).await?;
         Ok(ComparisonResult { reports: Arc::new(reports), ..comparison })
     }
 
-    /// Fetches the digests of the cells that are due for comparison. Records the cells that do not respond in
+    /// Fetches the digest of each cell that needs to be compared. Records the cells that do not respond in
     /// `comparison`.
     async fn fetch_digests(
         &self,
-        view_before: &View,
+        view_before_cell_queries: &View,
         uncompared_cells: &BTreeSet<CellId>,
         comparison: &mut ComparisonResult,
     ) -> Result<Vec<(CellId, InventoryDigest)>, StoreError> {
-        let is_on_hold = read::is_on_hold(view_before)?;
+        let is_on_hold = read::is_on_hold(view_before_cell_queries)?;
         let has_finished_comparison = self.directory_verification.has_finished_comparison();
         let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
-        let is_due = |id: &CellId, cell: &Cell| {
+        let needs_comparison = |id: &CellId, cell: &Cell| {
             has_tenants(cell) && (!has_finished_comparison || is_on_hold || uncompared_cells.contains(id))
         };
-        let cells = read::cells(view_before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
+        let cells = read::cells(view_before_cell_queries)?
+            .into_iter()
+            .filter(|(id, cell)| needs_comparison(id, cell))
+            .map(|(id, _)| id);
 
         // Use a short timeout when the control plane starts without a recovery, so that a slow cell does not delay the
-        // start. That cell is compared in a later pass.
+        // start. That cell is compared later.
         let timeout = if is_on_hold || has_finished_comparison { INVENTORY_DIGEST_TIMEOUT } else { CELL_CALL_TIMEOUT };
         let permits = Semaphore::new(CONCURRENT_DIGEST_REQUESTS);
         let requests = join_all(cells.map(|id| async {
@@ -161,7 +171,7 @@ impl DirectoryReconciler {
 
     async fn compare_cells(
         &self,
-        view_before: &Arc<View>,
+        view_before_cell_queries: &Arc<View>,
         differing_contents: BTreeMap<CellId, CellContents>,
         comparison: &mut ComparisonResult,
     ) -> Result<(), RecoveryError> {
@@ -169,7 +179,7 @@ impl DirectoryReconciler {
             return Ok(());
         }
 
-        let view = Arc::clone(view_before);
+        let view = Arc::clone(view_before_cell_queries);
         let (records_by_cell, differing_contents) = self
             .directory
             .read_blocking(move || {
@@ -178,26 +188,32 @@ impl DirectoryReconciler {
             .await?;
 
         for ((id, contents), directory_records) in differing_contents.into_iter().zip(records_by_cell.into_values()) {
-            self.compare_cell(view_before, &id, contents, directory_records, comparison).await?;
+            self.compare_cell(view_before_cell_queries, &id, contents, directory_records, comparison).await?;
         }
         Ok(())
     }
 
     async fn compare_cell(
         &self,
-        view_before: &Arc<View>,
+        view_before_cell_queries: &Arc<View>,
         id: &CellId,
         contents: CellContents,
         directory_records: DirectoryRecords,
         comparison: &mut ComparisonResult,
     ) -> Result<(), RecoveryError> {
         let cell = id.clone();
-        let view_before = Arc::clone(view_before);
-        let view_after = self.directory.linearizable_view().await?;
+        let view_before_cell_queries = Arc::clone(view_before_cell_queries);
+        let view_after_cell_queries = self.directory.linearizable_view().await?;
         let differences = self
             .directory
             .read_blocking(move || {
-                compare::diff_against_cell(&cell, &contents, &directory_records, &*view_before, &view_after)
+                compare::diff_against_cell(
+                    &cell,
+                    &contents,
+                    &directory_records,
+                    &*view_before_cell_queries,
+                    &view_after_cell_queries,
+                )
             })
             .await?;
 
@@ -205,8 +221,8 @@ impl DirectoryReconciler {
         Ok(())
     }
 
-    /// Lists a cell's account copies and configuration, and also its accounts and buckets if its digest differs from
-    /// `directory_digest`.
+    /// Lists the configuration that a cell stores and the copies that it has of other cells' accounts. Also lists its
+    /// own accounts and buckets if its digest differs from `directory_digest`.
     async fn list_cell(
         &self,
         cell: &CellId,
@@ -261,15 +277,15 @@ impl DirectoryReconciler {
         tracing::warn!(%cell, ?counts, "updating the directory from the cell: adding accounts and buckets, removing \
             deleted keys and bucket names");
 
-        // Cancel the purge or deletion of accounts that the cell still serves. Each command has an effect only if the
-        // account is in the matching state, and leaves the account suspended.
+        // Cancel the purge or deletion of accounts that the cell still serves. Both commands are proposed, because each
+        // has an effect only if the account is in the state that it cancels. The account is left suspended.
         for account in undeleted_accounts {
             let reason = "it had failed after the state from which the directory was recovered".to_owned();
             self.propose(DisasterRecoveryCommand::FailPurge { account, reason }).await?;
             self.propose(DisasterRecoveryCommand::CancelDeletion { account }).await?;
         }
 
-        // Apply deletions first, because their names may have been reused.
+        // Remove deleted buckets and access keys first, because an imported record may reuse their names.
         for buckets in removed_records.buckets.chunks(RECOVERY_ENTRIES_PER_COMMAND) {
             self.propose_step(RecoveryStep::DropBuckets { buckets: buckets.to_vec() }).await?;
         }
@@ -296,8 +312,8 @@ impl DirectoryReconciler {
         Ok(true)
     }
 
-    /// Imports the tombstones and restrictions of the cells that responded, once per cell and recovery. The directory
-    /// must already agree with those cells.
+    /// Imports the tombstones and restrictions of the cells that responded. Each cell is read only once per recovery.
+    /// The directory must already have the same accounts, keys and buckets as those cells.
     pub(super) async fn import_tombstones(&self, comparison: &mut ComparisonResult) -> Result<(), RecoveryError> {
         let cells: Vec<_> = comparison
             .reports
@@ -324,7 +340,7 @@ impl DirectoryReconciler {
 
     /// Imports a cell's restrictions, and returns whether the cell has any.
     async fn import_restrictions(&self, cell: &CellId) -> Result<bool, RecoveryError> {
-        let restrictions = self.cell_admin.stored_restrictions(cell).await?;
+        let restrictions = self.cell_admin.restrictions_of_all_accounts(cell).await?;
         for batch in restrictions.chunks(RECOVERY_ACCOUNTS_PER_COMMAND) {
             let imports = batch
                 .iter()

@@ -25,9 +25,9 @@ use std::collections::BTreeMap;
 /// The result of one search for cells.
 #[derive(Debug, Default)]
 pub(super) struct CellDiscovery {
-    /// For each cell that responds but cannot be recorded in full, the reason.
+    /// The cells that respond but for which no complete record can be built, each with the reason.
     pub incomplete_cells: BTreeMap<CellId, String>,
-    pub has_changed: bool,
+    pub has_changed_directory: bool,
 }
 
 impl DirectoryReconciler {
@@ -67,7 +67,7 @@ impl DirectoryReconciler {
                 match discovered.to_record(&self.provisioner, &self.certificate_verifier, self.env.clock.wall_time()) {
                     Ok(record) => {
                         self.import_cell(&discovered, record).await?;
-                        cell_discovery.has_changed = true;
+                        cell_discovery.has_changed_directory = true;
                     }
                     Err(reason) => {
                         cell_discovery.incomplete_cells.insert(discovered.cell.clone(), reason);
@@ -81,14 +81,15 @@ impl DirectoryReconciler {
         // removed cells.
         if self.is_on_hold()? {
             for (cell, nodes) in expected_cells {
-                cell_discovery.has_changed |= self.add_placeholder(&cell, nodes).await?;
+                cell_discovery.has_changed_directory |= self.add_placeholder(&cell, nodes).await?;
             }
         }
 
         Ok(cell_discovery)
     }
 
-    /// Whether the directory has no reliable record of the cell.
+    /// Whether the directory has no record of the cell or, during a recovery, only one that may be outdated: a
+    /// placeholder, or the record of a cell that had not gone into service yet.
     fn lacks_reliable_record(&self, id: &CellId) -> Result<bool, RecoveryError> {
         let is_on_hold = self.is_on_hold()?;
         let is_outdated = |existing: Cell| is_on_hold && may_be_outdated(&existing);

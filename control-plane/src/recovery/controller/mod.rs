@@ -6,14 +6,14 @@
 
 pub mod comparison;
 mod missing_cells;
-pub mod send_notes;
+pub mod recovery_notes_sender;
 pub mod snapshots;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;
 
 use super::{
-    plan::{discovery, notes},
+    plan::{discovery, recovery_notes},
     rules::{ownership, rollback_detection},
     snapshot::{DirectorySnapshot, SnapshotError},
 };
@@ -42,7 +42,7 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::View;
 use bulkhead_service::{Env, jobs::Job};
-use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
+use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};
 use comparison::ComparisonResult;
 use missing_cells::CellDiscovery;
 use std::{
@@ -80,7 +80,7 @@ pub struct DirectoryReconciler {
     pub directory_verification: DirectoryVerification,
     /// The data directory of this node.
     pub data_dir: PathBuf,
-    /// How long the kept copy of a move is retained.
+    /// How long the source cell keeps its copy of an account after a move.
     pub kept_copy_retention: Duration,
     pub env: Env,
 }
@@ -90,12 +90,12 @@ pub struct DirectoryReconciler {
 pub struct RecoveryJob {
     reconciler: DirectoryReconciler,
     uncompared_cells: BTreeSet<CellId>,
-    is_done: bool,
+    has_compared_all_cells: bool,
 }
 
 impl RecoveryJob {
     pub fn new(reconciler: DirectoryReconciler) -> Self {
-        Self { reconciler, uncompared_cells: BTreeSet::new(), is_done: false }
+        Self { reconciler, uncompared_cells: BTreeSet::new(), has_compared_all_cells: false }
     }
 }
 
@@ -105,10 +105,10 @@ impl Job for RecoveryJob {
     type Error = RecoveryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { reconciler, uncompared_cells: unreachable_cells, is_done } = self;
+        let Self { reconciler, uncompared_cells, has_compared_all_cells: is_done } = self;
         let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
-        let result = if is_idle { Ok(true) } else { reconciler.run_pass(unreachable_cells).await };
-        *is_done = matches!(result, Ok(true)) && unreachable_cells.is_empty() && reconciler.has_fleet_id();
+        let result = if is_idle { Ok(true) } else { reconciler.run_pass(uncompared_cells).await };
+        *is_done = matches!(result, Ok(true)) && uncompared_cells.is_empty() && reconciler.has_fleet_id();
         let is_directory_verified =
             result.inspect_err(|error| reconciler.directory_verification.set_waiting_for(vec![error.to_string()]))?;
         Ok(if is_directory_verified { CELL_COMPARISON_RETRY_PAUSE } else { RECONCILE_INTERVAL })
@@ -145,8 +145,8 @@ impl DirectoryReconciler {
         matches!(read::fleet(&self.directory.local_view()), Ok(Some(_)))
     }
 
-    /// Runs one pass. Returns whether routers may rely on the directory. `uncompared_cells` holds the cells that could
-    /// not be compared yet.
+    /// Compares the directory with the cells once, and performs the recovery steps that are currently possible. Returns
+    /// whether routers may rely on the directory. `uncompared_cells` holds the cells that could not be compared yet.
     ///
     /// # Errors
     /// Fails if a step fails or has to wait. The error describes the condition that must be met first.
@@ -163,104 +163,117 @@ impl DirectoryReconciler {
 
         let unreported_hosts = self.unreported_hosts()?;
         let cell_discovery = self.record_missing_cells(fleet.id).await?;
-        let view_before = Arc::new(self.directory.linearizable_view().await?);
-        let mut comparison = self.compare_with_cells(&view_before, uncompared_cells).await?;
+        let view_before_cell_queries = Arc::new(self.directory.linearizable_view().await?);
+        let mut comparison = self.compare_with_cells(&view_before_cell_queries, uncompared_cells).await?;
         *uncompared_cells = comparison.unreachable_cells.keys().cloned().collect();
 
         if self.directory.raft_replica().format_version() >= format::V13 {
-            for command in notes::restore_commands(&*view_before, &comparison.reports)? {
+            for command in
+                recovery_notes::commands_to_restore_configuration(&*view_before_cell_queries, &comparison.reports)?
+            {
                 self.propose(command).await?;
             }
         }
 
         // After a change, the comparison is repeated in the next pass.
-        if cell_discovery.has_changed || comparison.has_changed {
+        if cell_discovery.has_changed_directory || comparison.has_changed {
             return Ok(false);
         }
 
-        if read::is_on_hold(&*view_before)? {
-            let unreachable_cells = unreachable_cells(&view_before, &comparison, cell_discovery)?;
-            if self.import_tombstones_and_copies(&view_before, &mut comparison, unreachable_cells.is_empty()).await? {
+        if read::is_on_hold(&*view_before_cell_queries)? {
+            let unreachable_cells = unreachable_cells(&view_before_cell_queries, &comparison, cell_discovery)?;
+            if self
+                .import_tombstones_and_copies(&view_before_cell_queries, &mut comparison, unreachable_cells.is_empty())
+                .await?
+            {
                 return Ok(false);
             }
 
-            comparison.conflicts.extend(notes::conflicts(&*view_before, &comparison.reports)?);
-            // Wait for hosts that have not reported, because they may have an unknown cell. An operator who has run
-            // `--finish` has accepted that risk.
-            let unreported_hosts = if fleet.recovery == RecoveryState::Done { Vec::new() } else { unreported_hosts };
+            comparison
+                .conflicts
+                .extend(recovery_notes::describe_conflicts(&*view_before_cell_queries, &comparison.reports)?);
+            // Wait for hosts that have not reported, because they may run a cell that the directory does not know. An
+            // operator who has run `bulkhead control-plane recovery --finish` has accepted that risk.
+            let unreported_hosts =
+                if fleet.recovery == RecoveryState::NotRecovering { Vec::new() } else { unreported_hosts };
             if !unreachable_cells.is_empty() || !unreported_hosts.is_empty() {
                 return self.record_hold(&fleet, unreachable_cells, unreported_hosts, comparison.conflicts).await;
             }
 
-            if let Some(blocker) = self.remaining_hold_reason(&fleet, &view_before).await? {
+            if let Some(blocker) = self.remaining_hold_reason(&fleet, &view_before_cell_queries).await? {
                 let is_routing_published =
                     self.record_hold(&fleet, BTreeMap::new(), vec![blocker.into()], comparison.conflicts).await?;
-                // Publish the routing table, because the jobs that can resolve the remaining reason for the hold run
-                // only after that. The directory stays on hold.
+                // Publish the routing table, because the controllers that can resolve the remaining reason for the hold
+                // start only after that. The directory stays on hold.
                 if !is_routing_published {
                     self.propose_step(RecoveryStep::FinishRecovery { last_claim: comparison.last_claim }).await?;
                 }
                 return Ok(is_routing_published);
             }
 
-            let commands =
-                notes::commands_to_finish_recovery(&self.directory.linearizable_view().await?, &comparison.reports)?;
+            let commands = recovery_notes::commands_to_finish_recovery(
+                &self.directory.linearizable_view().await?,
+                &comparison.reports,
+            )?;
             for command in commands {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {
             // Another node has started a recovery in the meantime.
             return Ok(false);
-        } else if self.is_directory_rolled_back(&view_before, &comparison).await? {
+        } else if self.is_directory_rolled_back(&view_before_cell_queries, &comparison).await? {
             return self.start_recovery().await.map(|()| false);
         }
 
-        self.finish(&view_before, comparison).await.map(|()| true)
+        self.finish_comparison_and_recovery(&view_before_cell_queries, comparison).await.map(|()| true)
     }
 
     /// Returns why the directory stays on hold although every cell has responded.
     async fn remaining_hold_reason(
         &self,
         fleet: &FleetRecord,
-        view_before: &View,
+        view_before_cell_queries: &View,
     ) -> Result<Option<&'static str>, RecoveryError> {
-        // Read a new view, because this pass may have imported the token's revocation. Backups, moves and settings must
-        // not act on changes that were made with the revoked token.
+        // Keep the hold if changes were made with a revoked API token, because backups, moves and settings must not act
+        // on them. Read a new view, because this pass may just have imported the revocation.
         if read::has_unreviewed_token_misuse(&self.directory.linearizable_view().await?)? {
             return Ok(Some("an operator must review the changes of a revoked token"));
         }
 
-        Ok(self.must_wait_for_backup_listing(fleet, view_before)?.then_some(
+        Ok(self.must_wait_for_backup_listing(fleet, view_before_cell_queries)?.then_some(
             "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make the target \
              readable, or set a new one with `bulkhead backup target`",
         ))
     }
 
-    /// Returns whether the hold must continue until the backup target has been read. Otherwise another account could
-    /// claim a bucket name that exists only in a lost cell's backup.
+    /// Returns whether the hold must continue until the backups in the backup target have been listed. Otherwise
+    /// another account could claim a bucket name that exists only in a lost cell's backup.
     fn must_wait_for_backup_listing(&self, fleet: &FleetRecord, view: &View) -> Result<bool, RecoveryError> {
         let may_be_missing_bucket_names =
-            fleet.recovery == RecoveryState::Done || !read::written_off_cells(view)?.is_empty();
+            fleet.recovery == RecoveryState::NotRecovering || !read::written_off_cells(view)?.is_empty();
         let has_read_backups =
-            self.directory_verification.has_read_backups() && self.directory.raft_replica().is_leader();
-        Ok(may_be_missing_bucket_names && !has_read_backups && read::recovery_hold(view)?.is_some())
+            self.directory_verification.has_imported_from_backups() && self.directory.raft_replica().is_leader();
+        Ok(may_be_missing_bucket_names && !has_read_backups && read::directory_hold(view)?.is_some())
     }
 
     async fn is_directory_rolled_back(
         &self,
-        view_before: &Arc<View>,
+        view_before_cell_queries: &Arc<View>,
         comparison: &ComparisonResult,
     ) -> Result<bool, RecoveryError> {
-        let view_before = Arc::clone(view_before);
-        let view_after = self.directory.linearizable_view().await?;
+        let view_before_cell_queries = Arc::clone(view_before_cell_queries);
+        let view_after_cell_queries = self.directory.linearizable_view().await?;
         let reports = Arc::clone(&comparison.reports);
         let check = move || {
-            Ok(rollback_detection::is_directory_behind_cells(&*view_before, &view_after, &reports)?
-                || notes::has_newer_backup_target(&view_after, &reports)?)
+            Ok(rollback_detection::is_directory_behind_cells(
+                &*view_before_cell_queries,
+                &view_after_cell_queries,
+                &reports,
+            )? || recovery_notes::has_newer_backup_target(&view_after_cell_queries, &reports)?)
         };
 
-        // Check only from version 12 of the directory's format onwards, because the recovery that follows a detected
-        // rollback requires that version.
+        // Check only in directory format 12 or later, because the recovery that follows a detected rollback requires
+        // that format.
         Ok(self.directory.raft_replica().format_version() >= format::V12 && self.directory.read_blocking(check).await?)
     }
 
@@ -268,19 +281,19 @@ impl DirectoryReconciler {
     /// Returns whether anything changed.
     async fn import_tombstones_and_copies(
         &self,
-        view_before: &Arc<View>,
+        view_before_cell_queries: &Arc<View>,
         comparison: &mut ComparisonResult,
         have_all_cells_responded: bool,
     ) -> Result<bool, RecoveryError> {
         self.import_tombstones(comparison).await?;
-        for cell in notes::cells_in_service(&comparison.reports) {
+        for cell in recovery_notes::cells_in_service(&comparison.reports) {
             comparison.has_changed |= self.add_placeholder(&cell, Vec::new()).await?;
         }
         if comparison.has_changed {
             return Ok(true);
         }
 
-        let view = Arc::clone(view_before);
+        let view = Arc::clone(view_before_cell_queries);
         let reports = Arc::clone(&comparison.reports);
         let keep_until = self.env.clock.wall_time().plus(self.kept_copy_retention);
         let plan = self.directory.read_blocking(move || ownership::plan(&*view, &reports, keep_until)).await?;
@@ -299,10 +312,14 @@ impl DirectoryReconciler {
 
         for (cell, account, epoch) in &plan.fenced_accounts {
             let Some(transfer_client) = self.cell_admin.transfer_client(cell, *account).await? else { continue };
-            // Resume the fenced account two epochs later, as a cancelled move does. The next epoch was reserved for the
-            // move's target cell.
+            // The account was fenced for a move that the directory has no record of. Resume serving it with its epoch
+            // increased by two, as a cancelled move does, because the next epoch was reserved for the move's target
+            // cell.
             let result = transfer_client
-                .change_presence(PresenceOrder::Resume { epoch: Epoch(epoch.0 + 2) }, PresenceOrderParams::default())
+                .change_presence(
+                    PresenceCommand::Resume { epoch: Epoch(epoch.0 + 2) },
+                    PresenceCommandParams::default(),
+                )
                 .await;
             result.map_err(|reason| {
                 RecoveryError::Pending(format!("cannot resume serving account {account}: {reason}"))
@@ -322,23 +339,30 @@ impl DirectoryReconciler {
         conflicts: Vec<String>,
     ) -> Result<bool, RecoveryError> {
         let cells = unreachable_cells.keys().cloned().collect();
-        let existing = read::recovery_hold(&self.directory.linearizable_view().await?)?;
-        // Nodes may reach different cells, so only the leader updates the list.
+        let existing = read::directory_hold(&self.directory.linearizable_view().await?)?;
+        // Control plane nodes may be able to reach different cells, so only the leader updates an existing list of
+        // awaited cells.
         if existing.is_none_or(|existing| existing.awaited_cells != cells && self.directory.raft_replica().is_leader())
         {
             self.propose(DisasterRecoveryCommand::Hold(HoldCommand::SetAwaitedCells { awaited_cells: cells })).await?;
         }
         self.directory_verification.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
-        Ok(fleet.recovery == RecoveryState::Done)
+        Ok(fleet.recovery == RecoveryState::NotRecovering)
     }
 
-    /// Finishes the comparison, and also the recovery if the directory was on hold in `view_before`.
-    async fn finish(&self, view_before: &View, comparison: ComparisonResult) -> Result<(), RecoveryError> {
+    /// Finishes the comparison, and also the recovery if the directory was on hold before the cells were queried.
+    async fn finish_comparison_and_recovery(
+        &self,
+        view_before_cell_queries: &View,
+        comparison: ComparisonResult,
+    ) -> Result<(), RecoveryError> {
         let ComparisonResult { last_claim, mut conflicts, unreachable_cells, .. } = comparison;
-        if read::is_on_hold(view_before)? || last_claim > read::meta(view_before)?.last_claim {
+        if read::is_on_hold(view_before_cell_queries)? || last_claim > read::meta(view_before_cell_queries)?.last_claim
+        {
             self.propose_step(RecoveryStep::FinishRecovery { last_claim }).await?;
         }
-        if read::is_on_hold(view_before)? && read::recovery_hold(&self.directory.linearizable_view().await?)?.is_some()
+        if read::is_on_hold(view_before_cell_queries)?
+            && read::directory_hold(&self.directory.linearizable_view().await?)?.is_some()
         {
             self.propose(DisasterRecoveryCommand::Hold(HoldCommand::LiftHold)).await?;
         }
@@ -389,7 +413,8 @@ impl DirectoryReconciler {
                 self.import_snapshot().await?;
             }
             (Some(fleet), mode) => {
-                // The addresses given with `--node` are needed until their cells have responded.
+                // Keep the saved bootstrap mode while it holds node addresses that an operator gave with `--node`. They
+                // are needed until their cells have responded.
                 let is_mode_still_needed =
                     matches!(mode, Some(BootstrapMode::FromCells { .. })) && self.is_on_hold()?;
                 if mode.is_some() && !is_mode_still_needed {
@@ -417,7 +442,8 @@ impl DirectoryReconciler {
         Ok(read::fleet(&self.directory.linearizable_view().await?)?)
     }
 
-    /// Enables undo logs in a new fleet. A fleet that already has cells predates fleet ids, and is left unchanged.
+    /// Enables undo logs in a new fleet. A fleet that already has cells is not new, but was created by a build without
+    /// fleet ids, and is left unchanged.
     async fn enable_undo_logs(&self) -> Result<(), RecoveryError> {
         let view = self.directory.linearizable_view().await?;
         if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
@@ -473,7 +499,7 @@ impl DirectoryReconciler {
 
         let fleets: BTreeSet<FleetId> = discovered_cells.iter().filter_map(|cell| cell.status.fleet).collect();
         match fleets.into_iter().collect::<Vec<_>>().as_slice() {
-            // The cells predate fleet ids.
+            // The cells were created by a build without fleet ids.
             [] => Ok(FleetId(self.env.rng.u128())),
             [fleet_id] => Ok(*fleet_id),
             fleet_ids => {

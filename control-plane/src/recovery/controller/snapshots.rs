@@ -92,8 +92,8 @@ pub fn write_atomically(
     io::Write::flush(&mut writer).and_then(|()| durable::sync_and_rename(&temp_file, file)).map_err(file_error)
 }
 
-/// Selects the snapshots to delete: expired ones, and all but the last of each day once they are a day old. The newest
-/// is always kept.
+/// Selects the snapshots to delete. All snapshots are kept for a day. After that, only the last of each day is kept,
+/// until it is `keep_days` old. The newest snapshot is always kept.
 fn snapshots_to_delete(mut times: Vec<Timestamp>, now: Timestamp, keep_days: u64) -> Vec<Timestamp> {
     times.sort_unstable();
     let newest = times.last().copied();

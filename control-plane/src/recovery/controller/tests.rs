@@ -1,6 +1,6 @@
 //! Tests that compare the directory with a simulated cell.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use crate::{context::controller::idle_reason, recovery::rules::compare::CellContents, testing::ControlPlaneFixture};
@@ -54,11 +54,11 @@ fn reconciler(fixture: &ControlPlaneFixture) -> DirectoryReconciler {
     }
 }
 
-/// Runs passes until the directory can be relied on.
+/// Runs the reconciler until it has verified the directory against the cells.
 async fn run_until_verified(reconciler: &DirectoryReconciler) {
-    let mut unreachable = BTreeSet::new();
+    let mut uncompared_cells = BTreeSet::new();
     for _ in 0..5 {
-        if reconciler.run_pass(&mut unreachable).await.expect("the pass succeeds") {
+        if reconciler.run_pass(&mut uncompared_cells).await.expect("the pass succeeds") {
             return;
         }
     }
@@ -109,11 +109,11 @@ async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
     let fixture = ControlPlaneFixture::start_with_unverified_directory().await;
     fixture.fake_cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
     let reconciler = reconciler(&fixture);
-    let mut unreachable = BTreeSet::new();
-    assert!(reconciler.run_pass(&mut unreachable).await.expect("a pass"), "a cell that is down holds nobody up");
-    assert_eq!(unreachable.len(), 1, "the cell is compared later");
+    let mut uncompared_cells = BTreeSet::new();
+    assert!(reconciler.run_pass(&mut uncompared_cells).await.expect("a pass"), "a cell that is down holds nobody up");
+    assert_eq!(uncompared_cells.len(), 1, "the cell is compared later");
     fixture.propose(Command::Recover(RecoveryStep::MarkOutOfDate)).await;
-    assert!(!reconciler.run_pass(&mut unreachable).await.expect("the pass succeeds"));
+    assert!(!reconciler.run_pass(&mut uncompared_cells).await.expect("the pass succeeds"));
 
     let (_, recovery) = fixture.call_api(Method::GET, "/v1/recovery", None).await;
     assert!(
@@ -123,7 +123,7 @@ async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
 
     let (status, recovery) = fixture.call_api(Method::POST, "/v1/recovery/finish", None).await;
     assert_eq!((status, &recovery["publishes"], &recovery["whole"]), (StatusCode::OK, &json!(true), &json!(false)));
-    assert!(reconciler.run_pass(&mut unreachable).await.expect("the pass succeeds"));
+    assert!(reconciler.run_pass(&mut uncompared_cells).await.expect("the pass succeeds"));
 
     assert_eq!(recovery["unheard"], json!(["c1"]));
     assert_eq!(fixture.call_api(Method::GET, "/v1/routing", None).await.0, StatusCode::OK);
@@ -144,7 +144,7 @@ async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
     fixture.fake_cell.lock().inventory = Some(cell_contents());
     fixture.fake_cell.lock().forced_status = None;
     for _ in 0..3 {
-        reconciler.run_pass(&mut unreachable).await.expect("the pass succeeds");
+        reconciler.run_pass(&mut uncompared_cells).await.expect("the pass succeeds");
     }
     assert_eq!(
         claim_bucket(&fixture, "films", 1).await,
@@ -152,8 +152,8 @@ async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
         "a backup may have that name"
     );
 
-    fixture.cx.directory_verification.set_has_read_backups(true);
-    reconciler.run_pass(&mut unreachable).await.expect("the pass succeeds");
+    fixture.cx.directory_verification.set_has_imported_from_backups(true);
+    reconciler.run_pass(&mut uncompared_cells).await.expect("the pass succeeds");
     let (_, recovery) = fixture.call_api(Method::GET, "/v1/recovery", None).await;
     assert_eq!((&recovery["whole"], &recovery["unheard"]), (&json!(true), &json!([])), "{recovery}");
     assert_eq!(idle_reason(&fixture.cx, false), None);

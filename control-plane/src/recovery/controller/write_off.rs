@@ -52,7 +52,7 @@ pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
                 cell: id.clone(),
                 expected_state_entered_at: state_entered_at,
                 to,
-                note,
+                progress_message: note,
             })
             .await
         {
@@ -60,7 +60,7 @@ pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
                 FailPoint::CellStepRecorded.hit();
                 tracing::info!(cell = %id, "cell written off");
             }
-            // Another leader has already changed the cell's state.
+            // A different leader of the control plane has already changed the cell's state.
             Err(DirectoryError::Rejected(Rejection::CellStateChanged { .. })) => {}
             Err(error) => return Err(error),
         }

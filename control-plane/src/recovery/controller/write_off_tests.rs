@@ -20,7 +20,7 @@ use bulkhead_raft_store::StateReader as _;
 use futures::{StreamExt as _, stream};
 
 fn c1() -> CellId {
-    "c1".parse().expect("a label")
+    "c1".parse().expect("a valid name")
 }
 
 fn account(n: usize) -> AccountId {
@@ -37,7 +37,7 @@ fn create_account(n: usize, cell: &str) -> Command {
         account: account(n),
         display_name: "n".into(),
         email: format!("a{n}@example.com"),
-        candidates: vec![cell.parse().expect("a label")],
+        candidates: vec![cell.parse().expect("a valid name")],
         key: format!("BK{n:018}").parse().expect("20 characters"),
         limits: AccountLimits::default(),
     })
@@ -77,7 +77,7 @@ fn row_count(fixture: &ControlPlaneFixture, family: bulkhead_raft_store::StateCo
 async fn interrupted_write_off_finishes_and_affects_no_other_cell() {
     let fixture = populated_fixture().await;
     let c2_buckets = (0..2 * WRITE_OFF_SCAN_BATCH).filter(|n| n % 3 == 2).count();
-    fixture.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
+    fixture.propose(Command::WriteOffCell { cell: c1(), progress_message: "n".into() }).await;
 
     // An earlier leader crashed after proposing these commands.
     fixture.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
@@ -102,7 +102,7 @@ async fn interrupted_write_off_finishes_and_affects_no_other_cell() {
 async fn reappeared_cell_is_retired_only_after_its_writes_are_saved_or_discarded() {
     let fixture = ControlPlaneFixture::start().await;
     fixture.propose(create_account(1, "c1")).await;
-    fixture.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
+    fixture.propose(Command::WriteOffCell { cell: c1(), progress_message: "n".into() }).await;
     write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
     let stored_account = |n| StoredAccount {

@@ -38,7 +38,7 @@ pub async fn discover_cells(
         operator_supplied_nodes.iter().map(|address| (address.cell.clone(), address.admin, None));
     let mut nodes: Vec<_> = provisioned_nodes.chain(operator_supplied_nodes).collect();
     let ids: BTreeSet<CellId> = nodes.iter().map(|(cell, ..)| cell.clone()).collect();
-    let cells_with_token = fetch_tokens(cell_admin, ids).await;
+    let cells_with_token = fetch_admin_tokens(cell_admin, ids).await;
     nodes.retain(|(cell, ..)| cells_with_token.contains(cell));
 
     let permits = &Semaphore::new(CONCURRENT_NODE_IDENTIFICATIONS);
@@ -77,9 +77,10 @@ pub async fn discover_cells(
     discovered.into_values().collect()
 }
 
-/// Returns the cells whose admin tokens are available. The tokens are fetched before any node is queried, because
-/// starting a token command blocks the task and could make concurrent requests time out.
-async fn fetch_tokens(cell_admin: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
+/// Fetches the admin token of each cell, and returns the cells for which that succeeded. This is done before any node
+/// is queried, because a token may come from an external command, whose start blocks the task and could make concurrent
+/// requests time out.
+async fn fetch_admin_tokens(cell_admin: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
     let permits = &Semaphore::new(CONCURRENT_TOKEN_FETCHES);
     let fetches = ids.into_iter().map(|cell| async move {
         let _permit = permits.acquire().await;

@@ -1,4 +1,4 @@
 //! Collects the information that a recovery needs from cells and hosts.
 
 pub mod discovery;
-pub mod notes;
+pub mod recovery_notes;

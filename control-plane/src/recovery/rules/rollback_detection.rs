@@ -10,15 +10,15 @@ use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whether a cell has a copy or an epoch that the directory does not know of, or no longer has an account that the
-/// directory expects there.
+/// Whether a cell has a copy of an account or an account epoch that the directory does not know of, or no longer has an
+/// account that the directory expects there.
 pub fn is_directory_behind_cells(
-    view_before: &dyn StateReader,
-    view_after: &dyn StateReader,
+    view_before_cell_queries: &dyn StateReader,
+    view_after_cell_queries: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<bool, StoreError> {
-    Ok(!find_unexplained_mismatches(view_before, reports)?
-        .is_disjoint(&find_unexplained_mismatches(view_after, reports)?))
+    Ok(!find_unexplained_mismatches(view_before_cell_queries, reports)?
+        .is_disjoint(&find_unexplained_mismatches(view_after_cell_queries, reports)?))
 }
 
 fn find_unexplained_mismatches(
@@ -37,11 +37,11 @@ fn find_unexplained_mismatches(
 
         for copy in report.copies.iter().flatten() {
             let id = copy.account.account_id;
-            let first_epoch = copy.account.epoch;
+            let copy_start_epoch = copy.account.epoch;
             let is_recorded = read::moves::account_copy(view, id, cell)?
-                .is_some_and(|record| record.start_epoch >= first_epoch)
+                .is_some_and(|record| record.start_epoch >= copy_start_epoch)
                 || copy.kind == CopyKind::Restore && read::backups::has_restore_copy(view, id, cell)?;
-            mismatches.extend((!is_recorded).then(|| (id, cell.clone(), first_epoch)));
+            mismatches.extend((!is_recorded).then(|| (id, cell.clone(), copy_start_epoch)));
         }
     }
 

@@ -1,7 +1,8 @@
 //! Applies rollout commands to the directory. The leader chooses each step, and this module checks that it is still
 //! valid.
 //!
-//! Every replica stores the step descriptions written here, so they must be identical in all builds.
+//! Every Raft replica generates and stores the texts that describe the steps, so those texts must be identical in all
+//! builds.
 
 #[cfg(test)]
 mod tests;
@@ -66,8 +67,8 @@ pub fn apply_rollout_command(changes: &mut ChangeSet<'_>, command: RolloutComman
     if next.state == State::Finished {
         next.state = State::Running;
         next.criteria.finishes_automatically = true;
-        // Forget the recorded process instances, so that restarts since the last wave are not counted as crashes of the
-        // build.
+        // Forget which execution (instance) of each process was running, so that restarts since the last wave are not
+        // counted as crashes of the build.
         next.updated_processes.iter_mut().for_each(|updated_process| updated_process.instance = None);
     }
 
@@ -122,7 +123,7 @@ fn update_rollout(
 
     if next.updated_processes.len() > current.updated_processes.len()
         && let Some((host, _)) =
-            read::hosts::hosts(changes.view)?.iter().find(|(_, host)| host.restart_permit.is_out_of_service())
+            read::hosts::hosts(changes.view)?.iter().find(|(_, host)| host.maintenance_state.is_out_of_service())
     {
         return reject(format!("host {host} is still out of service"));
     }
@@ -163,7 +164,7 @@ fn store_rollout(
 
 fn record_build_proof(changes: &mut ChangeSet<'_>, proof: BuildProof) -> Result<(), StoreError> {
     let mut proofs = read::proven_builds(changes.view)?;
-    if proofs.is_new_or_stronger(&proof) {
+    if proofs.is_new_or_adds_certificate(&proof) {
         proofs
             .0
             .retain(|existing| (&existing.build, &existing.blueprint_hash) != (&proof.build, &proof.blueprint_hash));
@@ -175,9 +176,9 @@ fn record_build_proof(changes: &mut ChangeSet<'_>, proof: BuildProof) -> Result<
     Ok(())
 }
 
-/// If `id` is the trial cell, which was created only to certify the build, records the build as proven and finishes
-/// that cell's wave. Returns whether `id` is that cell.
-pub fn finish_trial_cell_wave(
+/// If `id` is the temporary cell that the rollout created only to certify its build, records the build as proven and
+/// finishes that cell's wave. Returns whether `id` is that cell.
+pub fn finish_certification_cell_wave(
     changes: &mut ChangeSet<'_>,
     id: &CellId,
     proof: Option<BuildProof>,

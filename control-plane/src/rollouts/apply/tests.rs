@@ -6,7 +6,7 @@ use crate::{
         read,
         record::{
             CertificateSummary,
-            hosts::RestartPermit,
+            hosts::MaintenanceState,
             rollout::{BuildProof, BuildRollout, Restart, RolloutState, UpdatedProcess, Wave},
         },
     },
@@ -93,23 +93,25 @@ fn rollout_restart_and_host_restart_exclude_each_other() {
     let mut fixture = DirectoryFixture::with_hosts(3);
     fixture.start_rollout("2", Vec::new()).expect("no other rollout exists");
     let before = fixture.rollout();
-    fixture.change_restart_permit(2, RestartPermit::None, RestartPermit::Restarting).expect("no process is restarting");
+    fixture
+        .set_maintenance_state(2, MaintenanceState::None, MaintenanceState::Restarting)
+        .expect("no process is restarting");
     assert_error_contains(fixture.update_rollout(before), "has changed in the meantime");
     assert_error_contains(fixture.update_rollout(with_restart(fixture.rollout())), "host h2 is still out of service");
     fixture
-        .change_restart_permit(2, RestartPermit::Restarting, RestartPermit::None)
+        .set_maintenance_state(2, MaintenanceState::Restarting, MaintenanceState::None)
         .expect("the host is back in service");
     fixture.update_rollout(with_restart(fixture.rollout())).expect("no host is out of service");
     assert_error_contains(
-        fixture.change_restart_permit(2, RestartPermit::None, RestartPermit::Restarting),
+        fixture.set_maintenance_state(2, MaintenanceState::None, MaintenanceState::Restarting),
         "a rollout is currently restarting c1-1",
     );
 }
 
 #[test]
-fn trial_cell_never_opens_and_its_proof_survives_removal_and_rollback() {
+fn certification_cell_never_opens_and_build_stays_proven_after_rollback() {
     let mut fixture = DirectoryFixture::default();
-    let cell = "trial-1".parse::<CellId>().expect("a label");
+    let cell = "trial-1".parse::<CellId>().expect("a valid name");
     let id = || cell.clone();
     fixture
         .start_rollout("2", vec![Wave::NewCell { cell: id(), template_cell: id() }, Wave::Routers])

@@ -1,6 +1,6 @@
 //! Monitors one wave of a rollout during its *bake*, the observation period before the rollout continues. Collects
 //! request statistics from routers and cell endpoints, sends synthetic requests if tenant traffic is too low, and
-//! compares the replicas.
+//! checks that the replicas of the cell's index are identical.
 
 use super::cell_endpoints;
 use crate::{
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 type StatsByNode = BTreeMap<NodeId, RequestStats>;
 
 pub struct Bake {
-    /// Identifies the wave by the rollout's operation and the number of remaining waves.
+    /// Identifies the wave by the id of the rollout's operation and the number of remaining waves.
     wave_key: (u64, usize),
     ends_at: Instant,
     comparison: BuildComparison,
@@ -59,8 +59,9 @@ impl Bake {
         self.wave_key == (rollout.operation, rollout.waves.len())
     }
 
-    /// Polls the wave once. The verdict is `Good` only after the bake time has passed, and only while all processes of
-    /// the wave's group are ready.
+    /// Checks the wave's processes once. `cell` is the cell whose requests are measured, or `None` if there is none, as
+    /// in the control plane's wave. The verdict is `Good` only after the bake time has passed, and only while all the
+    /// monitored processes (one cell's nodes, the routers or the control plane) are ready.
     ///
     /// # Errors
     /// Fails if the cell does not return the access key of its probe account.
@@ -172,8 +173,9 @@ impl Bake {
         self.comparison.add(&new, &old, &old_followers);
     }
 
-    /// Returns the tenants' requests since the last poll. Each attempt is counted by the router or cell endpoint that
-    /// made it. A process that does not respond, or whose build is too old to count requests, adds nothing.
+    /// Returns, for each node, the statistics of tenants' requests since the last poll. Each attempt to send a request
+    /// to a node is counted by the router or cell endpoint that made it. A process that does not respond, or whose
+    /// build is too old to count requests, adds nothing.
     async fn poll_tenant_stats(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> StatsByNode {
         let client = cx.cell_admin.s3_client();
         let path = format!("/tallies/{cell}");
@@ -230,10 +232,10 @@ impl Bake {
                 .map(|reason| format!("node {cell}-{node} could not be checked for damage: {reason}"))
         });
 
-        let mut digests = BTreeMap::new();
+        let mut state_digests_by_log_index = BTreeMap::new();
         for (node, replica) in replicas {
             for (index, digest) in replica.map(|replica| replica.digests).unwrap_or_default() {
-                match digests.entry(index) {
+                match state_digests_by_log_index.entry(index) {
                     Entry::Vacant(entry) => drop(entry.insert((node, digest))),
                     Entry::Occupied(entry) if entry.get().1 == digest => {}
                     Entry::Occupied(entry) => {
@@ -274,7 +276,7 @@ mod tests {
     #[tokio::test]
     async fn upgraded_node_that_cannot_be_checked_for_damage_does_not_pass() {
         let fixture = ControlPlaneFixture::start().await;
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         let rollout = tests::sample_rollout(vec![Wave::OtherCells]);
         let node = Process::for_node(&cell, &fixture.cell_record("c1").nodes[0]);
         let node = Process { running: tests::running_process(&rollout.build, 1), ..node };

@@ -1,9 +1,9 @@
 //! Tests the cell endpoints (the listeners to which clients connect directly) of a wave's nodes with synthetic
 //! requests.
 //!
-//! These results are evaluated separately from the requests that are sent to the nodes themselves. While builds are
-//! being compared, an endpoint spreads its requests over all nodes, so mixing the results would hide differences
-//! between the nodes.
+//! These results are evaluated separately from the requests that are sent to the nodes' internal S3 ports. While builds
+//! are being compared, an endpoint forwards its requests to all nodes of the cell, so mixing the results would hide
+//! differences between the nodes.
 
 use crate::{
     cell_client::CellError,
@@ -17,8 +17,8 @@ use crate::{
 use bulkhead_model::{CellId, request_stats::RequestStats};
 use futures::future::{join_all, try_join_all};
 
-/// Sends one round of requests through each node's endpoint. Returns `None` if the endpoints do not prevent the wave
-/// from passing.
+/// Sends one round of requests (a write, a read, a listing and a delete) through each node's endpoint. Returns `None`
+/// if the results do not prevent the wave from passing.
 pub async fn check(
     cx: &Context,
     cell: &CellId,
@@ -69,10 +69,10 @@ fn evaluate(rounds: &[EndpointRound<'_>], comparison: &mut BuildComparison) -> O
         return Some(Verdict::Regression(format!("at the cell endpoint, {reason}")));
     }
 
-    // A firewall may block all endpoints, so an unreachable endpoint counts as failing only if the endpoints of the old
-    // nodes respond.
+    // A firewall may block all endpoints, so an unreachable endpoint counts as failing only if the endpoints of the
+    // nodes with the old build respond.
     let is_failing =
-        |round: &&EndpointRound<'_>| round.stats.as_ref().map_or(old.requests() > 0, |stats| stats.errors > 0);
+        |round: &&EndpointRound<'_>| round.stats.as_ref().map_or(old.request_count() > 0, |stats| stats.errors > 0);
     let failing = rounds.iter().filter(|round| round.runs_new_build).find(is_failing)?;
     Some(Verdict::Undecided(format!("requests to the endpoint of {} are failing", failing.node)))
 }

@@ -45,7 +45,8 @@ use tokio::time::Instant;
 pub struct RolloutController {
     cx: Context,
     leader_since: Timestamp,
-    /// Kept in memory only, so a new leader monitors the wave from the start.
+    /// The monitoring state of the current wave. It is kept in memory only, so a new leader monitors the wave from the
+    /// start.
     bake: Option<Bake>,
     next_progress_write_at: Instant,
 }
@@ -104,7 +105,7 @@ impl RolloutController {
 
         let host_out_of_service = hosts
             .iter()
-            .find(|(_, host)| host.restart_permit.is_out_of_service())
+            .find(|(_, host)| host.maintenance_state.is_out_of_service())
             .map(|(name, _)| format!("host {name} to be back"));
 
         let blocker = host_out_of_service.or_else(|| cells.iter().find_map(|(id, cell)| blocking_work(id, cell)));
@@ -146,8 +147,8 @@ impl RolloutController {
         }
     }
 
-    /// Estimates how long a restarting node needs to read its disks. Returns `None` if the blueprint cannot be read, so
-    /// that the usual deadline applies and a rollback is still possible.
+    /// Estimates how long a restarting node needs to scan its disks. Returns `None` if the blueprint cannot be read, so
+    /// that the restart timeout is not extended and a rollback is still possible.
     fn disk_scan_time(&self, process: &Process, cells: &[(CellId, Cell)]) -> Option<Duration> {
         let (id, cell) = cells.iter().find(|(id, _)| process.group == ProcessGroup::Cell(id.clone()))?;
         let blueprint = self.cx.provisioner.blueprint(id, cell);
@@ -249,16 +250,15 @@ impl RolloutController {
         rollout_action: RolloutAction,
     ) -> Result<(), DirectoryError> {
         let now = self.cx.env.clock.now();
-        let update_command = |next, update_command| {
-            Proposal::from(RolloutCommand::UpdateRollout { next, step_description: update_command })
-        };
+        let to_update_proposal =
+            |next, step_description| Proposal::from(RolloutCommand::UpdateRollout { next, step_description });
         let command = match rollout_action {
             RolloutAction::Nothing | RolloutAction::Bake(_) => return Ok(()),
             RolloutAction::Wait(progress) if progress == rollout.progress || now < self.next_progress_write_at => {
                 return Ok(());
             }
             RolloutAction::Wait(progress) => {
-                update_command(Box::new(BuildRollout { progress, ..rollout.clone() }), None)
+                to_update_proposal(Box::new(BuildRollout { progress, ..rollout.clone() }), None)
             }
             RolloutAction::UpdateRecord(next, description) => {
                 match (&next.state, &description) {
@@ -268,7 +268,7 @@ impl RolloutController {
                     (_, Some(description)) => tracing::info!(build = next.build, what = description, "rollout step"),
                     (_, None) => {}
                 }
-                update_command(next, description)
+                to_update_proposal(next, description)
             }
             RolloutAction::StampCell { cell, template: template_id } => {
                 let Some((_, template)) = cells.iter().find(|(id, _)| *id == template_id) else { return Ok(()) };
@@ -289,9 +289,9 @@ impl RolloutController {
     }
 }
 
-/// Adjusts a verdict by the health of the cells that already run the build on all nodes. Such a cell has no old nodes
-/// to compare with, so its overall health is used, as in the rollout of a setting. No wave passes while the health of
-/// such a cell is unknown.
+/// Adjusts a wave's verdict according to the health of the cells that already run the new build on all nodes. Such a
+/// cell has no node with the old build to compare with, so its overall health is used instead. No wave passes while the
+/// health of such a cell is unknown.
 fn adjust_for_upgraded_cell_health(
     verdict: Verdict,
     rollout: &BuildRollout,
@@ -299,12 +299,13 @@ fn adjust_for_upgraded_cell_health(
     health_of: impl Fn(&CellId, &Cell) -> CellHealth,
 ) -> Verdict {
     let upgraded = rules::upgrade_order(rollout);
-    let has_build = |(id, cell): &&(CellId, Cell)| {
+    let is_fully_upgraded = |(id, cell): &&(CellId, Cell)| {
         rules::takes_part_in_rollouts(cell)
             && cell.nodes.iter().all(|node| upgraded.contains_key(node_name(id, node.node).as_str()))
     };
 
-    let health_by_cell: Vec<_> = cells.iter().filter(has_build).map(|(id, cell)| (id, health_of(id, cell))).collect();
+    let health_by_cell: Vec<_> =
+        cells.iter().filter(is_fully_upgraded).map(|(id, cell)| (id, health_of(id, cell))).collect();
     // Require no minimum number of ready nodes here, because each node's readiness is checked elsewhere.
     if let Some(reason) = health_by_cell.iter().find_map(|(id, health)| health.rollback_reason(id, 0)) {
         return Verdict::Regression(reason);
@@ -335,7 +336,7 @@ mod tests {
     #[tokio::test]
     async fn wave_does_not_pass_while_upgraded_cell_is_unobserved() {
         let fixture = ControlPlaneFixture::start().await;
-        let cells = [("c1".parse().expect("a label"), fixture.cell_record("c1"))];
+        let cells = [("c1".parse().expect("a valid name"), fixture.cell_record("c1"))];
         let updated_processes = vec![UpdatedProcess { process: "c1-1".into(), instance: None }];
         let rollout = BuildRollout { updated_processes, ..rules::tests::sample_rollout(vec![Wave::OtherCells]) };
         let evaluate = |health: CellHealth| {

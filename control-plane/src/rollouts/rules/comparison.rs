@@ -1,7 +1,8 @@
 //! Decides whether nodes with a new build have more errors or higher latency than the other nodes of their cell.
 //!
-//! Both tests are anytime-valid: evaluating them after every request does not raise the false alarm rate. Each computes
-//! an e-value, which starts at 1, and rejects the build when that value reaches the inverse of the false alarm rate.
+//! The statistical tests for errors and for latency can be evaluated after every request without raising the false
+//! alarm rate (they are "anytime-valid"). Each computes an *e-value*, a measure of evidence that starts at 1, and
+//! rejects the build when that value reaches the inverse of the false alarm rate.
 
 use crate::{
     context::observation::failures_if_above_threshold,
@@ -13,7 +14,7 @@ use crate::{
 };
 use bulkhead_model::request_stats::{HISTOGRAM_BUCKETS, RequestKind, RequestStats, bucket_upper_bound};
 
-/// The requests of one wave so far.
+/// The request statistics of the new and the old build that have been collected during one wave.
 #[derive(Debug, Clone, Default)]
 pub struct BuildComparison {
     new_build_stats: RequestStats,
@@ -31,8 +32,8 @@ pub enum Verdict {
 }
 
 impl BuildComparison {
-    /// Adds the requests of one poll. Latency is compared only with `old_followers`, the nodes with the old build other
-    /// than the leader, because the leader is faster.
+    /// Adds the statistics of the requests since the last call. Latency is compared only with `old_followers`, the
+    /// nodes with the old build other than the Raft leader, because the leader is faster.
     pub fn add(&mut self, new: &RequestStats, old: &RequestStats, old_followers: &RequestStats) {
         self.new_build_stats.add(new);
         self.old_build_stats.add(old);
@@ -46,8 +47,8 @@ impl BuildComparison {
             }
         }
 
-        // Add the logarithm of this poll's e-value. By Hoeffding's bound for U-statistics, that e-value has a mean of
-        // at most 1 unless most requests are slower.
+        // Add the logarithm of the e-value of these requests. By Hoeffding's bound for U-statistics, that e-value has a
+        // mean of at most 1 unless the new build is slower in most pairs of requests.
         if pairs > 0.0 {
             self.log_latency_e_value += pairs.min(LATENCY_SAMPLE_WEIGHT_MAX) * (slower_pairs / pairs - 0.5 - 0.125);
         }
@@ -58,16 +59,16 @@ impl BuildComparison {
     pub fn verdict(&self, min_requests: u64) -> Verdict {
         let new = &self.new_build_stats;
         let old = &self.old_build_stats;
-        let mut summary = format!("{} of {} requests failed with the new build", new.errors, new.requests());
+        let mut summary = format!("{} of {} requests failed with the new build", new.errors, new.request_count());
         let mut log_errors_e_value = 0.0;
-        if old.requests() > 0 {
-            summary += &format!(", and {} of {} with the old one", old.errors, old.requests());
-            let share = new.requests() as f64 / (new.requests() + old.requests()) as f64;
+        if old.request_count() > 0 {
+            summary += &format!(", and {} of {} with the old one", old.errors, old.request_count());
+            let share = new.request_count() as f64 / (new.request_count() + old.request_count()) as f64;
             log_errors_e_value = log_error_e_value(new.errors, old.errors, share);
         }
 
         let fails_without_baseline =
-            old.requests() == 0 && failures_if_above_threshold(new.errors, new.requests()).is_some();
+            old.request_count() == 0 && failures_if_above_threshold(new.errors, new.request_count()).is_some();
         if log_errors_e_value >= -ERROR_FALSE_ALARM_PROBABILITY.ln() || fails_without_baseline {
             return Verdict::Regression(summary);
         }
@@ -99,9 +100,9 @@ impl BuildComparison {
     }
 }
 
-/// Returns the logarithm of the e-value for the hypothesis that the new nodes have more of the errors than their
-/// `share` of the requests (Lindon and Malek 2022). The e-value is the likelihood ratio, averaged over all greater
-/// shares.
+/// Returns the logarithm of the e-value for the hypothesis that the nodes with the new build have a larger fraction of
+/// the errors than `share`, their fraction of the requests (Lindon and Malek 2022). The e-value is the likelihood
+/// ratio, averaged over all larger fractions.
 fn log_error_e_value(new_errors: u64, old_errors: u64, share: f64) -> f64 {
     const INTEGRATION_POINTS: u32 = 1_000;
     if new_errors == 0 {
@@ -121,8 +122,9 @@ fn log_error_e_value(new_errors: u64, old_errors: u64, share: f64) -> f64 {
             .ln()
 }
 
-/// Returns the fraction of all pairs of a new and an old request in which the new one is clearly slower. This is the
-/// Mann-Whitney U statistic with a tolerance.
+/// Considers all pairs of one request to the new build and one to the old build, and returns the fraction in which the
+/// new build is clearly slower. The arguments are latency histograms. This is the Mann-Whitney U statistic with a
+/// tolerance.
 fn slower_pair_fraction(new: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BUCKETS]) -> f64 {
     let is_slower = |new: usize, old: usize| {
         bucket_upper_bound(new - 1)
@@ -142,7 +144,7 @@ fn slower_pair_fraction(new: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BU
 
 /// Returns the upper bound of the histogram bucket that contains the median latency, in milliseconds.
 fn median_ms(stats: &RequestStats) -> f64 {
-    let half = (stats.requests() - stats.errors).div_ceil(2);
+    let half = (stats.request_count() - stats.errors).div_ceil(2);
     let mut cumulative = 0;
     let buckets_below_median = (0..HISTOGRAM_BUCKETS).take_while(|bucket| {
         cumulative += RequestKind::ALL.iter().map(|kind| stats.latencies(*kind)[*bucket]).sum::<u64>();
@@ -199,9 +201,9 @@ mod tests {
                     }
                 }
 
-                let [new, peer, mut old] = node_stats;
-                old.add(&peer);
-                comparison.add(&new, &old, &peer);
+                let [new, old_follower, mut old] = node_stats;
+                old.add(&old_follower);
+                comparison.add(&new, &old, &old_follower);
                 match comparison.verdict(250) {
                     Verdict::Regression(_) => return true,
                     Verdict::Good(_) if poll >= 600 => break,

@@ -36,14 +36,15 @@ use std::{
 pub struct FleetStatus<'a> {
     pub processes: &'a [Process],
     pub cells: &'a [(CellId, Cell)],
-    /// Describes other work that is currently restarting processes or must not be interrupted.
+    /// Describes other work that the rollout must wait for, because it is restarting processes or must not be
+    /// interrupted.
     pub blocking_work: Option<&'a str>,
     pub now: Timestamp,
     /// When this node became the leader. No progress is made without a leader, so deadlines are counted from this time
     /// at the earliest.
     pub leader_since: Timestamp,
-    /// The time that the restarting process may need to read its disks. It is added to the timeout, because earlier
-    /// restarts may have been of nodes with less data.
+    /// The time that the restarting process may need to scan its disks. It extends the restart timeout, which is based
+    /// on earlier restarts, possibly of nodes with less data.
     pub disk_scan_allowance: Duration,
 }
 
@@ -67,9 +68,12 @@ pub fn takes_part_in_rollouts(cell: &Cell) -> bool {
     cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state)
 }
 
-/// Plans the waves for a fleet. Given a cell, `trial_cell_name` returns the name of a temporary cell in which to
-/// certify the build for that cell's blueprint, or `None` if no certification is needed.
-pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
+/// Plans the waves for a fleet. Given a cell, `certification_cell_name` returns the name of a temporary cell in which
+/// to certify the build for that cell's blueprint, or `None` if no certification is needed.
+pub fn plan_waves(
+    cells: &[(CellId, Cell)],
+    mut certification_cell_name: impl FnMut(&Cell) -> Option<CellId>,
+) -> Vec<Wave> {
     let mut cells: Vec<_> = cells.iter().filter(|(_, cell)| cell::is_routed(&cell.state)).collect();
     // Upgrade small cells first, but put cells without tenants last, because they reveal little about a build.
     cells.sort_by_key(|(id, cell)| (cell.account_count == 0, cell.account_count, id));
@@ -77,10 +81,10 @@ pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cel
     let mut blueprints = BTreeSet::new();
     let (first_cell_per_blueprint, other_cells): (Vec<_>, Vec<_>) =
         cells.iter().partition(|(_, cell)| blueprints.insert(&cell.blueprint_hash));
-    let trial_wave = |(template, cell): &&&(CellId, Cell)| {
-        Some(Wave::NewCell { cell: trial_cell_name(cell)?, template_cell: template.clone() })
+    let certification_wave = |(template, cell): &&&(CellId, Cell)| {
+        Some(Wave::NewCell { cell: certification_cell_name(cell)?, template_cell: template.clone() })
     };
-    let mut waves: Vec<Wave> = first_cell_per_blueprint.iter().filter_map(trial_wave).collect();
+    let mut waves: Vec<Wave> = first_cell_per_blueprint.iter().filter_map(certification_wave).collect();
 
     for (id, cell) in first_cell_per_blueprint.iter().copied() {
         let process = cell.nodes.last().map(|node| node_name(id, node.node));
@@ -90,7 +94,8 @@ pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cel
 
     let mut other_cells = other_cells.iter().map(|(id, _)| id.clone());
     let mut planned_count = first_cell_per_blueprint.len();
-    // The cells of the last wave are not listed, because it also includes the cells that are stamped in the meantime.
+    // The last wave of cells is `Wave::OtherCells`. It does not list its cells, because it also includes those that are
+    // stamped in the meantime.
     for end in waves::wave_boundaries(cells.len()).filter(|end| *end < cells.len()) {
         let wave: Vec<_> = other_cells.by_ref().take(end.saturating_sub(planned_count)).collect();
         planned_count += wave.len();
@@ -141,7 +146,8 @@ fn update_record(rollout: BuildRollout, step: String) -> RolloutAction {
     RolloutAction::UpdateRecord(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
 }
 
-/// Returns the position of each upgraded process in [`BuildRollout::updated_processes`].
+/// Returns the position of each upgraded process in [`BuildRollout::updated_processes`], which is the order in which
+/// they were upgraded.
 pub fn upgrade_order(rollout: &BuildRollout) -> BTreeMap<&str, usize> {
     rollout.updated_processes.iter().map(|updated_process| updated_process.process.as_str()).zip(0..).collect()
 }
@@ -181,7 +187,8 @@ impl FleetStatus<'_> {
     }
 }
 
-/// Detects a crash or a memory leak, either of which stops a rollout without statistical evidence.
+/// Detects a crash or a memory leak in an upgraded process. Either causes an immediate rollback, without any
+/// statistical test.
 fn detect_crash_or_leak(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Option<String> {
     // Memory use is compared only within a cell, whose nodes have the same work and the same caches.
     let mut old_nodes = BTreeMap::<&CellId, Vec<&Process>>::new();
@@ -218,8 +225,8 @@ fn detect_crash_or_leak(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) 
     })
 }
 
-/// Records which process instances run the build, so that the next leader can also detect a crash by a changed
-/// instance.
+/// Records which execution (instance) of each upgraded process is running. If the instance changes later, the process
+/// has crashed, and even a new leader can detect that.
 fn record_process_instances(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Option<RolloutAction> {
     let processes = fleet_status.processes_by_name();
     let with_instance = |updated_process: &UpdatedProcess| {
@@ -261,8 +268,8 @@ fn check_restart(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Opti
         |running: &RunningProcess| old_instance.as_ref().is_some_and(|old_instance| *old_instance != running.instance);
 
     Some(match &process.running {
-        // A single-node control plane cannot roll itself back, so the helper process that restarted it does. Detect
-        // that here.
+        // A single-node control plane cannot roll itself back, so the helper process that restarted it starts the old
+        // build again if the new one fails. Detect that here.
         Some(running)
             if process.group == ProcessGroup::ControlPlane
                 && running.build != rollout.build
@@ -338,15 +345,15 @@ pub fn cells_to_query(rollout: &BuildRollout, processes: &[Process]) -> BTreeSet
 fn next_upgrade_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> RolloutAction {
     let wave = rollout.waves.first();
     if let Some(Wave::NewCell { cell, template_cell: template }) = wave {
-        return next_trial_cell_step(rollout, fleet_status, cell, template);
+        return next_certification_cell_step(rollout, fleet_status, cell, template);
     }
     if let Some(blocker) = fleet_status.blocking_work {
         return RolloutAction::Wait(format!("waiting for {blocker}"));
     }
 
     let remaining = pending_processes(rollout, fleet_status.processes);
-    // Restarting a process that is already down costs no availability, so it goes first. Otherwise one group is
-    // finished before the next, with its leader last.
+    // Finish one group of processes before starting the next. Within a group, restart a process that is already down
+    // first, because that costs no availability, and the leader last.
     let group = remaining.first().map(|process| &process.group);
     let remaining = remaining.into_iter().filter(|process| Some(&process.group) == group);
     let is_unreachable_worker = |process: &Process| process.is_expected_down && process.group == ProcessGroup::Workers;
@@ -377,7 +384,7 @@ fn next_upgrade_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> 
     }
 }
 
-fn next_trial_cell_step(
+fn next_certification_cell_step(
     rollout: &BuildRollout,
     fleet_status: &FleetStatus<'_>,
     id: &CellId,
@@ -411,7 +418,7 @@ fn next_bake_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, wave: 
     let last_upgraded = rollout.updated_processes.last().and_then(|last| fleet_status.process(&last.process));
     let last_upgraded = last_upgraded.filter(|process| is_in_wave(wave, process));
     let observed_process = match wave {
-        // The first node is observed even if it already ran the build.
+        // The process of this wave is monitored even if it already ran the new build and was therefore not restarted.
         Wave::FirstNode { process, .. } => fleet_status.process(process),
         Wave::NewCell { .. } | Wave::Cells(_) | Wave::OtherCells | Wave::Routers | Wave::ControlPlane => last_upgraded,
     };
@@ -423,8 +430,8 @@ fn next_bake_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, wave: 
         );
     };
 
-    // Wait only for processes that are intentionally down, and not for unready ones. The bake checks readiness itself,
-    // so that a build that keeps its node from becoming ready is rejected for its errors.
+    // Wait only for processes that are intentionally down, and not for those that are merely not ready. The bake checks
+    // readiness itself, so that a build that keeps its node from becoming ready is rejected for its errors.
     if let Some(reason) = fleet_status
         .peers(observed_process)
         .chain([observed_process])

@@ -7,7 +7,7 @@ use bulkhead_hosting::process_record::ProcessInstance;
 use bulkhead_model::{Blueprint, NodeId};
 
 fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a label")
+    name.parse().expect("a valid name")
 }
 
 fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
@@ -95,7 +95,8 @@ impl SimulatedFleet {
         self.processes.iter_mut().find(|process| process.name == name).expect("the process exists")
     }
 
-    /// Returns the next action, and checks that it does not depend on nodes that are not queried.
+    /// Returns the next action, and asserts that it does not depend on the status of cells that `cells_to_query` leaves
+    /// out.
     fn next_action(&self) -> RolloutAction {
         let queried = cells_to_query(&self.rollout, &self.processes);
         let mut observed = self.processes.clone();
@@ -128,7 +129,7 @@ impl SimulatedFleet {
         )
     }
 
-    /// Runs one pass, in which every bake (observation period) succeeds.
+    /// Performs the rollout's next action and advances the simulated processes by one step. Every bake succeeds.
     fn step(&mut self) {
         let rollout_action = match self.next_action() {
             RolloutAction::Bake(_) => finish_wave(&self.rollout, "good"),
@@ -196,7 +197,7 @@ impl SimulatedFleet {
 }
 
 #[test]
-fn waves_start_with_small_cell_that_has_tenants_and_grow() {
+fn waves_start_with_smallest_cell_that_has_tenants_and_get_larger() {
     let cells: Vec<_> = (0..100).map(|n| cell(&format!("c{n}"), n)).collect();
     let descriptions: Vec<_> =
         plan_waves(&cells, |_| Some(cell_id("trial-1"))).iter().map(ToString::to_string).collect();
@@ -339,7 +340,7 @@ fn down_nodes_roll_back_first_without_waiting_for_each_other() {
 }
 
 #[test]
-fn failed_trial_cell_is_removed_and_no_other_cell_gets_the_build() {
+fn failed_certification_cell_is_removed_and_no_other_cell_is_upgraded() {
     let mut fleet = SimulatedFleet::new();
     fleet.rollout.waves = plan_waves(&fleet.cells, |_| Some(cell_id("trial-1")));
     assert_eq!(fleet.next_action(), RolloutAction::StampCell { cell: cell_id("trial-1"), template: cell_id("c2") });
@@ -348,8 +349,8 @@ fn failed_trial_cell_is_removed_and_no_other_cell_gets_the_build() {
         ["2", "1"]
     );
 
-    let (trial, record) = cell("trial-1", 0);
-    fleet.cells.push((trial, Cell { state: CellState::Failed { reason: "too slow".into() }, ..record }));
+    let (certification_cell, record) = cell("trial-1", 0);
+    fleet.cells.push((certification_cell, Cell { state: CellState::Failed { reason: "too slow".into() }, ..record }));
     assert!(fleet.rollback_reason().contains("too slow"));
     fleet.step();
     assert_eq!((fleet.next_action(), fleet.restarted.len()), (RolloutAction::RemoveCell(cell_id("trial-1")), 0));

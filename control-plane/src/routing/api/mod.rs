@@ -1,4 +1,4 @@
-//! `/v1/routing`: the published routing table and its change feed. Called by routers.
+//! `/v1/routing`: the published routing table and the list of its recent changes. Called by routers.
 //!
 //! Routers request the binary form, which is streamed. JSON is meant for manual inspection and for small tables.
 
@@ -78,9 +78,10 @@ pub async fn table(
     Ok(Json(table).into_response())
 }
 
-/// Returns the cell's last recorded freshness marker: a timestamp that a node's index must have reached before the node
-/// serves requests. Unlike the other handlers, this one also responds while the directory is being compared with the
-/// cells. That is safe, because an outdated directory can only return an older marker.
+/// Returns the cell's last recorded freshness marker. This is a timestamp that the control plane periodically writes to
+/// the cell's index, and that a node's copy of the index must have reached before the node serves requests. Unlike the
+/// other handlers, this one also responds while the directory is being compared with the cells. That is safe, because
+/// an outdated directory can only return an older marker.
 async fn freshness_marker(
     State(cx): State<Context>,
     extract::JsonBody(lookup): extract::JsonBody<FreshnessMarkerLookup>,
@@ -134,7 +135,7 @@ async fn digest(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FeedQuery {
+pub struct ChangesQuery {
     after: u64,
     /// Whether the last response to this router had `is_partial` set, which means that the directory was on hold and
     /// the table may lack routes.
@@ -145,7 +146,7 @@ pub struct FeedQuery {
 pub async fn changes(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
-    QueryParams(FeedQuery { after, partial }): QueryParams<FeedQuery>,
+    QueryParams(ChangesQuery { after, partial }): QueryParams<ChangesQuery>,
 ) -> ApiResult<RoutingChanges> {
     cx.require_directory_verified().await?;
     publisher.ensure_generation_started(&cx.directory).await?;
@@ -166,9 +167,9 @@ pub async fn changes(
 }
 
 /// Raises the table's version above `router_version` if the router is ahead, because the router would reject an older
-/// table. Normally the version is already higher, because each process start begins a new generation (range) of version
-/// numbers based on the clock. This function covers a recovery with a clock that is behind, or with a directory format
-/// that has no generations.
+/// table. Normally the version is already higher, because each start of the control plane begins a new generation
+/// (range) of version numbers based on the clock. This function is needed after a recovery if the clock is behind, or
+/// if the directory's format is too old to have generations.
 async fn advance_version_past_router(cx: &Context, router_version: u64) -> Result<(), HttpError> {
     let current_version = read::meta(&cx.directory.linearizable_view().await?)?.routing_version;
     if router_version <= current_version {

@@ -1,5 +1,6 @@
-//! Tests that routing table versions are not reused after the directory is restored to an earlier state. Two
-//! directories with the same initial commands represent the lost history and the restored one.
+//! Tests that routing table versions are not reused after the directory is restored to an earlier state. To prevent
+//! reuse, the control plane starts a new *generation* (range) of version numbers. Two directories with the same initial
+//! commands represent the lost history and the restored one.
 
 use crate::{
     directory::command::{Command, DisasterRecoveryCommand, RecoveryStep},
@@ -41,14 +42,17 @@ async fn router_with_version_from_lost_history_fetches_whole_table() {
     restored.add_cell("c3", "us-east-1", 100).await;
     restored.add_cell("c4", "us-east-1", 100).await;
 
-    let feed = get(&restored, &format!("/v1/routing/changes?after={lost_version}")).await;
-    assert_eq!(feed, json!({ "reset": true, "changes": [] }));
+    let changes_response = get(&restored, &format!("/v1/routing/changes?after={lost_version}")).await;
+    assert_eq!(changes_response, json!({ "reset": true, "changes": [] }));
     let version = get(&restored, "/v1/routing").await["version"].as_u64().expect("a version");
     assert!(version > lost_version, "a router rejects version {version} after {lost_version}");
 
     restored.add_cell("c5", "us-east-1", 100).await;
-    let feed = get(&restored, &format!("/v1/routing/changes?after={version}")).await;
-    assert_eq!((&feed["reset"], &feed["changes"][0]["version"]), (&json!(false), &Value::from(version + 1)));
+    let changes_response = get(&restored, &format!("/v1/routing/changes?after={version}")).await;
+    assert_eq!(
+        (&changes_response["reset"], &changes_response["changes"][0]["version"]),
+        (&json!(false), &Value::from(version + 1))
+    );
 }
 
 #[tokio::test]
@@ -90,7 +94,7 @@ async fn cells_keep_their_settings_while_the_directory_is_recovered() {
 }
 
 #[tokio::test]
-async fn digest_confirms_table_across_restart_but_not_from_lost_history() {
+async fn table_digest_matches_after_restart_but_not_after_history_is_lost() {
     let fetch_table = async |fixture: &ControlPlaneFixture| {
         serde_json::from_value::<RoutingTable>(get(fixture, "/v1/routing").await).expect("a table")
     };

@@ -1,9 +1,9 @@
-//! The routing table for routers: kept in memory, updated from the directory's changes, and served both as a whole and
-//! as a feed of changes.
+//! The routing table for routers. It is kept in memory, updated from the changes that the directory records, and served
+//! both as a whole and as a list of changes.
 //!
-//! Invariant: the table at version *v* is the same whether it is built from the records or from the changes that lead
-//! to *v*. A version never identifies two different tables, even if the directory is restored to an earlier state. See
-//! [`RoutingPublisher::ensure_generation_started`].
+//! Invariant: the table at version *v* is the same whether it is built from the directory's records or from the changes
+//! that lead to *v*. A version never identifies two different tables, even if the directory is restored to an earlier
+//! state. See [`RoutingPublisher::ensure_generation_started`].
 
 use crate::{
     directory::{
@@ -31,7 +31,7 @@ pub struct RoutingPublisher {
     version: watch::Sender<u64>,
     /// Held while the table is refreshed.
     refresh_lock: Arc<tokio::sync::Mutex<()>>,
-    /// The last digest that was computed, with the version of its table.
+    /// The hash of the table that was computed last, with the version of that table.
     digest: tokio::sync::Mutex<Option<(u64, String)>>,
     settings_version: watch::Sender<u64>,
     /// Set once this process has started a new generation of version numbers. See
@@ -52,12 +52,12 @@ impl Job for RoutingTableJob {
         let view = directory.local_view();
         publish_version(
             &publisher.settings_version,
-            read::generation(&view)?.published_version(read::settings_version(&view)?),
+            read::version_generation(&view)?.published_version(read::settings_version(&view)?),
         );
 
         // Skip updates during a recovery. Nothing is published then, and building the table once afterwards costs far
         // less than applying each import.
-        if read::fleet(&view)?.is_none_or(|fleet| fleet.recovery == RecoveryState::Done) {
+        if read::fleet(&view)?.is_none_or(|fleet| fleet.recovery == RecoveryState::NotRecovering) {
             publisher.update_to_at_least(directory, &view).await?;
         }
         Ok(ROUTING_PUBLISH_INTERVAL)
@@ -86,8 +86,8 @@ impl RoutingPublisher {
     ///
     /// This keeps versions from being reused after the directory is restored to an earlier state. A restore can happen
     /// only while the process is stopped, but cannot always be detected, for example if a disk was restored from a
-    /// snapshot. Every start therefore counts as a possible restore. The cost is that each node builds the table again,
-    /// and each router compares its digest.
+    /// snapshot. Every start therefore counts as a possible restore. The cost is that each control plane node builds
+    /// the table again, and each router checks its own table against the hash from [`RoutingPublisher::digest`].
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
@@ -111,7 +111,7 @@ impl RoutingPublisher {
         Arc::clone(&self.table.lock())
     }
 
-    /// Waits until the settings are published under a version above `known_version`.
+    /// Waits until the version of the fleet's settings is above `known_version`.
     pub async fn wait_for_settings_change(&self, known_version: u64) {
         self.settings_version
             .subscribe()
@@ -121,7 +121,8 @@ impl RoutingPublisher {
             .expect("the publisher has the sender");
     }
 
-    /// Updates the table to a linearizable view, because a stale node must not send a router an older table.
+    /// Updates the table to include every change that the leader has committed, because a node that lags behind must
+    /// not send a router an older table.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or if no leader confirms that this node is up to date.
@@ -166,7 +167,8 @@ impl RoutingPublisher {
         }
     }
 
-    /// Returns the digest of the current table, for a router that has version `after`.
+    /// Returns the hash of the current table, together with the retained changes after version `after`. A router
+    /// applies those changes to its own table and compares the hashes, so that it need not fetch the whole table.
     ///
     /// # Errors
     /// Fails like [`RoutingPublisher::sync_with_leader`].
@@ -255,7 +257,7 @@ fn build_table(view: &dyn StateReader) -> Result<RoutingTable, StoreError> {
         ..RoutingTable::default()
     };
 
-    // Collect all keys at once, because each single insertion would rewrite a part of the table.
+    // Collect all access keys at once, because each single insertion would rewrite a part of the table.
     let keys = super::read::active_keys(view)?.into_iter();
     table.keys = keys.filter(|(_, account)| table.accounts.contains_key(account)).collect();
 

@@ -1,5 +1,6 @@
 //! Applies commands that change the dynamic settings of routers and cells. A value is validated before it is proposed,
-//! not here, because replicas of different builds know different settings but must apply a command identically.
+//! not here, because control plane nodes that run different builds know different settings but must apply a command
+//! identically.
 
 #[cfg(test)]
 mod tests;
@@ -93,8 +94,8 @@ fn rollout_cells(
     Ok(cells)
 }
 
-/// Records that the next cell of a rollout has the new value. If `ready_nodes` is `None`, the cell no longer exists and
-/// is skipped.
+/// Advances a rollout past its next cell. If `ready_nodes` is set, that cell has this many ready nodes and now gets the
+/// new value. If it is `None`, the cell no longer runs and is skipped.
 pub fn advance_rollout(
     changes: &mut ChangeSet<'_>,
     setting: String,
@@ -116,7 +117,8 @@ pub fn advance_rollout(
     store_record(changes, &setting, record)
 }
 
-/// Finishes a rollout that has reached every cell. Its value becomes the configured value of the target.
+/// Finishes a rollout that has reached every cell. Its value becomes the configured value for its target (the fleet, a
+/// wave or one cell).
 pub fn finish_rollout(changes: &mut ChangeSet<'_>, setting: String, expected_version: u64) -> ApplyResult {
     let mut record = read_and_check_version(changes, &setting, Some(expected_version))?;
     let Some(SettingRollout { target, new_value, updated_cells, author, .. }) =
@@ -188,7 +190,8 @@ fn read_and_check_version(
 }
 
 impl ChangeSet<'_> {
-    /// Stores a setting and writes an audit entry. The entry omits the history, which earlier entries already contain.
+    /// Stores a setting and writes an audit entry. The entry omits the setting's previous values, which earlier audit
+    /// entries already contain.
     pub(crate) fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
         let without_history = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
         let before = super::read::setting(self.view, name)?.map(without_history);

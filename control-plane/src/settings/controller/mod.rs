@@ -37,7 +37,8 @@ pub async fn advance_rollouts(
     cell_monitor: &CellMonitor,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
-    // The local view may be stale, in which case the directory rejects the step.
+    // The local view may be stale. In that case the command has an outdated expected version, and the directory rejects
+    // it.
     let view = directory.local_view();
     let settings = super::read::settings(&view)?;
     let in_progress: Vec<_> =
@@ -66,7 +67,9 @@ fn step_command(setting: &str, expected_version: u64, next: NextStep) -> Option<
         NextStep::UpdateCell { ready_nodes, .. } => {
             Some(Command::AdvanceSettingRollout { setting, expected_version, ready_nodes: Some(ready_nodes) })
         }
-        NextStep::Skip { .. } => Some(Command::AdvanceSettingRollout { setting, expected_version, ready_nodes: None }),
+        NextStep::SkipCell { .. } => {
+            Some(Command::AdvanceSettingRollout { setting, expected_version, ready_nodes: None })
+        }
         NextStep::Finish => Some(Command::FinishSettingRollout { setting, expected_version }),
         NextStep::RollBack { reason } => {
             Some(Command::RollBackSetting { setting, expected_version: Some(expected_version), reason: Some(reason) })

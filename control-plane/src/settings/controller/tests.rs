@@ -1,6 +1,6 @@
 //! Tests of settings through the API, during a rollout, and as routers and cells receive them.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::advance_rollouts;
 use crate::testing::{ControlPlaneFixture, MACHINE_TOKEN};
@@ -9,8 +9,8 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const HEDGING_PATH: &str = "/v1/settings/router.second-tries";
-const RETRIES_PATH: &str = "/v1/settings/router.retry-percent";
+const SECOND_TRIES_PATH: &str = "/v1/settings/router.second-tries";
+const RETRY_PERCENT_PATH: &str = "/v1/settings/router.retry-percent";
 const COMPACTION_PATH: &str = "/v1/settings/cell.compaction";
 
 async fn put(fixture: &ControlPlaneFixture, path: &str, body: Value) -> (StatusCode, Value) {
@@ -21,10 +21,10 @@ async fn show(fixture: &ControlPlaneFixture, path: &str) -> Value {
     fixture.call_api(Method::GET, path, None).await.1
 }
 
-/// Observes every cell, and takes one step of the rollout.
+/// Checks the health of every cell, and then takes one step of the rollout.
 async fn step_rollout(fixture: &ControlPlaneFixture) {
     for name in ["c1", "c2"] {
-        let cell: CellId = name.parse().expect("a label");
+        let cell: CellId = name.parse().expect("a valid name");
         fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record(name)).await;
     }
     advance_rollouts(&fixture.cx.directory, &fixture.cx.cell_monitor, fixture.cx.env.clock.wall_time())
@@ -32,7 +32,7 @@ async fn step_rollout(fixture: &ControlPlaneFixture) {
         .expect("readable");
 }
 
-/// The settings that the nodes of a cell receive, or a router if `cell` is `None`.
+/// Fetches the settings as the nodes of `cell` would, or as a router would if `cell` is `None`.
 async fn fetch_settings(fixture: &ControlPlaneFixture, cell: Option<&str>, known_version: u64) -> ProcessSettings {
     let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
     let path = format!("/v1/settings/for?known={known_version}{cell}");
@@ -42,11 +42,11 @@ async fn fetch_settings(fixture: &ControlPlaneFixture, cell: Option<&str>, known
 }
 
 async fn compaction_setting(fixture: &ControlPlaneFixture, cell: &str) -> String {
-    let rules = fetch_settings(fixture, Some(cell), u64::MAX)
+    let values_by_setting = fetch_settings(fixture, Some(cell), u64::MAX)
         .await
         .scoped_values
-        .expect("the version differs, so the response has rules");
-    let setting_value = rules.get("cell.compaction").and_then(|scoped_values| scoped_values.fleet.clone());
+        .expect("the version differs, so the response has values");
+    let setting_value = values_by_setting.get("cell.compaction").and_then(|scoped_values| scoped_values.fleet.clone());
     setting_value.map_or_else(|| "default".into(), |setting_value| setting_value.value.to_string())
 }
 
@@ -88,13 +88,13 @@ async fn setting_reaches_next_cell_only_after_bake_and_finally_all_cells() {
 
     let router_settings = fetch_settings(&fixture, None, 0).await;
     assert!(
-        router_settings.scoped_values.is_some_and(|rules| rules.is_empty()),
+        router_settings.scoped_values.is_some_and(|values_by_setting| values_by_setting.is_empty()),
         "routers do not receive a setting that only cells read"
     );
     assert_eq!(
         fetch_settings(&fixture, None, router_settings.version).await.scoped_values,
         None,
-        "a caller with the current version receives no rules"
+        "a caller with the current version receives no values"
     );
 }
 
@@ -112,9 +112,13 @@ async fn degraded_cell_triggers_automatic_rollback_with_reason() {
     assert_eq!(setting["note"], "rolled back automatically: cell c1 has 0 nodes ready, down from 1 before the change");
     assert_eq!(compaction_setting(&fixture, "c1").await, "default");
 
-    let (_, log) = fixture.call_api(Method::GET, "/v1/audit", None).await;
-    let last = log.as_array().and_then(|entries| entries.last()).cloned().unwrap_or_default();
-    assert_eq!((&last["what"], &last["who"]), (&json!("RollBackSetting"), &json!("control-plane")), "{last}");
+    let (_, audit_log) = fixture.call_api(Method::GET, "/v1/audit", None).await;
+    let last_entry = audit_log.as_array().and_then(|entries| entries.last()).cloned().unwrap_or_default();
+    assert_eq!(
+        (&last_entry["what"], &last_entry["who"]),
+        (&json!("RollBackSetting"), &json!("control-plane")),
+        "{last_entry}"
+    );
     fixture.fake_cell.lock().is_unready = false;
     put(&fixture, COMPACTION_PATH, json!({ "value": "gentle" })).await;
     step_rollout(&fixture).await;
@@ -128,28 +132,28 @@ async fn degraded_cell_triggers_automatic_rollback_with_reason() {
     put(&fixture, COMPACTION_PATH, json!({ "value": "gentle" })).await;
     step_rollout(&fixture).await;
 
-    let next = &show(&fixture, COMPACTION_PATH).await["next"];
-    assert_eq!(next, "wait for cell c1 to be ready", "a rollout does not start with an unhealthy cell");
+    let next_step = &show(&fixture, COMPACTION_PATH).await["next"];
+    assert_eq!(next_step, "wait for cell c1 to be ready", "a rollout does not start with an unhealthy cell");
 }
 
 #[tokio::test]
 async fn critical_change_requires_current_expected_version() {
     let fixture = fixture_with_two_cells().await;
-    let (status, response) = put(&fixture, RETRIES_PATH, json!({ "value": 5 })).await;
+    let (status, response) = put(&fixture, RETRY_PERCENT_PATH, json!({ "value": 5 })).await;
     assert_eq!((status, &response["code"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("refused")), "{response}");
     assert!(response["message"].as_str().is_some_and(|message| message.contains("it is at version 0")), "{response}");
 
     let immediate_change =
         |value: u64, version: u64| json!({ "value": value, "expected_version": version, "bake_seconds": 0 });
-    assert_eq!(put(&fixture, RETRIES_PATH, immediate_change(5, 0)).await.0, StatusCode::ACCEPTED);
+    assert_eq!(put(&fixture, RETRY_PERCENT_PATH, immediate_change(5, 0)).await.0, StatusCode::ACCEPTED);
 
-    let (status, response) = put(&fixture, RETRIES_PATH, immediate_change(7, 0)).await;
+    let (status, response) = put(&fixture, RETRY_PERCENT_PATH, immediate_change(7, 0)).await;
     assert_eq!((status, &response["code"]), (StatusCode::CONFLICT, &json!("conflict")));
     assert!(response["message"].as_str().is_some_and(|message| message.contains("is at version 1, but")), "{response}");
     assert_eq!(response["current_version"], 1, "the response includes the current version: {response}");
-    assert_eq!(show(&fixture, RETRIES_PATH).await["fleet"]["value"], 5);
+    assert_eq!(show(&fixture, RETRY_PERCENT_PATH).await["fleet"]["value"], 5);
 
-    let rollback_path = format!("{RETRIES_PATH}/rollback");
+    let rollback_path = format!("{RETRY_PERCENT_PATH}/rollback");
     let (status, response) =
         fixture.call_api(Method::POST, &rollback_path, Some(json!({ "expected_version": 0 }))).await;
     assert_eq!(status, StatusCode::CONFLICT, "{response}");
@@ -165,11 +169,15 @@ async fn critical_change_requires_current_expected_version() {
 async fn invalid_setting_values_are_rejected_when_proposed() {
     let fixture = fixture_with_two_cells().await;
     let cases = [
-        (RETRIES_PATH, json!({ "value": 11, "expected_version": 0 }), "must be 0 to 10"),
-        (HEDGING_PATH, json!({ "value": "some" }), "must be one of off, reads, all"),
-        (HEDGING_PATH, json!({ "value": "off", "shares": [{ "percent": 101, "value": "all" }] }), "must be 1% to 100%"),
+        (RETRY_PERCENT_PATH, json!({ "value": 11, "expected_version": 0 }), "must be 0 to 10"),
+        (SECOND_TRIES_PATH, json!({ "value": "some" }), "must be one of off, reads, all"),
         (
-            HEDGING_PATH,
+            SECOND_TRIES_PATH,
+            json!({ "value": "off", "shares": [{ "percent": 101, "value": "all" }] }),
+            "must be 1% to 100%",
+        ),
+        (
+            SECOND_TRIES_PATH,
             json!({ "shares": [{ "percent": 10, "value": "all" }] }),
             "requires a value for all other accounts",
         ),
@@ -205,23 +213,23 @@ async fn router_receives_per_cell_values_with_percent_overrides() {
     let fixture = fixture_with_two_cells().await;
     let percent_overrides = json!([{ "percent": 10, "value": "reads" }]);
     let body = json!({ "value": "off", "shares": percent_overrides, "target": { "cell": "c2" }, "bake_seconds": 0 });
-    assert_eq!(put(&fixture, HEDGING_PATH, body).await.0, StatusCode::ACCEPTED);
+    assert_eq!(put(&fixture, SECOND_TRIES_PATH, body).await.0, StatusCode::ACCEPTED);
 
-    let rules =
-        fetch_settings(&fixture, None, 0).await.scoped_values.expect("the version differs, so the response has rules");
-    let scoped_values = rules.get("router.second-tries").expect("routers read this setting");
-    let c2_value = scoped_values.cells.get(&"c2".parse().expect("a label")).cloned().flatten().expect("said of it");
+    let values_by_setting =
+        fetch_settings(&fixture, None, 0).await.scoped_values.expect("the version differs, so the response has values");
+    let scoped_values = values_by_setting.get("router.second-tries").expect("routers read this setting");
+    let c2_value = scoped_values.cells.get(&"c2".parse().expect("a valid name")).cloned().flatten().expect("said of it");
     assert_eq!(
         (scoped_values.fleet.as_ref(), c2_value.value.to_string(), c2_value.percent_overrides.len()),
         (None, "off".into(), 1)
     );
 
-    let node_rules = fetch_settings(&fixture, Some("c2"), 0)
+    let node_values_by_setting = fetch_settings(&fixture, Some("c2"), 0)
         .await
         .scoped_values
-        .expect("the version differs, so the response has rules");
+        .expect("the version differs, so the response has values");
     assert_eq!(
-        node_rules["router.second-tries"].fleet,
+        node_values_by_setting["router.second-tries"].fleet,
         Some(c2_value),
         "nodes also receive the setting, for their cell endpoints"
     );

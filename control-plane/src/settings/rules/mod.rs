@@ -1,8 +1,9 @@
-//! Rollout of a setting in [waves]: which cells have the new value, and the next step. Performs no I/O.
+//! Decides which cells have the new value during the rollout of a setting, and what the next step is. Performs no I/O.
 //!
-//! The value is applied to one wave of cells at a time. Each wave is observed for the *bake* time before the next one
-//! starts. After the last wave, the value becomes the configured value of the target. If an updated cell is less
-//! healthy than before, the change is rolled back.
+//! The cells are divided into [waves], and the value is applied to one wave at a time. Each wave is observed for the
+//! *bake* time before the next one starts. After the last wave, the value becomes the configured value for the
+//! rollout's target (the fleet, listed cells or one cell). If an updated cell is less healthy than before, the change
+//! is rolled back.
 //!
 //! A rollout overrides the configured values without changing them until it finishes, so it can be rolled back in one
 //! step at any point.
@@ -32,10 +33,10 @@ pub enum NextStep {
         ready_nodes: u64,
     },
     /// Skip this cell: it no longer runs.
-    Skip {
+    SkipCell {
         cell: CellId,
     },
-    /// All cells have the value.
+    /// Finish the rollout, because all of its cells have the new value.
     Finish,
     RollBack {
         reason: String,
@@ -66,7 +67,7 @@ pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&C
 
     let Some(cell) = rollout.remaining_cells.first().cloned() else { return NextStep::Finish };
     match health_of(&cell) {
-        CellHealth::Removed => NextStep::Skip { cell },
+        CellHealth::Removed => NextStep::SkipCell { cell },
         CellHealth::ReadyNodes(ready_nodes) if ready_nodes > 0 => NextStep::UpdateCell { cell, ready_nodes },
         CellHealth::ReadyNodes(_) | CellHealth::Failing { .. } | CellHealth::Unknown | CellHealth::Unreachable => {
             NextStep::WaitForCell { cell }
@@ -81,7 +82,7 @@ impl std::fmt::Display for NextStep {
             Self::Bake => f.write_str("monitor the cells that have the new value"),
             Self::WaitForCell { cell } => write!(f, "wait for cell {cell} to be ready"),
             Self::UpdateCell { cell, .. } => write!(f, "apply to cell {cell}"),
-            Self::Skip { cell } => write!(f, "skip cell {cell}, which no longer exists"),
+            Self::SkipCell { cell } => write!(f, "skip cell {cell}, which no longer exists"),
             Self::Finish => f.write_str("finish"),
             Self::RollBack { reason } => write!(f, "roll back: {reason}"),
         }
@@ -149,7 +150,7 @@ mod tests {
     const STARTED_AT: Timestamp = Timestamp(1_000_000);
 
     fn cell(name: &str) -> CellId {
-        name.parse().expect("a label")
+        name.parse().expect("a valid name")
     }
 
     fn setting_value(number: u64) -> SettingValue {
@@ -186,7 +187,7 @@ mod tests {
             (&[], &["c1", "c2"], 0, [ReadyNodes(3), ReadyNodes(3)], update_cell("c1")),
             (&[], &["c1"], 0, [ReadyNodes(0), ReadyNodes(3)], wait_for("c1")),
             (&[], &["c1"], 0, [Unreachable, ReadyNodes(3)], wait_for("c1")),
-            (&[], &["c1"], 0, [Removed, ReadyNodes(3)], NextStep::Skip { cell: cell("c1") }),
+            (&[], &["c1"], 0, [Removed, ReadyNodes(3)], NextStep::SkipCell { cell: cell("c1") }),
             (&[], &[], 0, [Removed, Removed], NextStep::Finish),
             (&[("c1", 3)], &["c2"], 59, [ReadyNodes(3), ReadyNodes(3)], NextStep::Bake),
             (&[("c1", 3)], &["c2"], 1, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
@@ -200,7 +201,7 @@ mod tests {
             (&[("c1", 3)], &["c2"], 60, [Removed, ReadyNodes(3)], update_cell("c2")),
             (&[("c1", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
             (&[("c1", 3)], &[], 60, [ReadyNodes(3), ReadyNodes(3)], NextStep::Finish),
-            // Every cell that has the value is watched, not only the last.
+            // The health of every updated cell is checked, not only that of the most recently updated one.
             (&[("c1", 3), ("c2", 3)], &[], 60, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
             (&[("c1", 3), ("c2", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
         ];

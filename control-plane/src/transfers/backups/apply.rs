@@ -9,8 +9,8 @@ use crate::{
         format::V13,
         keys, read,
         record::{
-            backups::{BackupConfig, BackupTargetChangedAt, RestoreRecord, ScheduleChangedAt},
-            deleted_or_lost::ReservedBucketName,
+            backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord},
+            disaster_recovery::ReservedBucketName,
         },
     },
     limits::backups::RESTORES_MAX,
@@ -92,10 +92,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
         }
         BackupCommand::PreserveLastDrill { account } => {
             let drill = super::read::last_drill(changes.view, account)?;
-            changes.put_or_delete_meta(
-                keys::account_key_with_prefix(keys::PRESERVED_DRILL_PREFIX, account),
-                drill.as_ref(),
-            );
+            changes.put_or_delete_meta(keys::account_record_key(keys::PRESERVED_DRILL_PREFIX, account), drill.as_ref());
         }
         BackupCommand::ReserveBucketNames { account, names } => {
             for name in names {
@@ -114,12 +111,12 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
 /// cells have the latest change.
 fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
     if changes.format_version >= V13 {
-        changes.put(keys::META, key.into(), &ScheduleChangedAt(changes.command_time()));
+        changes.put(keys::META, key.into(), &BackupScheduleChangedAt(changes.command_time()));
     }
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
-    changes.put_or_delete_meta(keys::account_key_with_prefix(keys::BACKUP_PREFIX, account), record);
+    changes.put_or_delete_meta(keys::account_record_key(keys::BACKUP_PREFIX, account), record);
 }
 
 fn start_backups(
@@ -206,7 +203,7 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Appl
                 Some(&(&record.restore.kind, record.restore.backup_point.at)),
             );
 
-            changes.put_or_delete_meta(keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, id), Some(&record));
+            changes.put_or_delete_meta(keys::account_record_key(keys::RUNNING_RESTORE_PREFIX, id), Some(&record));
             return Ok(CommandResult::Ok);
         }
     };
@@ -224,7 +221,7 @@ fn record_restore_progress(
     let existing = read::backups::running_restore(changes.view, account)?;
     let Some(mut record) = existing.filter(|record| record.restore.started_at == started_at) else { return Ok(()) };
     let restore = &mut record.restore;
-    let running_key = keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, account);
+    let running_key = keys::account_record_key(keys::RUNNING_RESTORE_PREFIX, account);
     if !is_final {
         outcome.failure_reason = restore.outcome.failure_reason.take().or(outcome.failure_reason);
         restore.outcome = outcome;
@@ -243,6 +240,6 @@ fn record_restore_progress(
     }
 
     changes.put_or_delete_meta::<RestoreRecord>(running_key, None);
-    changes.put_or_delete_meta(keys::account_key_with_prefix(keys::FINISHED_RESTORE_PREFIX, account), Some(&record));
+    changes.put_or_delete_meta(keys::account_record_key(keys::FINISHED_RESTORE_PREFIX, account), Some(&record));
     Ok(())
 }

@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     SetBackupTarget(BackupTarget),
-    /// Sets whether new accounts in one cell, or in all cells, are backed up.
+    /// Sets whether the accounts in `scope` (one cell or all cells) are backed up automatically, including those that
+    /// are added later.
     SetBackupScope {
         scope: BackupScope,
         #[serde(rename = "is_wanted")]
         is_enabled: bool,
     },
-    /// Schedules an immediate backup of each account.
+    /// Enables scheduled backups of each account, and makes the first one due now.
     StartBackups {
         accounts: Vec<AccountId>,
     },
@@ -41,14 +42,15 @@ pub enum BackupCommand {
     DeleteBackupRecord {
         account: AccountId,
     },
-    /// Starts a restore. Its start time is set to the command's timestamp.
+    /// Starts a restore. Its start time is set to the command's timestamp. For a whole account or a drill,
+    /// `destination` is the cell that receives the restored copy, and that copy's starting epoch.
     BeginRestore {
         restore: BackupRestore,
         #[serde(rename = "copy")]
         destination: Option<(CellId, Epoch)>,
     },
-    /// Records the progress of a restore, identified by its start time. `is_final` finishes the restore. Until then,
-    /// `outcome` does not replace a failure reason that is already recorded.
+    /// Records the progress of the restore that started at `started_at`. If `is_final` is set, the restore is marked as
+    /// finished. Otherwise, a failure reason that is already recorded takes precedence over the one in `outcome`.
     #[serde(rename = "NoteRestore")]
     RecordRestoreProgress {
         account: AccountId,
@@ -69,8 +71,8 @@ pub enum BackupCommand {
     MarkBackupUnusable {
         account: AccountId,
     },
-    /// Copies the record of the account's last finished restore, if it is a drill, to a directory key that the next
-    /// restore does not overwrite.
+    /// Copies the record of the account's last finished drill to a separate directory key, so that the record of the
+    /// next restore does not overwrite it.
     #[serde(rename = "KeepDrill")]
     PreserveLastDrill {
         account: AccountId,
@@ -81,7 +83,8 @@ pub enum BackupCommand {
         account: AccountId,
         names: Vec<String>,
     },
-    /// Like `BeginRestore`, for objects that keep their retention and legal holds.
+    /// Like `BeginRestore`, but restores selected objects together with their Object Lock retention periods and legal
+    /// holds.
     BeginRestoreWithLocks(BackupRestore),
 }
 

@@ -6,7 +6,7 @@ use bulkhead_api::{
 };
 use bulkhead_model::api::control_plane::DamagedObject;
 
-pub const LIST: Endpoint<(), BackupOverview> =
+pub const OVERVIEW: Endpoint<(), BackupOverview> =
     Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");
 pub const SET_TARGET: Endpoint<BackupTarget, BackupOverview> =
     Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").require_admin();
@@ -30,7 +30,7 @@ pub const DELETE_ACCOUNT_BACKUPS: Endpoint<(), (), 1> = Endpoint::delete(
     "Delete all backups of an account. Its scheduled backups must be disabled first.",
 )
 .require_admin();
-/// Requires the admin role, because the state of a restore includes object keys (names) that belong to tenants.
+/// Requires the admin role, because the response includes the names of tenants' objects.
 pub const START_RESTORE: Endpoint<BackupRestoreRequest, BackupRestore, 1> = Endpoint::post(
     "/v1/accounts/{account}/backups/restore",
     "Restore the account or selected objects, or start a drill.",

@@ -1,4 +1,4 @@
-//! Converts the errors of the directory and of cells for backups and restores.
+//! Converts errors of the directory and of cells to `BackupError`.
 
 use crate::{cell_client::CellError, directory::DirectoryError};
 use bulkhead_worker::backups::repository::BackupError;

@@ -11,7 +11,7 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub fn backup(view: &dyn StateReader, account: AccountId) -> Result<Option<BackupRecord>, StoreError> {
-    get(view, keys::META, &keys::account_key_with_prefix(keys::BACKUP_PREFIX, account))
+    get(view, keys::META, &keys::account_record_key(keys::BACKUP_PREFIX, account))
 }
 
 pub fn all_backups(view: &dyn StateReader) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
@@ -25,8 +25,7 @@ pub fn backups_up_to(view: &dyn StateReader, max: usize) -> Result<Vec<(AccountI
 
 /// The last finished drill of an account.
 pub fn last_drill(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let read_with_prefix =
-        |prefix| get::<RestoreRecord>(view, keys::META, &keys::account_key_with_prefix(prefix, account));
+    let read_with_prefix = |prefix| get::<RestoreRecord>(view, keys::META, &keys::account_record_key(prefix, account));
     match read_with_prefix(keys::FINISHED_RESTORE_PREFIX)? {
         Some(last) if !matches!(last.restore.kind, RestoreKind::Drill { .. }) => {
             read_with_prefix(keys::PRESERVED_DRILL_PREFIX)

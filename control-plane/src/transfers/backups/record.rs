@@ -11,7 +11,8 @@ pub struct BackupRecord {
     /// Whether backups are disabled. The record is deleted once the backup's change feed consumer has been removed from
     /// the cell.
     pub is_stopped: bool,
-    /// A restore or a drill found a backup missing or damaged, and no backup that started afterwards has succeeded.
+    /// Whether a restore or a drill has found a backup missing or damaged. Cleared when a backup that started
+    /// afterwards succeeds.
     pub is_unusable: bool,
 }
 

@@ -53,7 +53,7 @@ async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupRepository)
         account: account(),
         display_name: "team".into(),
         email: "team@example.com".into(),
-        candidates: vec!["c1".parse().expect("a label")],
+        candidates: vec!["c1".parse().expect("a valid name")],
         key: format!("BK{:018}", 0).parse().expect("20 characters"),
         limits: AccountLimits::default(),
     };
@@ -76,7 +76,7 @@ async fn failure_to_record_purge_is_retried_without_delaying_other_accounts() {
         epoch: Epoch(1),
     });
     fixture.propose(DisasterRecoveryCommand::AddTombstones(tombstones.into())).await;
-    assert!(recorder.update(&fixture.cx.directory).expect("readable"));
+    assert!(recorder.queue_changed_accounts(&fixture.cx.directory).expect("readable"));
 
     let account_dir = Path::new(&repository.target.location).join(account().to_string());
     fs::write(&account_dir, "not a directory").expect("writable");
@@ -92,7 +92,7 @@ async fn failure_to_record_purge_is_retried_without_delaying_other_accounts() {
 #[tokio::test]
 async fn backup_is_abandoned_when_account_has_left_the_cell() {
     let (fixture, repository) = fixture_with_backup_target().await;
-    let [current_cell, former_cell] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a label"));
+    let [current_cell, former_cell] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a valid name"));
     fixture.propose(BackupCommand::StartBackups { accounts: vec![account()] }).await;
 
     let poll_once =

@@ -63,7 +63,7 @@ async fn start(
             requested_by: caller::current_name(),
             expected_pause_ms: None,
             pause_ms: None,
-            is_failover: false,
+            is_forced_failover: false,
         }));
     }
 
@@ -204,7 +204,8 @@ fn describe_copy(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptC
     }
 }
 
-/// Converts a move to its API form. While the move is copying, both cells are queried for its progress.
+/// Converts a move to its API form. While the move is copying, the source and target cells are queried for its
+/// progress.
 async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
     let MoveRecord {
         state,
@@ -262,14 +263,15 @@ async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) 
         progress: copy_progress,
         expected_pause_ms,
         pause_ms,
-        is_failover: purpose == MovePurpose::Failover,
+        is_forced_failover: purpose == MovePurpose::Failover,
     }
 }
 
 fn progress(cx: &Context, source: &AccountStatus, target: &AccountStatus) -> MoveProgress {
     let is_copy = matches!(target.presence, AccountPresence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
-    // Ignore a position left by an earlier copy in the target, because it refers to another change feed.
+    // Ignore a change feed position that an earlier copy has left in the target cell, because it refers to another
+    // change feed.
     let feed_position =
         target.next_feed_entry.filter(|position| is_copy && *position >= source.first_feed_entry_as_owner.max(1));
     MoveProgress {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveCommand {
-    /// Reserves capacity in `to` and starts a move. `observed_load` is the load measured in that cell, and
-    /// `stored_usage` is the amount that the account stores.
+    /// Reserves capacity in the cell `to` and starts a move. `observed_load` is the load measured in that cell, and
+    /// `stored_usage` is the number of bytes and objects that the account stores.
     BeginMove {
         account: AccountId,
         to: CellId,
@@ -44,8 +44,9 @@ pub enum MoveCommand {
     /// Deletes the records of moves that have ended.
     #[serde(rename = "ForgetMoves")]
     DeleteMoveRecords { accounts: Vec<AccountId> },
-    /// Records the state of a copy. Ignored if the copy has since been replaced. The state never changes to
-    /// `Following`, or away from `Unwanted`.
+    /// Records the state of an account's copy. Ignored unless that copy still has the starting epoch `copy_epoch`,
+    /// which shows that it has not been replaced. This command never changes the state to `Following`, or away from
+    /// `Unwanted`.
     #[serde(rename = "NoteCopy")]
     RecordCopyState {
         account: AccountId,
@@ -56,7 +57,7 @@ pub enum MoveCommand {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// Deletes the record of a copy after its cell has deleted the data.
+    /// Deletes the record of the copy that started at `copy_epoch`, after its cell has deleted the data.
     #[serde(rename = "ForgetCopy")]
     DeleteCopyRecord {
         account: AccountId,

@@ -12,8 +12,9 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::Move;
 
-/// Returns the reason why an account cannot move to any cell, or `None` if it can move.
-pub fn move_blocker(account: &Account) -> Option<String> {
+/// Returns the reason why an account's state prevents any transfer of its data (a move, a standby, a failover or a
+/// backup), or `None` if it does not.
+pub fn transfer_rejection_reason(account: &Account) -> Option<String> {
     match account.state {
         AccountState::Active | AccountState::Suspended | AccountState::Deleted => None,
         AccountState::Creating => Some("it is being created".into()),
@@ -29,7 +30,8 @@ pub fn already_moving_reason(account: AccountId, running_move: &Move) -> String 
     )
 }
 
-/// Returns the capacity that an account needs in the target: its size, or its reservation if that is larger.
+/// Returns the capacity that an account needs in the target cell: the amount that it stores, or the capacity that is
+/// reserved for it if that is larger.
 pub fn required_capacity(account: &Account, stored_usage: ResourceAmounts) -> ResourceAmounts {
     ResourceAmounts { accounts: 0, ..account.reserved.zip_with(stored_usage, u64::max) }
 }
@@ -85,8 +87,8 @@ impl TargetCandidate<'_> {
 }
 
 /// Returns the reason to propose a move to `target`, if any. The account must exceed the share of a cell that one
-/// account may use, and the target must have more headroom after the move than the source has now. The second condition
-/// prevents moves back and forth.
+/// account may use, and the target must have a larger share of its capacity free after the move than the source has
+/// now. The second condition prevents moves back and forth.
 pub fn rebalance_reason(
     stored_usage: ResourceAmounts,
     source: &CapacityUsage,
@@ -129,7 +131,7 @@ mod tests {
         assert_eq!(
             rebalance_reason(bytes(oversized), &cell_with_usage(oversized), &cell_with_usage(100)),
             None,
-            "moving back gains no headroom"
+            "the target would have no more free capacity than the source"
         );
 
         assert_eq!(

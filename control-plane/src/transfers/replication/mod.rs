@@ -1,4 +1,4 @@
-//! Replication between buckets.
+//! S3 replication of object versions between buckets.
 
 pub mod controller;
 mod plan;

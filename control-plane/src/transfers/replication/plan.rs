@@ -53,7 +53,7 @@ pub(super) fn locate_destinations(
         .collect()
 }
 
-/// The accounts whose changes can affect where these buckets are.
+/// Returns the owners of these buckets. A change to one of those accounts can change the cell that a bucket is in.
 pub(super) fn bucket_owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSet<AccountId>, DirectoryError> {
     let view = cx.directory.local_view();
     let mut owners = BTreeSet::new();
@@ -63,8 +63,8 @@ pub(super) fn bucket_owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<
     Ok(owners)
 }
 
-/// Builds a request to resend replicas, starting at the first page, for each destination whose owner has ever lost
-/// replicas by reverting to an earlier state.
+/// Builds a request to resend replicas, starting at the first page, for each destination bucket whose owner has ever
+/// lost replicas in a failover, restore or recovery.
 pub(super) fn resend_requests(
     cx: &Context,
     destinations: &Destinations,
@@ -89,12 +89,12 @@ pub(super) fn resend_requests(
     Ok(requests)
 }
 
-/// The sending side of a job.
+/// The account and cell from which a replication job sends object versions.
 #[derive(Clone, Copy)]
 pub(super) struct ReplicationSource<'c> {
     pub cell: &'c CellId,
     pub account: AccountId,
-    /// The job number that the cell has assigned.
+    /// The number that the cell assigned to this job when it revoked the tickets of earlier jobs.
     pub job_number: u64,
 }
 
@@ -112,7 +112,8 @@ pub(super) fn sender_access(
     }
 }
 
-/// Returns the cell permissions and the task of an account's job. Versions for `unreachable_cells` are postponed.
+/// Returns the permissions that an account's replication job needs in each cell, and the job's task. Versions whose
+/// destination is in one of `unreachable_cells` are postponed.
 pub(super) fn build_job(
     source: ReplicationSource<'_>,
     destinations: &Destinations,

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The queue has one version for each of these buckets.
+/// The destination buckets. The simulated replication queue has one object version for each of them.
 const BUCKETS: [&str; 6] = ["first", "in-other-cell", "refused", "retagged", "unknown", "unreachable"];
 
 fn account() -> AccountId {
@@ -33,7 +33,7 @@ fn account() -> AccountId {
 }
 
 fn cell(name: &str) -> CellId {
-    name.parse().expect("a label")
+    name.parse().expect("a valid name")
 }
 
 fn encode_ok(response: impl serde::Serialize) -> Bytes {
@@ -183,11 +183,12 @@ async fn job_skips_ticket_revocation_only_if_cell_has_no_tickets() {
 
 #[test]
 fn revocation_is_recognised_in_reports_of_older_and_current_workers() {
-    let older = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],
+    let older_report_json = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],
         "trouble":"cell c1: the ticket was revoked because a newer job has begun"}"#;
-    let current = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],"trouble":"new wording","code":3}"#;
+    let current_report_json =
+        r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],"trouble":"new wording","code":3}"#;
 
-    for json in [older, current] {
+    for json in [older_report_json, current_report_json] {
         let report: ReplicationReport = serde_json::from_str(json).expect("a report");
         assert_eq!(report.error_code(), Some(TransferErrorCode::TicketRevoked));
     }

@@ -3,7 +3,7 @@
 use crate::directory::{
     command::DirectoryCommand,
     format::{V11, V12, V13},
-    record::{deleted_or_lost::WriteRecoveryState, moves::StandbyPhase},
+    record::{disaster_recovery::WriteRecoveryState, moves::StandbyPhase},
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{
@@ -19,8 +19,8 @@ pub enum StandbyCommand {
         account: AccountId,
         regions: Vec<String>,
     },
-    /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the amount
-    /// that the account stores. Safe to retry.
+    /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the number of
+    /// bytes and objects that the account stores. Safe to retry.
     AddStandby {
         account: AccountId,
         cell: CellId,
@@ -33,8 +33,8 @@ pub enum StandbyCommand {
         account: AccountId,
         cell: CellId,
     },
-    /// Sets a standby's phase to `to`, and replaces its sync point and last error. Does nothing unless its copy still
-    /// has the `expected` start epoch and phase.
+    /// Sets a standby's phase to `to`, and replaces its last error and its sync point (the last point at which it was
+    /// verified to match the account). Does nothing unless the standby still has the `expected` start epoch and phase.
     #[serde(rename = "NoteStandby")]
     RecordStandbyState {
         account: AccountId,
@@ -47,12 +47,12 @@ pub enum StandbyCommand {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// Assigns the account to its standby without involving its current cell. Idempotent.
+    /// Makes the standby in cell `to` serve the account, without involving the account's current cell. Idempotent.
     FailOver {
         account: AccountId,
         to: CellId,
     },
-    /// Records the standby's change feed position at the time it started to serve the account.
+    /// Records how far the standby had read the change feed of cell `from` when it started to serve the account.
     #[serde(rename = "NoteFailover")]
     RecordFailoverPosition {
         account: AccountId,
@@ -68,7 +68,8 @@ pub enum StandbyCommand {
         page: u32,
         changes: Vec<UnsentChange>,
     },
-    /// Finishes the list of unsent changes. `reason` is set if the list is incomplete.
+    /// Finishes the list of the changes that cell `from` had not sent to the standby before a failover. `reason` is set
+    /// if the list is incomplete.
     #[serde(rename = "EndUnsent")]
     FinishUnsentChangeList {
         account: AccountId,
@@ -86,8 +87,8 @@ pub enum StandbyCommand {
         to: CellId,
         is_stale: bool,
     },
-    /// Like `AddStandby`, but the proposer checks the fleet's limit on standbys, because counting them while applying
-    /// the command would delay the Raft log. Requires directory format 12.
+    /// Like `AddStandby`, but the node that proposes the command checks the fleet's limit on standbys, because counting
+    /// them while applying the command would delay later commands. Requires directory format 12.
     #[serde(rename = "AddCheckedStandby")]
     AddStandbyWithoutFleetLimit {
         account: AccountId,
@@ -111,7 +112,8 @@ pub enum StandbyCommand {
         #[serde(rename = "rescue")]
         write_recovery: WriteRecoveryState,
     },
-    /// Reserves the name of a lost bucket for its owner, before its claim is released. Requires directory format 13.
+    /// Reserves the name of a bucket that was lost in a failover for its owner, before the claim on the name is
+    /// released. Requires directory format 13.
     #[serde(rename = "ReserveName")]
     ReserveLostBucketName {
         bucket: String,

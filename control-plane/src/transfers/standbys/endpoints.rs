@@ -21,7 +21,7 @@ pub const FAIL_OVER: Endpoint<FailoverRequest, AccountMove, 1> = Endpoint::post(
     "Fail over to the account's standby or kept copy. No data is lost if the current cell is reachable.",
 )
 .require_admin();
-/// Requires the admin role, because the changes include object keys (names) that belong to tenants.
+/// Requires the admin role, because the unsent changes in the response include the names of tenants' objects.
 pub const LAST_FAILOVER: Endpoint<(), Failover, 1> =
     Endpoint::get("/v1/accounts/{account}/failover", "Show the account's latest failover and its unsent changes.")
         .require_admin()

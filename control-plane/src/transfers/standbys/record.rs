@@ -1,4 +1,5 @@
-//! The directory record for unsent changes. Records of copies and failovers are in [`crate::directory::record::moves`].
+//! The directory record for one page of the list of changes that a cell had not sent to the standby before a failover.
+//! Records of copies and failovers are in [`crate::directory::record::moves`].
 
 use crate::directory::format::V11;
 use bulkhead_model::api::control_plane::UnsentChange;

@@ -10,7 +10,7 @@ use crate::{
         extract::PathId,
         routes::Routes,
     },
-    limits::workers::REQUEST_BYTES_MAX,
+    limits::workers::WORKER_REQUEST_BYTES_MAX,
 };
 use axum::{
     Extension, Json,
@@ -37,7 +37,7 @@ pub fn routes(routes: Routes) -> Routes {
 async fn list(State(cx): State<Context>) -> ApiResult<Vec<Worker>> {
     let describe_worker = |(name, WorkerRecord { region, admin_address: admin, build, down_since }): (String, _)| {
         let region = region.unwrap_or_else(|| cx.provisioner.default_region().to_owned());
-        let job_count = cx.dispatcher.connections.get(&name).map(|worker| worker.job_count());
+        let job_count = cx.transfer_dispatcher.connections.get(&name).map(|worker| worker.job_count());
         Worker { name, region, admin, build, down_since, job_count }
     };
     Ok(Json(read::workers::all(&cx.directory.linearizable_view().await?)?.into_iter().map(describe_worker).collect()))
@@ -73,7 +73,7 @@ async fn poll(
 
     require_leadership(&cx)?;
     let presented_connection_id = poll.connection_id;
-    let worker = cx.dispatcher.connections.accept_poll(&name, poll).map_err(HttpError::conflict)?;
+    let worker = cx.transfer_dispatcher.connections.accept_poll(&name, poll).map_err(HttpError::conflict)?;
     let mut orders = Vec::new();
     if presented_connection_id == Some(worker.id) {
         let shutdown_token = cx.env.tasks.stop_token();
@@ -85,8 +85,8 @@ async fn poll(
         }
     }
 
-    // Check leadership again. Controllers drop their jobs when this node loses leadership, and the resulting `Stop`
-    // orders must not reach the worker.
+    // Check leadership again. Controllers drop their jobs when this node loses leadership, which queues orders to stop
+    // those jobs. The worker must not receive them, so that its jobs can continue.
     require_leadership(&cx)?;
     Ok(Json(WorkerOrders { connection_id: worker.id, orders }))
 }
@@ -100,13 +100,13 @@ async fn report(
     authenticate(&cx, &authenticator, &name, request.headers())?;
     let reports = parse_body(request).await?;
     require_leadership(&cx)?;
-    let worker = cx.dispatcher.connections.get(&name);
+    let worker = cx.transfer_dispatcher.connections.get(&name);
     worker.ok_or_else(|| HttpError::unavailable("the worker is not connected to this node"))?.deliver_reports(reports);
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Authenticates a worker by its host's token or by the shared worker token. The token file is read for each request,
-/// so that the token can be added or changed without a restart.
+/// Authenticates a worker by the token of the host on which it runs, or by the token that all workers share. The shared
+/// token's file is read for each request, so that the token can be added or changed without a restart.
 fn authenticate(cx: &Context, authenticator: &Authenticator, name: &str, headers: &HeaderMap) -> Result<(), HttpError> {
     if let Some(host_provisioner) = cx.provisioner.host_provisioner()
         && host_provisioner
@@ -133,7 +133,8 @@ fn authenticate(cx: &Context, authenticator: &Authenticator, name: &str, headers
 }
 
 async fn parse_body<T: DeserializeOwned>(request: Request) -> Result<T, HttpError> {
-    let bytes = axum::body::to_bytes(request.into_body(), REQUEST_BYTES_MAX).await.map_err(HttpError::bad_request)?;
+    let bytes =
+        axum::body::to_bytes(request.into_body(), WORKER_REQUEST_BYTES_MAX).await.map_err(HttpError::bad_request)?;
     serde_json::from_slice(&bytes).map_err(HttpError::bad_request)
 }
 

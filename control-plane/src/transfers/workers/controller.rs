@@ -1,4 +1,4 @@
-//! Disconnects unresponsive workers, and records in the directory which workers are running.
+//! Disconnects unresponsive transfer workers, and records in the directory which workers are running.
 
 use crate::{
     context::{Context, controller::Controller},
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 pub struct WorkerTracker {
     cx: Context,
-    leading_since: Option<Instant>,
+    leader_since: Option<Instant>,
     last_step_at: Option<Instant>,
 }
 
 impl WorkerTracker {
     pub fn new(cx: Context) -> Self {
-        Self { cx, leading_since: None, last_step_at: None }
+        Self { cx, leader_since: None, last_step_at: None }
     }
 }
 
@@ -27,7 +27,7 @@ impl Job for WorkerTracker {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
-        let Context { directory, dispatcher, env, .. } = &self.cx;
+        let Context { directory, transfer_dispatcher: dispatcher, env, .. } = &self.cx;
         let now = env.clock.now();
         // If this process was suspended for a while, give the workers time to poll again before they count as down.
         if self
@@ -35,11 +35,11 @@ impl Job for WorkerTracker {
             .replace(now)
             .is_some_and(|previous_step_at| now > previous_step_at + LEADER_CONTACT_TIMEOUT)
         {
-            self.leading_since = None;
+            self.leader_since = None;
         }
 
         let is_reconnect_grace_over =
-            dispatcher.connections.disconnect_unresponsive(*self.leading_since.get_or_insert(now));
+            dispatcher.connections.disconnect_unresponsive(*self.leader_since.get_or_insert(now));
         if directory.raft_replica().format_version() < V12 {
             return Ok(RECONCILE_INTERVAL);
         }
@@ -70,7 +70,7 @@ impl Controller for WorkerTracker {
     const WAKES_ON_CHANGE: bool = false;
 
     fn suspend(&mut self) {
-        self.leading_since = None;
-        self.cx.dispatcher.connections.clear();
+        self.leader_since = None;
+        self.cx.transfer_dispatcher.connections.clear();
     }
 }

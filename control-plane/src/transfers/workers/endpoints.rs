@@ -1,6 +1,6 @@
 //! API endpoints for transfer workers, shared by the server and the CLI.
 
-#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::Timestamp;

@@ -1,6 +1,6 @@
 //! The registry of transfer workers: their records, and the API that operators and workers call.
 //!
-//! [`crate::dispatch`] assigns their jobs, and [`bulkhead_worker`] is their program.
+//! [`crate::dispatch`] assigns their jobs, and the crate [`bulkhead_worker`] implements the worker process.
 
 pub mod api;
 pub mod apply;

@@ -1,4 +1,4 @@
-//! Backups, restores and repairs: their tasks, and the files in the backup target.
+//! The worker tasks for backups, restores and repairs of damaged objects, and the files in the backup target.
 
 pub mod repository;
 pub mod task;

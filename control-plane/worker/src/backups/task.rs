@@ -129,8 +129,8 @@ impl Task for VerifyChain {
     }
 }
 
-/// Restores a backup chain into the account's copy with epoch `copy_epoch`. Stops before a page (batch of metadata)
-/// with damaged blobs, because the control plane must first record which objects are skipped.
+/// Restores a backup chain into the account's copy that started at `copy_epoch`. Stops before a page (batch of
+/// metadata) with damaged blobs, because the control plane must first record which objects are skipped.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreAccount {
     pub chain: ChainHandle,
@@ -138,9 +138,10 @@ pub struct RestoreAccount {
     pub secrets_key: SecretsKey,
     #[serde(rename = "began")]
     pub copy_epoch: Epoch,
-    /// The outcome so far.
+    /// The outcome of the restore so far, from earlier runs of this task.
     pub outcome: RestoreOutcome,
-    /// The damaged blobs that the control plane recorded most recently.
+    /// The damaged blobs at which the previous run of this task stopped. The control plane has recorded the affected
+    /// objects, so this run skips the blobs.
     #[serde(rename = "skip")]
     pub blobs_to_skip: Option<DamagedBlobs>,
     #[serde(default)]
@@ -242,12 +243,13 @@ impl RestoreObjects {
     }
 }
 
-/// Repairs lost chunks in the last of the cells that the job has access to. Reports the ids of the repaired chunks.
+/// Repairs lost chunks in the cell that the job's last cell client calls. Reports the ids of the repaired chunks.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RepairChunks {
     #[serde(rename = "lost")]
     pub lost_chunks: Vec<LostChunk>,
-    /// The chain to search. Without one, the job's first cell is searched.
+    /// The backup chain to search for intact copies. If `None`, the cell that the job's first cell client calls is
+    /// searched instead.
     pub chain: Option<ChainHandle>,
 }
 

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-/// A pack file is written once it has this size. The last one before an index file may be smaller.
+/// A pack file is written once it has this size. It is written earlier, and is then smaller, if an index file that
+/// refers to it is due.
 pub const PACK_FILE_BYTES: usize = 64 << 20;
 /// An index file is written once its pages reach this size, or after [`INDEX_FILE_INTERVAL`]. An interrupted backup
 /// continues from the last index file.
 pub const INDEX_FILE_BYTES: usize = 64 << 20;
 pub const INDEX_FILE_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum size of the summary at the start of an index file, and of any single read.
+/// The maximum size of any single read from the backup target, and therefore of an index file's header.
 pub const READ_BYTES_MAX: usize = 32 << 20;
 /// Blobs of at least this size are stored only once in a chain (a full backup and its incremental backups). A chain
 /// tracks up to [`DEDUP_BLOBS_MAX`] blobs for this purpose. A smaller blob is tracked only if objects share it and
@@ -31,7 +32,7 @@ pub const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 pub const CREDENTIALS_BYTES_MAX: usize = 64 << 10;
 /// Credentials are renewed this long before they expire. EC2 offers new ones at least five minutes ahead.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(4 * 60);
-/// The number of index file summaries or pages that are read concurrently.
+/// The number of index file headers or pages that are read concurrently.
 pub const CONCURRENT_INDEX_FILE_READS: usize = 16;
 /// The maximum number of missing or truncated files that a worker reports for the control plane to check.
 pub const MISSING_FILES_REPORTED_MAX: usize = 100;
@@ -48,9 +49,9 @@ pub const CONCURRENT_OBJECT_RESTORES: usize = 8;
 pub const RESTORE_KEYS_MAX: usize = 10_000_000;
 /// The maximum number of skipped items that a restore lists by name.
 pub const SKIPPED_ITEMS_LISTED_MAX: usize = 100;
-/// The longest interval between backups, and the maximum of the settings that are given in days.
-pub const INTERVAL_HOURS_MAX: u32 = 7 * 24;
-pub const SETTING_DAYS_MAX: u32 = 3_650;
+/// The longest configurable interval between backups, and the maximum of the backup settings that are given in days.
+pub const BACKUP_INTERVAL_HOURS_MAX: u32 = 7 * 24;
+pub const BACKUP_SETTING_DAYS_MAX: u32 = 3_650;
 /// The maximum number of damaged, and therefore skipped, chunks that an index file lists. Once a chain with a completed
 /// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;

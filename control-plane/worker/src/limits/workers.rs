@@ -1,4 +1,4 @@
-//! Limits and timeouts of a worker and its connection to the leader.
+//! Limits and timeouts of a transfer worker and its connection to the control plane's leader.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const _: () = assert!(LEADER_CONTACT_TIMEOUT.as_secs() + LONG_POLL_TIMEOUT.as_se
 /// How far a worker's clock may be ahead of the leader's for jobs that store timestamps. Includes the time to deliver
 /// the job to the worker.
 pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
-/// The maximum size of one report, and the maximum size and number of reports in one batch.
+/// The maximum size of one job's progress report, and the maximum size and number of the reports in one batch.
 pub const REPORT_BYTES_MAX: usize = 8 << 20;
 pub const REPORT_BATCH_BYTES: usize = 1 << 20;
 pub const REPORTS_PER_BATCH: usize = 256;

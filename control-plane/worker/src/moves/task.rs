@@ -7,8 +7,8 @@ use crate::{
 };
 use bulkhead_transfer::{
     copier::{CopyAccountJob, CopyProgress},
+    import_session::{ImportSession, RoundError},
     kept_copy,
-    series::{ImportSeries, RoundError},
 };
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,8 @@ impl Task for CopyAccountJob {
 /// Sends changes to the kept copy of a move, until the task fails or is stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateKeptCopy {
-    pub series: ImportSeries,
+    #[serde(rename = "series")]
+    pub import_session: ImportSession,
 }
 
 impl Task for UpdateKeptCopy {
@@ -40,10 +41,17 @@ impl Task for UpdateKeptCopy {
 
     fn run(self, task_context: TaskContext<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>> {
         Box::pin(async move {
-            let [source, copy] = task_context.cell_clients()?;
+            let [source_client, copy_client] = task_context.cell_clients()?;
             let mut has_reported_success = false;
             loop {
-                match kept_copy::update_kept_copy(source, copy, self.series, &task_context.throttle).await {
+                match kept_copy::update_kept_copy(
+                    source_client,
+                    copy_client,
+                    self.import_session,
+                    &task_context.throttle,
+                )
+                .await
+                {
                     Ok(has_caught_up) => {
                         if !std::mem::replace(&mut has_reported_success, true) {
                             (task_context.report_progress)(Ok(()));

@@ -1,3 +1,3 @@
-//! The task that replicates versions between buckets.
+//! The worker task that replicates object versions between buckets.
 
 pub mod task;

@@ -31,14 +31,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 /// The task that replicates an account's queued versions. The job's first cell client calls the account's cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicate {
-    /// The route of each destination, by bucket name.
+    /// How to reach each destination bucket, by its name.
     pub routes: BTreeMap<String, Route>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Route {
-    /// Indexes into the job's cell clients. `target` calls the destination bucket's cell. `source` calls the account's
-    /// cell, which encrypts each replica's secrets for the target cell.
+    /// The positions of two clients in the job's list of cell clients. `target` calls the destination bucket's cell.
+    /// `source` calls the account's cell, which encrypts each replica's secrets for the target cell.
     #[serde(rename = "Links")]
     Available { source: usize, target: usize },
     /// Every delivery fails with this error.
@@ -56,7 +56,7 @@ pub struct ReplicationReport {
     pub completed: u64,
     pub failed: u64,
     pub postponed: u64,
-    /// Destination buckets that have no route.
+    /// The destination buckets of queued versions that are missing from [`Replicate::routes`].
     #[serde(rename = "unknown")]
     pub unrouted_buckets: BTreeSet<String>,
     /// Why the last attempt to list the account's queues failed.
@@ -68,7 +68,8 @@ pub struct ReplicationReport {
 }
 
 impl ReplicationReport {
-    /// Why the last attempt to list the account's queues failed, if it did.
+    /// Returns the error code of `last_error`, if there is one. For a report from an older worker, the code is derived
+    /// from the error's text.
     pub fn error_code(&self) -> Option<TransferErrorCode> {
         self.code.or_else(|| self.last_error.as_deref().map(TransferErrorCode::from_text))
     }
@@ -112,7 +113,7 @@ impl Task for Replicate {
     }
 }
 
-/// The progress of one pass over a queue.
+/// The progress of one pass over a replication queue, from its first version to its last.
 struct QueuePass {
     cursor: Bytes,
     /// When the queue's next page is due.
@@ -188,7 +189,7 @@ impl Replicator {
                         waiting_passes.clear();
                         continue;
                     };
-                    // Older builds list the queues of all accounts.
+                    // A cell that runs an older build lists the queues of all accounts.
                     listing.retain(|queue| queue.account == self.account_cell_client().account);
                     waiting_passes.retain(|queue, _| listing.contains(queue));
                     for queue in listing.into_iter().filter(|queue| !active_queues.contains(queue)) {
@@ -260,8 +261,8 @@ impl Replicator {
         Ok(true)
     }
 
-    /// Returns the indexes of the source cell clients, other than the first, that the destinations of these versions
-    /// need.
+    /// Returns the positions in the job's list of cell clients, other than 0, through which these versions must also be
+    /// read, so that their secrets are encrypted for each destination's cell.
     fn other_source_indexes(&self, versions: &[QueuedVersion]) -> BTreeSet<usize> {
         let replicas = versions.iter().flat_map(|version| version.replicas.iter().flatten());
         let sources = replicas.filter_map(|(bucket, _)| match self.routes.get(bucket)? {
@@ -348,7 +349,10 @@ impl Replicator {
             }
         }
 
-        (VersionReplicationOutcome { position: version.position, revision: version.attributes_hash, outcome }, failure)
+        (
+            VersionReplicationOutcome { position: version.position, attributes_hash: version.attributes_hash, outcome },
+            failure,
+        )
     }
 
     fn route(&self, bucket: &str) -> Result<(usize, usize), TransferFailure> {
@@ -366,19 +370,19 @@ impl Replicator {
     }
 }
 
-/// Finds the encoded replica of `version` for `bucket` in the page. The revision must match exactly, because that
-/// revision is the one that will be marked as replicated.
+/// Finds the encoded replica of `version` for `bucket` in the page. Its `attributes_hash` (a hash of its tags and
+/// locks) must match, because the version will be marked as replicated with exactly those attributes.
 fn find_replica(
     page: &Result<Vec<QueuedVersion>, TransferFailure>,
     version: &QueuedVersion,
     bucket: &str,
 ) -> Result<Bytes, TransferFailure> {
     let page = page.as_ref().map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
-    let same_revision = page
+    let matching_version = page
         .iter()
         .find(|other| other.position == version.position && other.attributes_hash == version.attributes_hash);
-    let replica = same_revision.and_then(|same_revision| {
-        same_revision.replicas.iter().flatten().find(|(destination, _)| destination == bucket)
+    let replica = matching_version.and_then(|matching_version| {
+        matching_version.replicas.iter().flatten().find(|(destination, _)| destination == bucket)
     });
     replica
         .map(|(_, replica)| replica.clone())

@@ -1,3 +1,3 @@
-//! The tasks of standbys and failovers.
+//! The worker tasks that update standbys and copy unsent writes after failovers.
 
 pub mod task;

@@ -12,7 +12,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_transfer::{
     CellClient,
     call::{AccountStatus, Chunk, TransferFailure},
-    series::{ImportSeries, RoundError},
+    import_session::{ImportSession, RoundError},
     standby::{self, StandbyDigests},
     unsent_writes::{CopyFailures, SearchCursor, UnsentWriteSearch},
 };
@@ -21,17 +21,18 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Sends changes from the account's cell (the first cell client) to the standby (the second). Runs until it is stopped
-/// or finds that their digests differ. It then finishes, so that no later report can replace the report of the
-/// mismatch.
+/// Sends changes from the account's cell (the first cell client) to the standby (the second), and regularly compares
+/// their digests (checksums of their contents). Runs until it is stopped or the digests differ. In the latter case it
+/// finishes, so that no later report can replace the report of the mismatch.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateStandby {
-    pub series: ImportSeries,
+    #[serde(rename = "series")]
+    pub import_session: ImportSession,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyReport {
-    /// The first batch of changes, or the first after a failure, has been sent.
+    /// The task has sent its first batch of changes, either since it started or since its last failure.
     Running,
     Stalled(String),
     /// The result of a digest comparison. `elapsed` is the time from the start of the task until just before the
@@ -52,13 +53,13 @@ impl Task for UpdateStandby {
     fn run(self, task_context: TaskContext<StandbyReport>) -> BoxFuture<'static, Result<StandbyReport, TaskError>> {
         Box::pin(async move {
             let [source_client, copy_client] = task_context.cell_clients()?;
-            let series = self.series;
+            let import_session = self.import_session;
             let started_at = task_context.env.clock.now();
             let mut updater = StandbyUpdater {
                 task_context: &task_context,
                 source_client,
                 copy_client,
-                series,
+                import_session,
                 started_at,
                 status: None,
                 digests_matched_at: None,
@@ -84,7 +85,7 @@ struct StandbyUpdater<'a> {
     task_context: &'a TaskContext<StandbyReport>,
     source_client: &'a CellClient,
     copy_client: &'a CellClient,
-    series: ImportSeries,
+    import_session: ImportSession,
     started_at: Instant,
     /// The last known status of the copy. `None` at first, and after a failure.
     status: Option<AccountStatus>,
@@ -94,11 +95,12 @@ struct StandbyUpdater<'a> {
 }
 
 impl StandbyUpdater<'_> {
-    /// Transfers some pages. Returns the final report if the digests differ.
+    /// Transfers some pages of changes, and compares the digests if a comparison is due. Returns the task's final
+    /// report if they differ.
     async fn run_round(&mut self) -> Result<Option<StandbyReport>, RoundError> {
         let TaskContext { env, throttle, report_progress, .. } = self.task_context;
         let is_first_round = self.status.is_none();
-        let status = match self.series.checked_status(self.copy_client, self.status.take()).await {
+        let status = match self.import_session.copy_status_if_current(self.copy_client, self.status.take()).await {
             // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, whereas only
             // this job needs to stop.
             Err(RoundError::Stop(reason)) => {
@@ -114,7 +116,7 @@ impl StandbyUpdater<'_> {
             .is_none_or(|digests_matched_at| now >= digests_matched_at + DIGEST_COMPARISON_INTERVAL);
         let round_result = Box::pin(standby::update(
             (self.source_client, self.copy_client),
-            self.series.start_epoch,
+            self.import_session.start_epoch,
             status,
             should_compare,
             throttle,
@@ -169,8 +171,8 @@ pub enum UnsentWritesReport {
 
 impl Task for CopyUnsentWrites {
     const KIND: &'static str = "unsent-page";
-    /// A job that continued without the control plane could bring back a version that an operator has merged or
-    /// deleted.
+    /// A job that continued without the control plane could save again an unsent version that an operator has already
+    /// merged or deleted.
     const RUNS_WITHOUT_LEADER: bool = false;
     type Report = UnsentWritesReport;
 

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     BucketClient, Error, Result,
     archive::ManifestMetadata,
-    limits::{COPY_ROUNDS_MAX, PART_BYTES, SMALL_FILE_BYTES_MAX},
+    limits::{COPY_RETRIES_MAX, PART_BYTES, SMALL_FILE_BYTES_MAX},
     manifest::{EntryKind, ManifestEntry},
     pipeline::batches,
     tree::{self, DirectoryTree},
@@ -32,28 +32,28 @@ use std::{
 
 pub struct BatchItem {
     /// The entry with the same path in the previous archive.
-    pub old: Option<ManifestEntry>,
+    pub old_entry: Option<ManifestEntry>,
     /// The entry in the new archive. A file's entry has an ETag once the file is stored.
-    pub new: ManifestEntry,
+    pub new_entry: ManifestEntry,
     /// The ETag of the object that an interrupted command stored for this file, if any.
     existing_etag: Option<String>,
 }
 
 impl BatchItem {
     pub fn new(old: Option<ManifestEntry>, new: ManifestEntry) -> Self {
-        Self { old, new, existing_etag: None }
+        Self { old_entry: old, new_entry: new, existing_etag: None }
     }
 
     pub fn old_file(&self) -> Option<&ManifestEntry> {
-        self.old.as_ref().filter(|old| old.kind == EntryKind::File)
+        self.old_entry.as_ref().filter(|old| old.kind == EntryKind::File)
     }
 
     fn old_etag(&self) -> &str {
-        self.old.as_ref().map_or("", |old| &old.etag)
+        self.old_entry.as_ref().map_or("", |old| &old.etag)
     }
 
     fn is_unstored_file(&self) -> bool {
-        self.new.kind == EntryKind::File && self.new.etag.is_empty()
+        self.new_entry.kind == EntryKind::File && self.new_entry.etag.is_empty()
     }
 }
 
@@ -68,7 +68,7 @@ pub struct FileUploader<'f> {
 impl FileUploader<'_> {
     pub fn is_unchanged(&self, item: &BatchItem) -> bool {
         item.old_file().zip(self.previous_archive).is_some_and(|(old, previous_archive)| {
-            tree::is_unchanged(old, &item.new, previous_archive.header.started_at)
+            tree::is_unchanged(old, &item.new_entry, previous_archive.header.started_at)
         })
     }
 
@@ -78,22 +78,23 @@ impl FileUploader<'_> {
             self.find_existing_objects(&mut items)?;
         }
 
-        if let Some(previous) = self.previous_archive {
-            let unchanged_items =
-                items.iter_mut().filter(|item| item.is_unstored_file() && self.can_copy(&mut tree, previous, item));
+        if let Some(previous_archive) = self.previous_archive {
+            let unchanged_items = items
+                .iter_mut()
+                .filter(|item| item.is_unstored_file() && self.can_copy(&mut tree, previous_archive, item));
             let (items_with_object, items_without_object): (Vec<_>, _) =
                 unchanged_items.partition(|item| item.existing_etag.is_some());
             items_with_object
                 .into_iter()
                 .filter(|item| item.existing_etag.as_deref() == Some(item.old_etag()))
                 .for_each(|item| self.mark_copied(item));
-            self.copy_from_previous(previous, items_without_object, 0)?;
+            self.copy_from_previous_archive(previous_archive, items_without_object, 0)?;
         }
 
         let small_files = items.iter_mut().filter(|item| item.is_unstored_file()).filter_map(|item| {
             match self.read_small_or_upload(&mut tree, item) {
                 Err(Error::File(error)) => {
-                    self.bucket.monitor.report_problem(&item.new.path, &error);
+                    self.bucket.monitor.report_problem(&item.new_entry.path, &error);
                     None
                 }
                 result => result.map(|bytes| Some((item, bytes?))).transpose(),
@@ -106,7 +107,7 @@ impl FileUploader<'_> {
     }
 
     fn key(&self, item: &BatchItem) -> String {
-        self.reservation.name.object_key(&item.new.path)
+        self.reservation.name.object_key(&item.new_entry.path)
     }
 
     /// Finds the objects that an interrupted command has stored, and records their ETags. Keys sort like their paths,
@@ -135,41 +136,41 @@ impl FileUploader<'_> {
     /// Returns whether the file can be copied from the previous archive. A large file with a new mtime has probably
     /// changed, so it is not hashed, to avoid reading it twice. Read errors are ignored here, because the upload
     /// reports them.
-    fn can_copy(&self, tree: &mut DirectoryTree, previous: &ManifestMetadata, item: &BatchItem) -> bool {
-        let ManifestEntry { path, size, mtime, .. } = &item.new;
+    fn can_copy(&self, tree: &mut DirectoryTree, previous_archive: &ManifestMetadata, item: &BatchItem) -> bool {
+        let ManifestEntry { path, size, mtime, .. } = &item.new_entry;
         let has_same_hash = |old: &ManifestEntry| {
             old.size == *size
                 && (*size <= PART_BYTES || old.mtime == *mtime)
                 && tree.hash_file(path).is_ok_and(|hash| hash == old.blake3)
         };
-        previous.name.relative_key(path) == self.reservation.name.relative_key(path)
+        previous_archive.name.relative_key(path) == self.reservation.name.relative_key(path)
             && (self.is_unchanged(item) || item.old_file().is_some_and(has_same_hash))
     }
 
     fn mark_copied(&self, item: &mut BatchItem) {
-        if let Some(old) = &item.old {
-            item.new.etag = old.etag.clone();
-            item.new.blake3 = old.blake3.clone();
+        if let Some(old) = &item.old_entry {
+            item.new_entry.etag = old.etag.clone();
+            item.new_entry.blake3 = old.blake3.clone();
             self.bucket.monitor.processed_bytes.add(old.size);
         }
     }
 
-    /// Copies files from the previous archive by reference. A file is left unstored if its previous object is missing,
-    /// was replaced or cannot be shared.
-    fn copy_from_previous(
+    /// Copies files from the previous archive on the server, without sending their data. A file is left unstored if its
+    /// object in that archive is missing, was replaced or cannot be shared.
+    fn copy_from_previous_archive(
         &self,
-        previous: &ManifestMetadata,
+        previous_archive: &ManifestMetadata,
         items: Vec<&mut BatchItem>,
         retry_round: u32,
     ) -> Result<()> {
-        if items.is_empty() || retry_round == COPY_ROUNDS_MAX {
+        if items.is_empty() || retry_round == COPY_RETRIES_MAX {
             return Ok(());
         }
 
         let request = CopyObjects {
-            source_prefix: previous.name.prefix(),
+            source_prefix: previous_archive.name.prefix(),
             target_prefix: self.reservation.name.prefix(),
-            names: items.iter().map(|item| previous.name.relative_key(&item.new.path)).collect(),
+            names: items.iter().map(|item| previous_archive.name.relative_key(&item.new_entry.path)).collect(),
             expected_etags_digest: etags_digest(items.iter().map(|item| item.old_etag())),
         };
 
@@ -181,7 +182,7 @@ impl FileUploader<'_> {
         {
             // A source object changed during the request. Retry, so that the response identifies that object.
             Err(error) if error.has_code(&["PreconditionFailed", "NoSuchKey"]) => {
-                return self.copy_from_previous(previous, items, retry_round + 1);
+                return self.copy_from_previous_archive(previous_archive, items, retry_round + 1);
             }
             Err(error) => return Err(error),
             Ok(CopyOutcome::NoneCopied(outcomes)) => outcomes.items,
@@ -220,27 +221,27 @@ impl FileUploader<'_> {
         let second_half = retry_items.split_off(if should_split { retry_items.len() / 2 } else { 0 });
         [retry_items, second_half]
             .into_iter()
-            .try_for_each(|half| self.copy_from_previous(previous, half, retry_round + 1))
+            .try_for_each(|half| self.copy_from_previous_archive(previous_archive, half, retry_round + 1))
     }
 
     /// Returns the contents of a small file that has no object yet, so that the caller can send it in a batch. Uploads
     /// any other file, and returns `None`.
     fn read_small_or_upload(&self, tree: &mut DirectoryTree, item: &mut BatchItem) -> Result<Option<Bytes>> {
-        let (file, entry_at_open) = tree.open_file(&item.new.path)?;
-        item.new = entry_at_open.clone();
+        let (file, entry_at_open) = tree.open_file(&item.new_entry.path)?;
+        item.new_entry = entry_at_open.clone();
         let small_contents = if entry_at_open.size > SMALL_FILE_BYTES_MAX || item.existing_etag.is_some() {
             self.upload(item, &file)?;
             None
         } else {
             let mut bytes = Vec::with_capacity(entry_at_open.size as usize);
             (&file).take(entry_at_open.size).read_to_end(&mut bytes)?;
-            item.new.size = bytes.len() as u64;
-            item.new.blake3 = blake3::hash(&bytes).to_string();
+            item.new_entry.size = bytes.len() as u64;
+            item.new_entry.blake3 = blake3::hash(&bytes).to_string();
             Some(bytes.into())
         };
 
-        if item.new.size != entry_at_open.size || has_changed(&file, &entry_at_open)? {
-            item.new.inode_and_ctime = None;
+        if item.new_entry.size != entry_at_open.size || has_changed(&file, &entry_at_open)? {
+            item.new_entry.inode_and_ctime = None;
             self.bucket.monitor.report_changed_while_read(&entry_at_open.path);
         }
         Ok(small_contents)
@@ -259,8 +260,8 @@ impl FileUploader<'_> {
         for (item, bytes) in batch {
             match outcomes.next() {
                 Some(Ok(etag)) if !etag.is_empty() => {
-                    item.new.etag = etag;
-                    self.bucket.monitor.processed_bytes.add(item.new.size);
+                    item.new_entry.etag = etag;
+                    self.bucket.monitor.processed_bytes.add(item.new_entry.size);
                 }
                 // Fall back to a single upload, which retries a temporary error and returns any other error.
                 Some(_) | None => self.upload(item, Cursor::new(bytes))?,
@@ -272,11 +273,11 @@ impl FileUploader<'_> {
 
     fn upload(&self, item: &mut BatchItem, mut contents: impl Read + Seek) -> Result<()> {
         let key = self.key(item);
-        let progress = |bytes| self.bucket.monitor.processed_bytes.add(bytes);
-        let mut parts = PartSplitter::new(&mut contents, item.new.size);
+        let report_progress = |bytes| self.bucket.monitor.processed_bytes.add(bytes);
+        let mut parts = PartSplitter::new(&mut contents, item.new_entry.size);
         let etag = match &item.existing_etag {
             Some(etag) if *etag == parts.etag()? => {
-                progress(item.new.size);
+                report_progress(item.new_entry.size);
                 etag.clone()
             }
             existing_etag => {
@@ -287,14 +288,14 @@ impl FileUploader<'_> {
                 }
 
                 contents.rewind()?;
-                parts = PartSplitter::new(&mut contents, item.new.size);
-                let previous_key = item
+                parts = PartSplitter::new(&mut contents, item.new_entry.size);
+                let old_object_key = item
                     .old_file()
                     .zip(self.previous_archive)
-                    .map(|(previous_key, previous_archive)| previous_archive.name.object_key(&previous_key.path));
+                    .map(|(old_file, previous_archive)| previous_archive.name.object_key(&old_file.path));
                 let matcher = PieceMatcher::new(
                     self.account_pieces,
-                    existing_etag.as_ref().map(|_| key.clone()).or(previous_key),
+                    existing_etag.as_ref().map(|_| key.clone()).or(old_object_key),
                 );
 
                 let upload = Upload {
@@ -305,7 +306,7 @@ impl FileUploader<'_> {
                 };
 
                 upload
-                    .send(&mut parts, &|part| matcher.encode_delta(part), &progress)
+                    .send(&mut parts, &|part| matcher.encode_delta(part), &report_progress)
                     .map_err(|error| self.explain_conflict(&key, error))?
             }
         };
@@ -314,9 +315,9 @@ impl FileUploader<'_> {
             return Err(Error::InvalidResponse("ETag"));
         }
 
-        item.new.etag = etag;
-        item.new.size = parts.hasher.count();
-        item.new.blake3 = parts.hasher.finalize().to_string();
+        item.new_entry.etag = etag;
+        item.new_entry.size = parts.hasher.count();
+        item.new_entry.blake3 = parts.hasher.finalize().to_string();
         Ok(())
     }
 

@@ -23,7 +23,7 @@ pub struct AccountPieceLookup<'b> {
     pub fingerprint_key: FingerprintKey,
     /// The server's approximate set of the account's fingerprints, used to skip lookups that cannot match. Downloaded
     /// when it is first needed.
-    filter: Mutex<Option<BloomFilter>>,
+    bloom_filter: Mutex<Option<BloomFilter>>,
 }
 
 impl<'b> AccountPieceLookup<'b> {
@@ -33,12 +33,12 @@ impl<'b> AccountPieceLookup<'b> {
         Ok(Self {
             bucket,
             fingerprint_key: FingerprintKey(list_pieces(bucket, object_key, 0)?.fingerprint_key),
-            filter: Mutex::default(),
+            bloom_filter: Mutex::default(),
         })
     }
 
-    fn filter(&self) -> Result<BloomFilter> {
-        let mut filter = self.filter.lock();
+    fn bloom_filter(&self) -> Result<BloomFilter> {
+        let mut filter = self.bloom_filter.lock();
         if filter.is_none() {
             let response = none_if_rejected(
                 self.bucket.request(Method::GET, "").query("bulkhead-filter", "").send_and_decode::<PieceFilter>(),
@@ -48,10 +48,10 @@ impl<'b> AccountPieceLookup<'b> {
         Ok(filter.clone().unwrap_or_default())
     }
 
-    fn find(&self, fingerprints: &[Fingerprint]) -> Result<Vec<(ObjectName, Vec<Piece>)>> {
+    fn find_objects_with_pieces(&self, fingerprints: &[Fingerprint]) -> Result<Vec<(ObjectName, Vec<Piece>)>> {
         let mut objects = Vec::new();
         for batch in fingerprints.chunks(PIECES_PER_MESSAGE_MAX) {
-            let filter = self.filter()?;
+            let filter = self.bloom_filter()?;
             if batch.iter().any(|fingerprint| filter.may_contain(*fingerprint)) {
                 let request = self.bucket.extension_request(
                     "bulkhead-find",
@@ -80,7 +80,7 @@ pub struct PieceMatcher<'a> {
     window: Mutex<PieceWindow>,
 }
 
-/// The pieces of the previous object near the current position.
+/// The pieces of the file's previous object that are near the offset that is being uploaded.
 struct PieceWindow {
     pieces: HashMap<Fingerprint, Piece>,
     next_page_offset: Option<u64>,
@@ -117,7 +117,7 @@ impl<'a> PieceMatcher<'a> {
         }
 
         drop(window);
-        let account_matches = self.account_pieces.find(&missing_fingerprints)?;
+        let account_matches = self.account_pieces.find_objects_with_pieces(&missing_fingerprints)?;
         for (object, pieces) in &account_matches {
             existing_pieces.extend(pieces.iter().map(|piece| (piece.fingerprint, (object, *piece))));
         }

@@ -53,7 +53,7 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
 
     let previous = match previous {
         Some(previous) => Some(Archive::open(bucket, previous)?),
-        None => find_previous(bucket, &name, &directory)?,
+        None => find_previous_archive(bucket, &name, &directory)?,
     };
 
     monitor.total_bytes.add(previous.as_ref().map_or(0, |archive| archive.summary.totals.bytes));
@@ -72,14 +72,14 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
     let old_entries = previous.as_ref().map(Archive::entries).transpose()?.into_iter().flatten();
     let items = join_by_path(old_entries, tree.walk(monitor))
         .filter_map(|pair| pair.map(|(old, new)| Some(BatchItem::new(old, new?))).transpose());
-    let bytes_to_upload = |item: &BatchItem| if uploader.is_unchanged(item) { 0 } else { item.new.size };
+    let bytes_to_upload = |item: &BatchItem| if uploader.is_unchanged(item) { 0 } else { item.new_entry.size };
     process_in_order(
         batches(items, bytes_to_upload),
         |batch| uploader.store(tree.clone(), batch),
         |batch| {
             batch.into_iter().try_for_each(|item| {
-                unchanged_files += u64::from(item.old_file().is_some_and(|old| old.blake3 == item.new.blake3));
-                spool.add(item.new, item.old)
+                unchanged_files += u64::from(item.old_file().is_some_and(|old| old.blake3 == item.new_entry.blake3));
+                spool.add(item.new_entry, item.old_entry)
             })
         },
     )?;
@@ -105,7 +105,11 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
 }
 
 /// Finds the latest finished archive with the same parent prefix as `name`, preferring one of the same directory.
-fn find_previous<'b>(bucket: &'b BucketClient, name: &ArchiveName, directory: &RawPath) -> Result<Option<Archive<'b>>> {
+fn find_previous_archive<'b>(
+    bucket: &'b BucketClient,
+    name: &ArchiveName,
+    directory: &RawPath,
+) -> Result<Option<Archive<'b>>> {
     let parent = name.0.trim_end_matches(|c| c != '/');
     let mut recent_archives = BTreeSet::new();
     let mut best_candidate = None::<ManifestMetadata>;

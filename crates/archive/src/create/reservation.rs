@@ -94,8 +94,9 @@ pub fn abort_leftover_uploads(bucket: &BucketClient, reservation: &NameReservati
     Ok(())
 }
 
-/// Returns the ETag that a conditional write of the manifest produced. A retry of a successful write also fails its
-/// condition, so after such a failure this checks whether the manifest already has `header`.
+/// Returns the ETag that a conditional write of the manifest produced. If a write succeeded but its response was lost,
+/// the retry fails its condition. After such a failure, this therefore checks whether the manifest already has
+/// `header`.
 pub fn confirm_write(
     bucket: &BucketClient,
     name: &ArchiveName,

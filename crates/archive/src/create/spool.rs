@@ -1,7 +1,7 @@
 //! Collects a new archive manifest in a temporary file, and uploads it as a delta against the previous one.
 //!
-//! The delta references unchanged lines instead of ordinary deduplication pieces (about 64 KiB each), because a few
-//! scattered changes would touch every piece.
+//! Files are compared in pieces of about 64 KiB, but the manifest is compared line by line, because a few scattered
+//! changes would affect every piece.
 
 use super::{
     files::FileUploader,

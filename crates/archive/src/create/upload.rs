@@ -11,7 +11,7 @@ use bulkhead_pieces::{
     delta::{self, DeltaWriter},
     split_into_pieces,
 };
-use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
+use bulkhead_s3_client::responses::ListingEntry as MultipartResponse;
 use bytes::Bytes;
 use http::Method;
 use std::{
@@ -87,12 +87,12 @@ pub struct Upload<'u> {
 }
 
 impl Upload<'_> {
-    /// Returns the object's ETag. Calls `progress` with the size of each stored part.
+    /// Uploads the object, and returns its ETag. Calls `report_progress` with the size of each stored part.
     pub fn send(
         &self,
         parts: &mut PartSplitter<impl Read>,
         encode: DeltaEncoder<'_>,
-        progress: &dyn Fn(u64),
+        report_progress: &dyn Fn(u64),
     ) -> Result<String> {
         let new_request = |method| self.bucket.request(method, self.key);
         if parts.size <= PART_BYTES {
@@ -109,7 +109,7 @@ impl Upload<'_> {
                 }
                 other => other,
             }
-            .inspect(|_| progress(parts.size));
+            .inspect(|_| report_progress(parts.size));
         }
 
         let _guard = self.bucket.large_transfer_lock.lock();
@@ -135,7 +135,7 @@ impl Upload<'_> {
         let result =
             process_in_order((1..).zip(parts).map(|(number, part)| Ok((number, part?))), send, |(element, len)| {
                 parts_xml.push_str(&element);
-                progress(len as u64);
+                report_progress(len as u64);
                 Ok(())
             });
 
@@ -150,7 +150,7 @@ impl Upload<'_> {
         let complete =
             new_request(Method::POST).query("uploadId", &upload_id).if_current_etag_is(self.replaced_etag).body(body);
         Ok(complete
-            .send_and_parse_xml::<ResponseEntry>("CompleteMultipartUploadResult")?
+            .send_and_parse_xml::<MultipartResponse>("CompleteMultipartUploadResult")?
             .e_tag
             .trim_matches('"')
             .into())
@@ -170,7 +170,7 @@ impl Upload<'_> {
             ));
         }
 
-        let upload: ResponseEntry = bucket
+        let upload: MultipartResponse = bucket
             .request(Method::POST, key)
             .query("uploads", "")
             .send_and_parse_xml("InitiateMultipartUploadResult")?;

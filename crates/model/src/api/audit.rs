@@ -1,12 +1,12 @@
 //! Audit records of tenant requests that changed something, as stored in each node's request journal.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccessKeyId, AccountId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of changes in one response.
+/// The maximum number of audit records in one response.
 pub const AUDIT_CHANGES_PER_RESPONSE_MAX: usize = 500;
 
 /// The audit record of one request that changed something. Nodes store it as a line of JSON, so new fields need

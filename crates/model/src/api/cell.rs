@@ -5,7 +5,7 @@
 //! | `POST /admin/v1/form` | [`FormRaftGroup`] | `204`; idempotent |
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
 //! | `GET /admin/v1/summary` | – | [`CellSummary`] |
-//! | `GET /admin/v1/replica` | – | [`IndexReplicaStatus`] |
+//! | `GET /admin/v1/replica` | – | [`IndexFormatAndDigests`] |
 //! | `GET /admin/v1/recovery/index` | – | [`IndexCopyStatus`] |
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
 //! | `DELETE /admin/v1/recovery/expel` | – | `204`; clears the record of this node's expulsion |
@@ -54,7 +54,7 @@
 //! | `DELETE /admin/v1/accounts/{account}/keys/{key}` | – | `204`; idempotent |
 //! | `GET /admin/v1/quarantine` | – | `[`[`QuarantinedRequest`]`]`: the requests that this node rejects |
 //! | `DELETE /admin/v1/quarantine/{shape}` | – | `204`; takes effect on this node immediately, and on the other nodes within seconds |
-//! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationCheckResult`] |
+//! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckReplicationDestination`] | [`super::control_plane::DestinationCheckResult`] |
 //! | `POST /admin/v1/claims/settle` | [`ResolveClaim`] | [`ClaimOutcome`] |
 //! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: adds the node as a learner |
 //! | `PUT /admin/v1/voters` | [`SetMembers`] | `204`; idempotent. `400` if the AZs of an erasure-coded cell would change |
@@ -64,12 +64,12 @@
 //! their change is committed. `members` and `voters` must be sent to the leader, which every node reports in its
 //! status; other nodes reject them with `409`. Any node accepts the other calls.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod access;
-mod coding;
 mod disks;
 mod document;
+mod erasure_coding;
 mod inventory;
 mod jobs;
 mod lifecycle;
@@ -85,9 +85,9 @@ mod users;
 pub use access::{
     AccessExplanation, AccessReason, BlockingSetting, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
-pub use coding::CodingStats;
 pub use disks::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, RepairProgress, ReplaceDisk, ShardDiskCounts};
 pub use document::{AccountDocument, AccountVersions, NewKey};
+pub use erasure_coding::ErasureCodingStats;
 pub use inventory::{CopyKind, JoinFleet, LargeAccount, StoredAccount, StoredBucket, StoredConfiguration, StoredCopy};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE_COUNTER};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RESPONSE_MAX, RuleOutcome};
@@ -97,11 +97,11 @@ pub use queues::{QueueProblem, QueueProblemKind, QueueScanResult};
 pub use recovery::{FreshnessMarker, IndexCopyStatus, IndexRecovery, LastLogId, RecoverIndex, UncheckedAccount};
 pub use restrictions::{AccountRestrictions, AccountsNeedingAction, ActivateCopy, ReplicaLoss, ResendReplicas};
 pub use rewind::{
-    BeginRewind, CancelRewind, KeyDeletion, PausedActions, PausedRules, PlannedChange, ResumePausedActions,
+    BeginRewind, CancelRewind, KeyDeletion, PausedActions, PausedLifecycleRules, PlannedChange, ResumePausedActions,
     RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX,
     UndoLogStatus,
 };
-pub use summary::{CellSummary, NodeSummary, RequestCounts, RequestGroup, SUMMARY_PATH};
+pub use summary::{CELL_SUMMARY_PATH, CellSummary, NodeSummary, RequestCounts, RequestGroup};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};
 
 use super::control_plane::{Quota, ResourceAmounts};
@@ -137,8 +137,8 @@ pub struct FormRaftGroup {
     pub members: Vec<Member>,
 }
 
-/// Sets the complete list of the cell's members, including those without a vote. All other nodes leave the group. A new
-/// node inherits the slot of the node that leaves its AZ, and votes only if that node did.
+/// Sets the complete list of the cell's members, including those without a vote. All other nodes leave the Raft group.
+/// A new node inherits the slot of the node that leaves its AZ, and votes only if that node did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Voters")]
@@ -147,7 +147,7 @@ pub struct SetMembers {
     pub members: Vec<NodeId>,
 }
 
-/// One node's own view of its cell.
+/// The status of a cell as one of its nodes reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     pub cell: CellId,
@@ -221,8 +221,8 @@ pub struct MemberRole {
 /// The format and the digests of a node's index, for rollouts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NodeReplica")]
-pub struct IndexReplicaStatus {
-    /// The newest format that the cell writes.
+pub struct IndexFormatAndDigests {
+    /// The newest data format that the cell writes.
     pub format: u8,
     /// Digests of the changes made by the latest blocks of Raft log entries, keyed by the log index of each block's
     /// last entry. They must be equal on all nodes.
@@ -277,8 +277,8 @@ pub struct NodeLoad {
     pub used_units: u64,
     /// Requests in the admission queue.
     pub queued: u64,
-    /// Admissions since the process started, excluding the control plane's probes. Large requests are admitted in
-    /// several stages.
+    /// The number of times that a request was admitted since the process started, excluding the control plane's probes.
+    /// A large request is admitted in several stages, each of which counts.
     pub admitted: u64,
     /// Requests completed since the process started, excluding those rejected with `SlowDown`.
     #[serde(default)]
@@ -338,10 +338,10 @@ pub struct NodeStorage {
     /// `None` in a replicated cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "coding")]
-    pub erasure_coding: Option<CodingStats>,
+    pub erasure_coding: Option<ErasureCodingStats>,
     pub chunks: u64,
-    /// The extents, oldest first. If the blueprint declares its disks, a node with thousands of extents combines those
-    /// with the fewest dead bytes into one last entry.
+    /// The extents, oldest first. If the blueprint declares its disks and the node has thousands of extents, those with
+    /// the fewest dead bytes are combined into one last entry.
     pub extents: Vec<ExtentStatus>,
     pub trash: TrashStatus,
     /// Copies known to be missing on this node, damaged ones included.
@@ -490,12 +490,12 @@ pub struct ScrubStatus {
     pub damaged_chunks: u64,
 }
 
-/// Requests that a node verify all its chunks now. The scrub runs once for each node replacement, and starts again if
-/// the node restarts.
+/// Requests that a node verify all its chunks now, because another node is being replaced. The scrub runs once for each
+/// node replacement, and starts again if the node restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScrubRequest {
-    /// The id of the replacement node, which identifies the replacement.
+    /// The id of the node that replaces the old one. Requests with the same id refer to the same scrub.
     pub new_node: NodeId,
 }
 
@@ -539,8 +539,8 @@ pub struct PutSettings {
     pub purging: bool,
     /// Requests signed with these keys are rejected.
     pub disabled_keys: Vec<AccessKeyId>,
-    /// The capacity that the cell reserves for the account. `None` means its quota, unless that is the cell's default.
-    /// Older builds reject the field.
+    /// The capacity that the cell reserves for the account. With `None`, the cell reserves the account's quota, unless
+    /// that is the cell's default quota. Older builds reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved: Option<ResourceAmounts>,
     /// Increases with each change of these settings. If two changes arrive out of order, the higher version applies.

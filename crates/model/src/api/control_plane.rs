@@ -2,27 +2,27 @@
 //!
 //! The types that only operators need are in the crate `bulkhead-api`.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod acme;
 mod damage;
-mod destinations;
 mod dns;
+mod replication_destinations;
 mod resources;
 mod settings;
 mod standbys;
 mod tls;
-mod unsent;
+mod unsent_writes;
 
 pub use acme::{AcmeState, ReplaceAcmeState};
 pub use damage::DamagedObject;
-pub use destinations::{CheckDestination, DestinationCheckResult};
 pub use dns::DnsZone;
+pub use replication_destinations::{CheckReplicationDestination, DestinationCheckResult};
 pub use resources::{Quota, Reservation, ResourceAmounts, ResourceKind};
 pub use settings::ProcessSettings;
 pub use standbys::UnsentChange;
 pub use tls::{FleetProcess, ReportTlsCertificates, TlsCertificateInfo, TlsPurpose};
-pub use unsent::SavedUnsentVersion;
+pub use unsent_writes::SavedUnsentVersion;
 
 use crate::{AccountId, ClaimId, routing::VersionedChange};
 use schemars::JsonSchema;
@@ -34,6 +34,8 @@ pub const ROUTING_LONG_POLL_SECONDS: u64 = 20;
 /// key is executed only once.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
+/// The state of an account.
+///
 /// ```text
 ///  Creating ─► Active ◄─► Suspended ◄─┐
 ///      │         └──────┬─────┘       │ undeleted to the state it had
@@ -42,7 +44,7 @@ pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 ///      │                ├─► Purging
 ///      └────────────────┴─► Deleting ─► (gone)
 /// ```
-/// New states go to the end: the order is part of a stored format.
+/// New states must be added at the end, because the order is part of a stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AccountState {

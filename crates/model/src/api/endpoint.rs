@@ -1,7 +1,7 @@
 //! Messages about cell endpoints, the listeners through which S3 clients connect directly to a cell's nodes: the status
 //! that a node reports, and the call with which it checks where accounts are routed.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::NodeRoute};
 use schemars::JsonSchema;
@@ -10,13 +10,13 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 /// The path at which a node serves its [`EndpointStatus`], both on its internal S3 listener (with the machine token)
 /// and on its admin listener (with the admin token).
-pub const STATUS_PATH: &str = "/_bulkhead/endpoint";
+pub const ENDPOINT_STATUS_PATH: &str = "/_bulkhead/endpoint";
 /// The path at which the control plane and a router's admin listener accept a [`RouteLookup`].
-pub const LOOKUP_PATH: &str = "/v1/routing/lookup";
+pub const ROUTE_LOOKUP_PATH: &str = "/v1/routing/lookup";
 /// The path at which the control plane accepts a [`FreshnessMarkerLookup`].
 pub const FRESHNESS_MARKER_PATH: &str = "/v1/routing/checkpoint";
 
-/// The state of one node's public listeners.
+/// The state of one node's part of the cell endpoint: its HTTP and HTTPS listeners for S3 clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointStatus {
     pub cell: CellId,

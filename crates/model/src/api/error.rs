@@ -1,6 +1,6 @@
 //! The error body that the admin and control-plane APIs share.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// The longest duration of a permit, in seconds.
-pub const PERMIT_SECONDS_MAX: u64 = 24 * 60 * 60;
+pub const FAULT_PERMIT_SECONDS_MAX: u64 = 24 * 60 * 60;
 
 /// The purpose of a [`FaultPermit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FaultPurpose {
+pub enum FaultPermitPurpose {
     /// Certification of a cell that has no tenants yet. The cell must have no buckets, and only the certification can
     /// create any until the permit expires.
     Certify,
@@ -38,8 +38,8 @@ pub enum FaultPurpose {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPermit {
-    pub purpose: FaultPurpose,
-    /// The number of seconds after which the permit expires, from 1 to [`PERMIT_SECONDS_MAX`].
+    pub purpose: FaultPermitPurpose,
+    /// The number of seconds after which the permit expires, from 1 to [`FAULT_PERMIT_SECONDS_MAX`].
     pub seconds: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct LeftoverBucket {
 /// A node's permit and its current faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultStatus {
-    pub purpose: Option<FaultPurpose>,
+    pub purpose: Option<FaultPermitPurpose>,
     #[serde(rename = "until")]
     pub permit_expires_at: Option<Timestamp>,
     /// The delay added to every flush, in milliseconds.

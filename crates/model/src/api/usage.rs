@@ -1,6 +1,6 @@
 //! Usage reports of accounts: stored bytes over time, requests and traffic.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccountId, Timestamp};
 use schemars::JsonSchema;
@@ -79,7 +79,8 @@ pub struct DataSize {
 pub struct QueueUsage {
     pub messages: u64,
     pub bytes: u64,
-    /// Senders are rejected at this size. Events are dropped at twice this size.
+    /// When the queues reach this size, new messages from clients are rejected. At twice this size, event notifications
+    /// are dropped too.
     pub quota_bytes: u64,
 }
 
@@ -167,7 +168,7 @@ pub struct Traffic {
     pub writes: u64,
     pub lists: u64,
     pub deletes: u64,
-    /// Requests that returned an error. The classes above include them.
+    /// Requests that returned an error. They are also counted in `reads`, `writes`, `lists` or `deletes`.
     pub errors: u64,
     /// The errors that were caused by the cell, and not by the client or a limit.
     #[serde(rename = "faults")]

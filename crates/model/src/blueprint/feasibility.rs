@@ -5,7 +5,7 @@
 
 use super::{Blueprint, BlueprintError, hardware::Disks, validate::format_value};
 
-/// The highest rate at which the index is tested.
+/// The highest rate of PUTs at which the index is tested.
 pub const PUTS_PER_SECOND_MAX: u64 = 20_000;
 pub const OBJECTS_MAX: u64 = 400_000_000;
 /// An index of this size takes half an hour to copy at 10 Gbit/s.

@@ -2,8 +2,8 @@
 //!
 //! [`Blueprint::hash`] identifies a blueprint. Each cell records the hash of the blueprint from which it was created.
 
-mod coding;
-pub mod derived;
+pub mod derived_limits;
+mod erasure_coding;
 pub mod feasibility;
 pub mod hardware;
 pub mod sizing;
@@ -240,7 +240,7 @@ impl Blueprint {
     /// Returns a [`BlueprintError`] with the first invalid field and its allowed values.
     pub fn parse(text: &str) -> Result<Self, BlueprintError> {
         let mut table: toml::Table = text.parse()?;
-        if blueprint_sizes::convert_to_numbers(&mut table, "")? {
+        if blueprint_sizes::convert_sizes_to_numbers(&mut table, "")? {
             return Self::validated(Self::deserialize(table)?);
         }
         // No size was converted, so deserialize the original text, which gives errors with line numbers.
@@ -283,7 +283,7 @@ impl Blueprint {
     /// plane's directory.
     pub fn requires_directory_format_12(&self) -> bool {
         !is_default(&self.hardware)
-            || self.erasure().is_some()
+            || self.erasure_config().is_some()
             || self.topology.voters.is_some()
             || self.capacity.inline_bytes.is_some()
             || self.background.scrub_seconds > BackgroundIntervals::default().scrub_seconds

@@ -4,13 +4,13 @@ use super::{Blueprint, GIB, MIB, hardware::Disks};
 use std::time::Duration;
 
 /// The largest share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
-pub const FILLED_PERCENT_MAX: u64 = 85;
+pub const DISK_FILL_PERCENT_MAX: u64 = 85;
 /// The largest share of a disk that the index may fill. Chunks are also limited to this share on a disk so small that
 /// the reserve takes a large part of it.
 const CONSERVATIVE_FILL_PERCENT: u64 = 70;
 /// Bytes that the index keeps for one object, besides an inline body.
 pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
-/// Memory for the location of one chunk, as measured by `make start-time`.
+/// The memory in which a node records the location of one chunk, as measured by `make start-time`.
 pub const CHUNK_MEMORY_BYTES: u64 = 90;
 /// Disk space for the recorded result of one write, which is kept for retries.
 const RECORDED_OUTCOME_BYTES: u64 = 100;
@@ -39,13 +39,16 @@ pub struct RepairTimes {
 impl Blueprint {
     /// Bytes of chunks on one node. In a coded cell, this includes the space for data that is not coded yet.
     pub fn node_chunk_bytes(&self) -> u64 {
-        self.per_node_share(self.raw_space_budget().map_or(self.capacity.bytes, |budget| budget.total_bytes() / 3))
+        self.node_share_of_az_total(
+            self.raw_space_budget().map_or(self.capacity.bytes, |budget| budget.total_bytes() / 3),
+        )
     }
 
     /// The size of the index if as many bodies as possible are inline. Every node holds all of it.
     pub fn index_bytes(&self) -> u64 {
-        let bodies = self.capacity.objects * u64::from(self.sizes.inline_bytes_max);
-        self.capacity.objects * INDEX_RECORD_BYTES + bodies.min(self.capacity.inline_bytes.unwrap_or(u64::MAX))
+        let inline_body_bytes = self.capacity.objects * u64::from(self.sizes.inline_bytes_max);
+        self.capacity.objects * INDEX_RECORD_BYTES
+            + inline_body_bytes.min(self.capacity.inline_bytes.unwrap_or(u64::MAX))
     }
 
     /// Disk space for the index and the Raft log.
@@ -66,14 +69,14 @@ impl Blueprint {
             u64::from(self.data_disk_count()) * (GIB + OVERHEAD_EXTENTS_PER_DISK * self.sizes.extent_bytes);
         let dead_bytes = live_bytes / 9;
         let chunk_bytes = (live_bytes + dead_bytes + reserve_bytes)
-            .clamp(live_bytes * 100 / FILLED_PERCENT_MAX, live_bytes * 100 / CONSERVATIVE_FILL_PERCENT);
+            .clamp(live_bytes * 100 / DISK_FILL_PERCENT_MAX, live_bytes * 100 / CONSERVATIVE_FILL_PERCENT);
         chunk_bytes
             + if self.has_index_disk() { 0 } else { self.index_space_bytes() * self.disks_losing_space_to_index() }
     }
 
-    /// Returns the number of data disks that lose as much space as the index takes. Usually this is only the first
-    /// disk, which stores the index. If a node needs all its disks for the shards of one chunk, no disk can hold more
-    /// shards than the first, so all lose that space.
+    /// Returns the number of data disks whose usable space is reduced by the size of the index. Usually this is only
+    /// the first disk, which stores the index. If a node needs all its disks for the shards of one chunk, no disk can
+    /// hold more shards than the first, so all of them are affected.
     pub fn disks_losing_space_to_index(&self) -> u64 {
         if self.data_disk_count() == self.disks_per_node_min() { self.data_disk_count().into() } else { 1 }
     }
@@ -103,12 +106,12 @@ impl Blueprint {
         let sizes = &self.sizes;
         // Count one extra chunk for each object below, because every object may end in a partial chunk.
         let full_chunks = capacity.bytes / u64::from(sizes.chunk_bytes);
-        let extra_shards = self.erasure().map_or(0, |erasure| {
+        let extra_shards = self.erasure_config().map_or(0, |erasure| {
             let coded_chunks = full_chunks + capacity.objects.min(capacity.bytes / erasure.blob_bytes_min);
             coded_chunks * (erasure.scheme.shards_per_az() as u64 - 1)
         });
 
-        let chunks = self.per_node_share(full_chunks + capacity.objects + extra_shards);
+        let chunks = self.node_share_of_az_total(full_chunks + capacity.objects + extra_shards);
         let buffer_bytes = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
         let raft_log_memory_bytes = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
         let index_memory_bytes = sizes.index_cache_bytes + self.index_memtable_bytes() + raft_log_memory_bytes;
@@ -159,17 +162,18 @@ impl Blueprint {
         let transfer_seconds = object_bytes as f64 / disks.bytes_per_second as f64;
         let copy_seconds = seek_seconds + transfer_seconds;
 
-        let (put_seconds, get_seconds) = match self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min) {
-            None => (copy_seconds, copy_seconds),
-            Some(erasure) => {
-                // Erasure coding reads one of the three copies, writes the shards and reads them back.
-                let shard_seconds = seek_seconds + transfer_seconds / self.data_shards();
-                (
-                    copy_seconds + copy_seconds / 3.0 + 2.0 * erasure.scheme.shards_per_az() as f64 * shard_seconds,
-                    self.data_shards() * shard_seconds,
-                )
-            }
-        };
+        let (put_seconds, get_seconds) =
+            match self.erasure_config().filter(|erasure| object_bytes >= erasure.blob_bytes_min) {
+                None => (copy_seconds, copy_seconds),
+                Some(erasure) => {
+                    // Erasure coding reads one of the three copies, writes the shards and reads them back.
+                    let shard_seconds = seek_seconds + transfer_seconds / self.data_shards();
+                    (
+                        copy_seconds + copy_seconds / 3.0 + 2.0 * erasure.scheme.shards_per_az() as f64 * shard_seconds,
+                        self.data_shards() * shard_seconds,
+                    )
+                }
+            };
 
         // Each remaining AZ stores every PUT and serves half of the GETs.
         let seconds =
@@ -186,7 +190,7 @@ impl Blueprint {
         // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
         let copy_traffic = object_bytes * puts.max((puts + gets) / 2);
         // An AZ also receives two thirds of its new shards, and the shards that it lacks for its half of the GETs.
-        let erasure_config = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
+        let erasure_config = self.erasure_config().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
         let shard_traffic = erasure_config.map_or(0, |erasure| {
             let data_shard_count = erasure.scheme.data_shards() as u64;
             let shards_per_az = erasure.scheme.shards_per_az() as u64;
@@ -194,7 +198,7 @@ impl Blueprint {
                 * (puts * shards_per_az * 2 / 3 + gets * (data_shard_count - shards_per_az) / 2)
         });
 
-        self.per_node_share(copy_traffic + shard_traffic)
+        self.node_share_of_az_total(copy_traffic + shard_traffic)
     }
 
     /// The rate of one disk that seeks once for each chunk or shard.
@@ -210,11 +214,11 @@ impl Blueprint {
 
     /// The number of shards that are needed to read a whole chunk, or 1 in a replicated cell.
     fn data_shards(&self) -> f64 {
-        self.erasure().map_or(1.0, |erasure| erasure.scheme.data_shards() as f64)
+        self.erasure_config().map_or(1.0, |erasure| erasure.scheme.data_shards() as f64)
     }
 
     /// One node's part of the `total` of its AZ.
-    pub fn per_node_share(&self, total: u64) -> u64 {
+    pub fn node_share_of_az_total(&self, total: u64) -> u64 {
         total / u64::from(self.topology.nodes_per_az.max(1))
     }
 }

@@ -1,5 +1,6 @@
 //! The binary form of the routing table, which routers fetch and save. It is a quarter of the size of the JSON and is
-//! decoded incrementally. Unchanged shards are shared with the current table.
+//! decoded incrementally. The table's maps are divided into *shards* (hash partitions, unrelated to erasure coding). A
+//! decoded table shares its unchanged shards with the previous table.
 //!
 //! ```text
 //! header:       "BHRT" format:u8 version:u64
@@ -248,14 +249,14 @@ mod tests {
     fn table(accounts: u64) -> RoutingTable {
         let node_route = NodeRoute {
             node: NodeId(1),
-            az: "az-a".parse().expect("a label"),
+            az: "az-a".parse().expect("a valid name"),
             s3_address: "127.0.0.1:9000".parse().expect("an address"),
         };
 
-        let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a label"), epoch: Epoch(n) };
+        let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a valid name"), epoch: Epoch(n) };
         RoutingTable {
             version: 42,
-            cells: [("c1".parse().expect("a label"), vec![node_route])].into(),
+            cells: [("c1".parse().expect("a valid name"), vec![node_route])].into(),
             accounts: (0..accounts).map(|n| (account(n), account_route(n))).collect(),
             buckets: (0..accounts * 5).map(|n| (format!("bucket-{n}"), account(n / 5))).collect(),
             keys: (0..accounts * 2).map(|n| (key(n), account(n / 2))).collect(),
@@ -305,7 +306,7 @@ mod tests {
     #[test]
     fn format_1_matches_golden_bytes() {
         let mut table = RoutingTable { version: 7, ..RoutingTable::default() };
-        table.accounts.insert(account(0), AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(3) });
+        table.accounts.insert(account(0), AccountRoute { cell: "c1".parse().expect("a valid name"), epoch: Epoch(3) });
         table.buckets.insert("b".into(), account(0));
         table.keys.insert(key(1), account(0));
         let golden = include_str!("binary_v1.hex").split_whitespace().collect::<String>();

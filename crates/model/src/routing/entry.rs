@@ -1,4 +1,5 @@
-//! The byte encoding of the entries of a [`super::packed::PackedMap`]: key length, key, value length, value.
+//! The byte encoding of the entries of a [`super::packed::PackedMap`]: key length, key, value length, value. Each
+//! *shard* (hash partition, unrelated to erasure coding) of the map is a sorted sequence of entries.
 //!
 //! This is part of a stored format that later builds must be able to read. Untrusted bytes must pass [`validate_shard`]
 //! before use.
@@ -32,15 +33,15 @@ pub trait PackedValue: Sized {
 }
 
 /// Five bytes are enough for the twelve decimal digits of an account id.
-const ACCOUNT_BYTES: usize = 5;
+const ACCOUNT_ID_BYTES: usize = 5;
 
-fn account_bytes(account: AccountId) -> [u8; ACCOUNT_BYTES] {
+fn account_bytes(account: AccountId) -> [u8; ACCOUNT_ID_BYTES] {
     let [_, _, _, bytes @ ..] = account.value().to_be_bytes();
     bytes
 }
 
 fn account_from_bytes(bytes: &[u8]) -> Option<AccountId> {
-    let bytes: [u8; ACCOUNT_BYTES] = bytes.try_into().ok()?;
+    let bytes: [u8; ACCOUNT_ID_BYTES] = bytes.try_into().ok()?;
     AccountId::new(bytes.into_iter().fold(0, |value, byte| value << 8 | u64::from(byte))).ok()
 }
 
@@ -255,7 +256,7 @@ mod tests {
             assert_eq!(account.with_bytes(<AccountId as PackedKey>::unpack), Some(account));
         }
 
-        let route = AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(u64::MAX) };
+        let route = AccountRoute { cell: "c1".parse().expect("a valid name"), epoch: Epoch(u64::MAX) };
         let mut bytes = Vec::new();
         route.pack(&mut bytes);
         assert_eq!(AccountRoute::unpack(&bytes), Some(route));

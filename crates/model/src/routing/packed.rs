@@ -8,7 +8,7 @@
 //! The shard of a key is part of a stored format ([`super::binary`]) and is the same in every process. The hash table
 //! is not stored. It uses a random per-process seed to resist hash flooding, because tenants choose the keys.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::entry::{self, Entry, LookupKey, MalformedTable, PackedKey, PackedValue};
 use schemars::JsonSchema;

@@ -77,7 +77,7 @@ pub static COMPARE_NODE_PERFORMANCE: Setting = Setting {
 };
 
 /// The upper limit of 10 guarantees that retries never add more than 10% to a cell's requests.
-pub static RETRY_PERCENT: Setting = Setting {
+pub static ROUTER_RETRY_PERCENT: Setting = Setting {
     name: "router.retry-percent",
     kind: SettingKind::Number { min: 0, max: 10, unit: "retries per 100 requests", default: 10 },
     requires_expected_version: true,
@@ -137,7 +137,8 @@ pub static NEW_BUCKETS_ALLOW_ACLS: Setting = Setting {
         Use this for clients that send ACLs.",
 };
 
-/// Tenants choose the issuers whose keys the nodes fetch, so the operator must control which hosts the nodes may call.
+/// Tenants choose the OpenID Connect providers whose keys the nodes fetch, so the operator must control which hosts the
+/// nodes may call.
 pub static IDENTITY_PROVIDER_HOSTS: Setting = Setting {
     name: "cell.identity-provider-hosts",
     kind: SettingKind::Hosts,
@@ -184,7 +185,7 @@ pub static ACCESS_LOG_INTERVAL_SECONDS: Setting = Setting {
     description: "How long a node collects access logs before it delivers them to tenants' buckets.",
 };
 
-pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
+pub static ENCRYPT_EXISTING_OBJECTS: Setting = Setting {
     name: "cell.encrypt-old-objects",
     kind: SettingKind::Switch { default: false },
     requires_expected_version: false,
@@ -211,7 +212,7 @@ pub static ALL_SETTINGS: [&Setting; 16] = [
     &HEDGED_REQUESTS,
     &ACCOUNT_THROTTLING,
     &COMPARE_NODE_PERFORMANCE,
-    &RETRY_PERCENT,
+    &ROUTER_RETRY_PERCENT,
     &REPAIR_BYTES_PER_SECOND_MAX,
     &COMPACTION_PACE,
     &ERASURE_CODING_PACE,
@@ -222,7 +223,7 @@ pub static ALL_SETTINGS: [&Setting; 16] = [
     &AUDIT_SHOWS_OBJECT_KEYS,
     &AUDIT_JOURNAL_BYTES_MAX,
     &ACCESS_LOG_INTERVAL_SECONDS,
-    &ENCRYPT_OLD_OBJECTS,
+    &ENCRYPT_EXISTING_OBJECTS,
     &UNDO_DAYS,
 ];
 

@@ -7,10 +7,10 @@ fn account(n: u64) -> AccountId {
 }
 
 fn cell(name: &str) -> CellId {
-    name.parse().expect("a label")
+    name.parse().expect("a valid name")
 }
 
-fn off_with_overrides(overrides: &[(u64, &str)]) -> SettingValue {
+fn value_off_with_percent_overrides(overrides: &[(u64, &str)]) -> SettingValue {
     let to_override = |(percent, value): &(u64, &str)| PercentOverride { percent: *percent, value: (*value).into() };
     SettingValue { value: "off".into(), percent_overrides: overrides.iter().map(to_override).collect() }
 }
@@ -41,28 +41,32 @@ fn invalid_value_error_describes_allowed_values() {
     };
     let cases = [
         (
-            error_for(&RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(11))),
+            error_for(&ROUTER_RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(11))),
             "is 11, but must be 0 to 10 (retries",
         ),
-        (error_for(&RETRY_PERCENT, SettingValue::for_all_accounts("off".into())), "is off, but must be 0 to 10"),
+        (error_for(&ROUTER_RETRY_PERCENT, SettingValue::for_all_accounts("off".into())), "is off, but must be 0 to 10"),
         (
             error_for(&ACCOUNT_THROTTLING, SettingValue::for_all_accounts(Value::Number(1))),
             "is 1, but must be true or false",
         ),
         (
-            error_for(&HEDGED_REQUESTS, off_with_overrides(&[(10, "some")])),
+            error_for(&HEDGED_REQUESTS, value_off_with_percent_overrides(&[(10, "some")])),
             "is some, but must be one of off, reads, all",
         ),
         (
-            error_for(&HEDGED_REQUESTS, off_with_overrides(&[(60, "all"), (41, "reads")])),
+            error_for(&HEDGED_REQUESTS, value_off_with_percent_overrides(&[(60, "all"), (41, "reads")])),
             "is 41%, but each share must be 1% to 100%",
         ),
-        (error_for(&HEDGED_REQUESTS, off_with_overrides(&[(0, "all")])), "is 0%"),
-        (error_for(&HEDGED_REQUESTS, off_with_overrides(&[(1, "all"); 9])), "has 9 shares, but at most 8"),
+        (error_for(&HEDGED_REQUESTS, value_off_with_percent_overrides(&[(0, "all")])), "is 0%"),
+        (
+            error_for(&HEDGED_REQUESTS, value_off_with_percent_overrides(&[(1, "all"); 9])),
+            "has 9 shares, but at most 8",
+        ),
         (
             error_for(
                 &COMPACTION_PACE,
-                SettingValue { value: "eager".into(), ..off_with_overrides(&[]) }.with_percent_override(10, "gentle"),
+                SettingValue { value: "eager".into(), ..value_off_with_percent_overrides(&[]) }
+                    .with_percent_override(10, "gentle"),
             ),
             "applies to a whole cell",
         ),
@@ -71,7 +75,7 @@ fn invalid_value_error_describes_allowed_values() {
     for (error, expected_text) in cases {
         assert!(error.contains(expected_text), "{error}");
     }
-    assert_eq!(HEDGED_REQUESTS.check(&off_with_overrides(&[(60, "all"), (40, "reads")])), Ok(()));
+    assert_eq!(HEDGED_REQUESTS.check(&value_off_with_percent_overrides(&[(60, "all"), (40, "reads")])), Ok(()));
 }
 
 impl SettingValue {
@@ -90,8 +94,8 @@ fn account_percentiles_match_golden_vectors() {
 
 #[test]
 fn override_covers_its_percentage_and_keeps_accounts_when_it_grows() {
-    let small = off_with_overrides(&[(10, "all")]);
-    let large = off_with_overrides(&[(25, "all"), (25, "reads")]);
+    let small = value_off_with_percent_overrides(&[(10, "all")]);
+    let large = value_off_with_percent_overrides(&[(25, "all"), (25, "reads")]);
     let count = |configured: &SettingValue, value: &str| {
         let value_for = |n| configured.for_account(HEDGED_REQUESTS.name, Some(account(n))).to_string();
         (0..10_000).filter(|n| value_for(*n) == value).count()
@@ -126,11 +130,12 @@ fn cell_value_overrides_fleet_value_and_unset_means_default() {
         BTreeMap::from([(cell("c1"), Some(SettingValue::for_all_accounts(Value::Number(3)))), (cell("c2"), None)]);
     let scoped_values = ScopedSettingValues { fleet: Some(SettingValue::for_all_accounts(Value::Number(5))), cells };
     let mut settings =
-        Settings { version: 1, scoped_values: BTreeMap::from([(RETRY_PERCENT.name.to_owned(), scoped_values)]) };
-    let value_in_cell =
-        |settings: &Settings, name: &str| settings.effective_value(&RETRY_PERCENT, Some(&cell(name)), None).to_string();
+        Settings { version: 1, scoped_values: BTreeMap::from([(ROUTER_RETRY_PERCENT.name.to_owned(), scoped_values)]) };
+    let value_in_cell = |settings: &Settings, name: &str| {
+        settings.effective_value(&ROUTER_RETRY_PERCENT, Some(&cell(name)), None).to_string()
+    };
     assert_eq!(["c1", "c2", "c3"].map(|name| value_in_cell(&settings, name)), ["3", "10", "5"]);
-    assert_eq!(settings.effective_value(&RETRY_PERCENT, None, None), Value::Number(5));
+    assert_eq!(settings.effective_value(&ROUTER_RETRY_PERCENT, None, None), Value::Number(5));
     assert_eq!(settings.effective_value(&COMPACTION_PACE, None, None), "normal".into());
     assert_eq!(settings.check(), Ok(()));
     settings.scoped_values.insert("router.of-tomorrow".into(), ScopedSettingValues::default());
@@ -140,14 +145,15 @@ fn cell_value_overrides_fleet_value_and_unset_means_default() {
         fleet: None,
         cells: BTreeMap::from([(cell("c9"), Some(SettingValue::for_all_accounts("x".into())))]),
     };
-    settings.scoped_values.insert(RETRY_PERCENT.name.into(), invalid_values);
+    settings.scoped_values.insert(ROUTER_RETRY_PERCENT.name.into(), invalid_values);
     assert!(settings.check().is_err());
     assert_eq!(value_in_cell(&settings, "c9"), "10", "an invalid value counts as the default");
 }
 
 #[test]
 fn values_use_native_json_types() {
-    let scoped_values = ScopedSettingValues { fleet: Some(off_with_overrides(&[(10, "all")])), cells: BTreeMap::new() };
+    let scoped_values =
+        ScopedSettingValues { fleet: Some(value_off_with_percent_overrides(&[(10, "all")])), cells: BTreeMap::new() };
     let text = serde_json::to_string(&scoped_values).expect("plain values");
     assert_eq!(text, r#"{"fleet":{"value":"off","shares":[{"percent":10,"value":"all"}]},"cells":{}}"#);
     assert_eq!(serde_json::from_str::<ScopedSettingValues>(&text).ok(), Some(scoped_values));

@@ -1,4 +1,5 @@
-//! Verifies signatures with keys that are fetched from issuers and cached.
+//! Verifies the signatures of OpenID Connect ID tokens, with public keys that are fetched from the tokens' issuers and
+//! cached.
 //!
 //! Tenants choose their issuers, which may therefore be slow, broken or hostile. Keys are cached separately for each
 //! account, so that one account's issuers cannot delay another account or evict its keys.
@@ -207,13 +208,14 @@ fn admit_fetch(cache: &mut HashMap<CacheKey, CachedIssuer>, cache_key: &CacheKey
         return true;
     }
 
-    let account_count = cache.keys().filter(|other| is_same_account(other)).count();
-    if account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX && cache.len() < CACHED_ISSUERS_MAX {
+    let account_issuer_count = cache.keys().filter(|other| is_same_account(other)).count();
+    if account_issuer_count < CACHED_ISSUERS_PER_ACCOUNT_MAX && cache.len() < CACHED_ISSUERS_MAX {
         return true;
     }
 
     let evictable = cache.iter().filter(|(other, issuer)| {
-        issuer.in_flight_fetch.is_none() && (account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX || is_same_account(other))
+        issuer.in_flight_fetch.is_none()
+            && (account_issuer_count < CACHED_ISSUERS_PER_ACCOUNT_MAX || is_same_account(other))
     });
     let Some(oldest) = evictable.min_by_key(|(_, issuer)| issuer.last_used_at).map(|(other, _)| other.clone()) else {
         return false;

@@ -1,11 +1,12 @@
-//! Tests of token validation and of how often an issuer's keys are fetched. The issuer is a local HTTP server.
+//! Tests of the validation of OpenID Connect ID tokens, and of how often an issuer's keys are fetched. The issuer is a
+//! local HTTP server.
 
-#![expect(clippy::disallowed_methods, reason = "the macro `json!` unwraps what cannot fail")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use crate::{
     Claims,
-    limits::{ISSUER_DOCUMENT_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX},
+    limits::{ISSUER_DOCUMENT_BYTES_MAX, TOKEN_CLOCK_SKEW_SECONDS_MAX},
 };
 use axum::{
     Router,
@@ -117,12 +118,12 @@ fn token_is_valid_only_for_its_period_and_audience() {
     let default_claims = claims(json!({}));
     assert_eq!((check_at(&default_claims, NOW), check_at(&default_claims, NOW + 59)), (Ok(()), Ok(())));
     assert!(matches!(check_at(&default_claims, NOW + 60), Err(TokenError::Expired(_))));
-    assert_eq!(check_at(&default_claims, NOW - TOKEN_SKEW_SECONDS_MAX), Ok(()));
-    assert!(matches!(check_at(&default_claims, NOW - TOKEN_SKEW_SECONDS_MAX - 1), Err(TokenError::Invalid(_))));
+    assert_eq!(check_at(&default_claims, NOW - TOKEN_CLOCK_SKEW_SECONDS_MAX), Ok(()));
+    assert!(matches!(check_at(&default_claims, NOW - TOKEN_CLOCK_SKEW_SECONDS_MAX - 1), Err(TokenError::Invalid(_))));
 
     let delayed_claims = claims(json!({ "nbf": NOW + 30, "exp": NOW as f64 + 1_000.5 }));
     assert!(
-        check_at(&delayed_claims, NOW - TOKEN_SKEW_SECONDS_MAX).is_err()
+        check_at(&delayed_claims, NOW - TOKEN_CLOCK_SKEW_SECONDS_MAX).is_err()
             && check_at(&delayed_claims, NOW + 1_000).is_err()
     );
 

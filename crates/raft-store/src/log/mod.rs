@@ -213,8 +213,8 @@ impl LogStore {
     }
 }
 
-/// Opens the log files. If that fails because a power failure left a partially written tail, truncates the tail and
-/// retries.
+/// Opens the log files. If that fails because a power failure left partially written records at the end, removes them
+/// and retries.
 fn open(dir: &Path, file_bytes_max: usize) -> io::Result<RaftLog<LogTypes>> {
     page_cache::sync_and_evict(dir)?;
     let dir = dir.to_str().ok_or_else(|| io::Error::other("the log's path is not UTF-8"))?;
@@ -253,7 +253,7 @@ fn read_files(log: &RaftLog<LogTypes>, indexes: Range<u64>, bytes_max: usize) ->
     Ok(entries)
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(n) => *n,
         Bound::Excluded(n) => n + 1,
@@ -274,7 +274,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut start, end) = bounds(&range);
+        let (mut start, end) = half_open_bounds(&range);
         let mut entries = Vec::new();
         // Several reads may be needed, because older entries come from the files and newer ones from memory.
         loop {
@@ -295,7 +295,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let store = self.clone();
-        let batches = stream::unfold(bounds(&range), move |(start, end)| {
+        let batches = stream::unfold(half_open_bounds(&range), move |(start, end)| {
             let store = store.clone();
             async move {
                 if start >= end {
@@ -352,7 +352,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.inner.tail.lock().committed)
     }
 
-    /// Waits only while the queue is full, never for the disk. Meanwhile the group continues without this node.
+    /// Waits only while the write queue is full, never for a sync. While this node waits, the Raft group continues
+    /// without it.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,

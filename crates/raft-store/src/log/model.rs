@@ -1,4 +1,5 @@
-//! Model test of the log under power failures, which may lose unsynced data from any byte on.
+//! A model-based test of the Raft log under power failures. A power failure keeps an arbitrary prefix of the unsynced
+//! bytes, and loses the rest.
 
 use super::*;
 use crate::{store::files, types::Command};
@@ -18,20 +19,20 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Debug, Clone)]
 enum Step {
     Append {
-        entries: u64,
-        bytes: usize,
+        entry_count: u64,
+        entry_bytes: usize,
         wait_for_sync: bool,
     },
     Truncate {
         count: u64,
     },
     Purge {
-        offset: u64,
+        entry_offset: u64,
     },
     Vote,
     Commit,
-    /// A power failure, after which `kept_256ths`/256 of the unsynced bytes remain. With `zero_fill` the files keep
-    /// their length, and the lost part reads as zeros.
+    /// A power failure. `kept_256ths` is the fraction of the unsynced bytes that remain, in 256ths. With `zero_fill`
+    /// the files keep their length, and the lost part reads as zeros.
     PowerFailure {
         kept_256ths: u64,
         zero_fill: bool,
@@ -41,9 +42,9 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        6 => (1..6_u64, 0..1500_usize, any::<bool>()).prop_map(|(entries, bytes, wait_for_sync)| Step::Append { entries, bytes, wait_for_sync }),
+        6 => (1..6_u64, 0..1500_usize, any::<bool>()).prop_map(|(entries, bytes, wait_for_sync)| Step::Append { entry_count: entries, entry_bytes: bytes, wait_for_sync }),
         1 => (0..4_u64).prop_map(|count| Step::Truncate { count }),
-        1 => (0..6_u64).prop_map(|offset| Step::Purge { offset }),
+        1 => (0..6_u64).prop_map(|offset| Step::Purge { entry_offset: offset }),
         1 => Just(Step::Vote),
         1 => Just(Step::Commit),
         3 => (0..=256_u64, any::<bool>()).prop_map(|(kept_256ths, zero_fill)| Step::PowerFailure { kept_256ths, zero_fill }),
@@ -65,8 +66,8 @@ impl LogContents {
     }
 }
 
-/// The log under test, and every state that it may validly have after a power failure. The first of these states is the
-/// one that was last synced.
+/// The log under test, and the contents that it may validly have after a power failure. The first element of
+/// `possible_contents` is the one that was last synced.
 struct Harness {
     dir: TempDir,
     log: Option<LogStore>,
@@ -181,7 +182,7 @@ impl Harness {
                 let new_last = contents.last();
                 self.log().truncate_after(new_last).await.expect("truncated");
             }
-            Step::Purge { offset } => {
+            Step::Purge { entry_offset: offset } => {
                 let index = usize::try_from(offset).expect("the offset fits in usize");
                 let Some(up_to) = contents.entries.get(index).map(|entry| entry.log_id) else { return };
                 // In production only applied entries are purged, and those are already synced. Save a vote to force a
@@ -256,7 +257,9 @@ async fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let mut harness = Harness::new().await;
     for step in steps {
         match step {
-            Step::Append { entries, bytes, wait_for_sync } => harness.append(entries, bytes, wait_for_sync).await,
+            Step::Append { entry_count: entries, entry_bytes: bytes, wait_for_sync } => {
+                harness.append(entries, bytes, wait_for_sync).await
+            }
             Step::Truncate { .. } | Step::Purge { .. } | Step::Vote | Step::Commit => harness.apply_step(&step).await,
             Step::PowerFailure { .. } | Step::KillProcess => {
                 harness.log = None;

@@ -59,7 +59,7 @@ mod tests {
 
         let path = dir.path().join("r-0.wal");
         fs::write(&path, vec![7; 1 << 20]).expect("written");
-        assert!(is_cached(&path), "just written");
+        assert!(is_cached(&path), "a file that was just written is cached");
         sync_and_evict(dir.path()).expect("synced and evicted");
         assert!(!is_cached(&path));
         assert_eq!(fs::read(&path).expect("readable"), vec![7; 1 << 20]);

@@ -94,8 +94,8 @@ fn is_torn(file: &[u8], offset: usize) -> bool {
     };
 
     let (record, following) = record.split_at(length.min(record.len()));
-    // A complete record ends with a nonzero checksum, so a file that ends in zeros from here on was only partially
-    // written.
+    // A complete record ends with a nonzero checksum. If everything from this record's checksum to the end of the file
+    // is zero, the record was only partially written.
     if following.iter().all(|byte| *byte == 0) && file.ends_with(&[0; CHECKSUM_BYTES]) {
         return true;
     }

@@ -1,7 +1,7 @@
-//! The thread that writes the log's files.
+//! The thread that writes the files of the Raft log.
 //!
-//! `raft-log` blocks its caller while its queue to the disk is full, and while it creates a new file. Consensus runs on
-//! a thread that other tasks need too, so it only queues writes for the writer thread.
+//! `raft-log` blocks its caller while its queue to the disk is full, and while it creates a new file. The Raft task
+//! runs on a thread that other tasks need too, so it only queues writes for the writer thread.
 //!
 //! Only one sync runs at a time. Writes that arrive during a sync form the next batch, and only the first of them wakes
 //! the writer thread.

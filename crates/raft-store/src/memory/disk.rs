@@ -2,7 +2,8 @@
 //!
 //! A crash keeps the synced writes and a prefix of the unsynced ones. A failed sync also makes only a prefix of its
 //! writes durable. As on Linux, the remaining writes stay readable from the page cache until it is dropped or the power
-//! fails, but no later sync writes them. When they are lost, all later writes are lost too, even if those were synced.
+//! fails, but no later sync makes them durable. When they are lost, all later writes are lost too, even if those were
+//! synced.
 
 use super::MemoryStore;
 use crate::{
@@ -158,7 +159,7 @@ impl MemoryDisk {
         self.inner.lock().disk_counters
     }
 
-    /// Creates a database, and returns its number.
+    /// Creates a database, and returns the number that identifies it on this disk.
     pub(crate) fn create_database(&self, initial_contents: MemoryStore) -> u64 {
         let mut inner = self.inner.lock();
         inner.last_database_number += 1;
@@ -177,7 +178,7 @@ impl MemoryDisk {
         Some(contents)
     }
 
-    pub(crate) fn write(&self, number: u64, batch: Vec<Mutation>) {
+    pub(crate) fn write_database(&self, number: u64, batch: Vec<Mutation>) {
         if let Some(contents) = self.inner.lock().databases.get_mut(&number) {
             contents.unsynced.push(batch);
         }

@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// The receiver of a sync's result.
+/// A caller that waits for the result of a sync.
 enum SyncWaiter {
     OpenraftCallback(IOFlushed<TypeConfig>),
     Channel(oneshot::Sender<()>),

@@ -19,17 +19,17 @@ use std::{
     ops::Bound,
 };
 
-type Map = BTreeMap<Vec<u8>, Bytes>;
+type FamilyRows = BTreeMap<Vec<u8>, Bytes>;
 
 /// Column families as maps. A family that was never written is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryStore {
-    families: BTreeMap<u8, Map>,
+    families: BTreeMap<u8, FamilyRows>,
     /// The index of a family that simulates corruption: reads of its rows fail with a checksum error.
     #[serde(rename = "damaged")]
     damaged_family: Option<u8>,
     #[serde(skip)]
-    empty_map: Map,
+    empty_map: FamilyRows,
 }
 
 impl MemoryStore {
@@ -52,7 +52,7 @@ impl MemoryStore {
 
     /// The number of entries in a family.
     pub fn len(&self, family: StateColumnFamily) -> usize {
-        self.map(family).len()
+        self.family_rows(family).len()
     }
 
     /// Whether a family has no entry.
@@ -66,14 +66,14 @@ impl MemoryStore {
             .map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
     }
 
-    fn map(&self, family: StateColumnFamily) -> &Map {
+    fn family_rows(&self, family: StateColumnFamily) -> &FamilyRows {
         self.families.get(&family.index).unwrap_or(&self.empty_map)
     }
 }
 
 impl StateReader for MemoryStore {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.map(family).get(key).cloned();
+        let value = self.family_rows(family).get(key).cloned();
         if value.is_some() && self.damaged_family == Some(family.index) {
             self.verify()?;
         }
@@ -81,19 +81,19 @@ impl StateReader for MemoryStore {
     }
 
     fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
-        Box::new(MemoryCursor { map: self.map(family), remaining: None, entry: None })
+        Box::new(MemoryCursor { rows: self.family_rows(family), remaining: None, entry: None })
     }
 }
 
 struct MemoryCursor<'a> {
-    map: &'a Map,
+    rows: &'a FamilyRows,
     remaining: Option<Range<'a, Vec<u8>, Bytes>>,
     entry: Option<(&'a Vec<u8>, &'a Bytes)>,
 }
 
 impl Cursor for MemoryCursor<'_> {
     fn seek(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        self.remaining = Some(self.map.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)));
+        self.remaining = Some(self.rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)));
         self.advance()
     }
 

@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    /// The follower has the entries up to this one.
+    /// The follower has accepted only the entries up to this log id.
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
 }
 
 impl AppendResponse {
-    /// The response to a request whose entries end at `last`.
-    pub fn new(result: AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+    /// The response to a request whose entries end at `last_log_id`.
+    pub fn new(result: AppendResult<TypeConfig>, last_log_id: Option<LogId>) -> Self {
         match result {
-            Ok(matched) if matched == last => Self::Success,
+            Ok(matched) if matched == last_log_id => Self::Success,
             Ok(matched) => Self::PartialSuccess(matched),
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
@@ -61,8 +61,9 @@ impl From<VoteRequest<TypeConfig>> for WireVoteRequest {
 }
 
 impl WireVoteRequest {
-    /// Converts to openraft's request, on a voter whose stored vote is `current_vote`. A leadership transfer lets the
-    /// candidate override the leader's lease, but only if that leader is from the immediately preceding term.
+    /// Converts this to openraft's request. `current_vote` is the stored vote of the node that received it. A
+    /// leadership transfer lets the candidate override the leader's lease, but only if that leader is from the
+    /// immediately preceding term.
     pub fn into_request(self, current_vote: Vote) -> VoteRequest<TypeConfig> {
         let is_next_term = current_vote.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
         let leadership_transfer_from = (self.is_leadership_transfer && is_next_term).then_some(current_vote);

@@ -1,8 +1,8 @@
-//! Calls between the nodes of one Raft group: HTTP/1.1 with compact bodies that start with a format version.
+//! Calls between the nodes of one Raft group: HTTP/1.1 with binary bodies that start with a format version.
 //!
 //! Every call except `/raft/identity` carries the id and incarnation (data directory id) of its target node, and any
-//! other node rejects it. A reused address or an emptied directory therefore never lets a different node vote. This
-//! module must treat commands as opaque.
+//! other node rejects it. A node that reuses a member's address, or whose directory was emptied, therefore cannot vote
+//! in that member's place. This module must treat commands as opaque.
 
 pub(crate) mod messages;
 mod peers;
@@ -22,7 +22,7 @@ const TO_NODE_HEADER: &str = "x-bulkhead-to-node";
 /// The header with the id of the calling node.
 const FROM_NODE_HEADER: &str = "x-bulkhead-from-node";
 
-/// The status that tells a node that it was [expelled](crate::expulsion).
+/// The HTTP status that tells the calling node that it was [expelled](crate::expulsion).
 const EXPELLED_STATUS: http::StatusCode = http::StatusCode::GONE;
 
 /// The status with which a node rejects a streamed checkpoint whose contents are damaged.
@@ -37,7 +37,7 @@ pub(crate) mod path {
     pub const STREAMED_CHECKPOINT: &str = "/raft/snapshot";
     pub const RESUMABLE_CHECKPOINT: &str = "/raft/checkpoint";
     pub const STATE_HEALTH: &str = "/raft/condition";
-    pub const DIGESTS: &str = "/raft/digests";
+    pub const MUTATION_DIGESTS: &str = "/raft/digests";
     pub const DOWNLOAD_STATE: &str = "/raft/state";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const CURRENT_VOTE: &str = "/raft/held-vote";

@@ -56,8 +56,8 @@ impl PeerRpc {
         self.last_leadership_transfer_term.fetch_max(term, Ordering::SeqCst);
     }
 
-    /// Returns whether this node may still act as the leader of `term`. Once it has started to transfer leadership, it
-    /// may not until a later term.
+    /// Returns whether this node may still act as the leader of `term`. This is false once the node has started to
+    /// transfer leadership in that term.
     pub fn may_act_as_leader(&self, term: u64) -> bool {
         term > self.last_leadership_transfer_term.load(Ordering::SeqCst)
     }

@@ -33,7 +33,7 @@ use tokio::{select, sync::Notify, time::timeout};
 /// Creates a [`PeerClient`] for each peer.
 pub(crate) struct NetworkFactory {
     pub node_id: u64,
-    pub peers: PeerRpc,
+    pub peer_rpc: PeerRpc,
     pub tasks: Tasks,
     pub log_pins: Arc<LogPins>,
 }
@@ -42,10 +42,10 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
-        let peers = self.peers.clone();
+        let peer_rpc = self.peer_rpc.clone();
         let tasks = self.tasks.clone();
         let log_pins = Arc::clone(&self.log_pins);
-        PeerClient { own_id: self.node_id, target, peer: peer.clone(), peers, tasks, log_pins }
+        PeerClient { own_id: self.node_id, target, peer: peer.clone(), peer_rpc, tasks, log_pins }
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct PeerClient {
     own_id: u64,
     target: u64,
     peer: Peer,
-    peers: PeerRpc,
+    peer_rpc: PeerRpc,
     tasks: Tasks,
     log_pins: Arc<LogPins>,
 }
@@ -67,7 +67,7 @@ impl PeerClient {
         message: &Req,
         rpc_timeout: Duration,
     ) -> Result<Resp, RPCError<TypeConfig>> {
-        let response = self.peers.send_message(self.target, &self.peer, path, message, rpc_timeout).await;
+        let response = self.peer_rpc.send_message(self.target, &self.peer, path, message, rpc_timeout).await;
         response.map_err(|error| self.to_rpc_error(rpc_type, error))
     }
 
@@ -75,15 +75,15 @@ impl PeerClient {
     async fn send_checkpoint(&self, vote: Vote, checkpoint: Arc<StoredCheckpoint>) -> Result<Vote, TransferError> {
         let log_pin = self.log_pins.pin_for_transfer(self.target, checkpoint.position());
         let header = snapshot::checkpoint_header(vote, &checkpoint)?;
-        let bytes: u64 = header.files.iter().map(|(_, length)| length).sum();
-        tracing::info!(target = self.target, bytes, files = header.files.len(), "sending a checkpoint");
+        let total_bytes: u64 = header.files.iter().map(|(_, length)| length).sum();
+        tracing::info!(target = self.target, bytes = total_bytes, files = header.files.len(), "sending a checkpoint");
 
-        let Self { target, ref peer, ref peers, ref tasks, .. } = *self;
+        let Self { target, ref peer, ref peer_rpc, ref tasks, .. } = *self;
         let checksums = Default::default();
         let transfer = CheckpointTransfer {
             target,
             peer,
-            peers,
+            peer_rpc,
             tasks,
             header: &header,
             checkpoint: &checkpoint,
@@ -91,7 +91,7 @@ impl PeerClient {
             checksums,
         };
 
-        let resumable_result = if bytes > CHECKPOINT_CALL_BYTES_MAX { Some(transfer.run().await) } else { None };
+        let resumable_result = if total_bytes > CHECKPOINT_CALL_BYTES_MAX { Some(transfer.run().await) } else { None };
         let vote = match resumable_result {
             None | Some(Err(TransferError::Unsupported)) => {
                 self.stream_checkpoint(&header, checkpoint, &log_pin).await?
@@ -116,7 +116,7 @@ impl PeerClient {
             .inspect(move |_| progress_sender.notify_one());
         let body = StreamBody::new(blocks.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
         let request =
-            self.peers.post(self.target, &self.peer, path::STREAMED_CHECKPOINT, body, CHECKPOINT_TRANSFER_TIMEOUT);
+            self.peer_rpc.post(self.target, &self.peer, path::STREAMED_CHECKPOINT, body, CHECKPOINT_TRANSFER_TIMEOUT);
         let response = select! {
             error = wait_for_stall(&progress, log_pin) => return Err(error),
             response = request => response.map_err(CallError::from)?,
@@ -141,9 +141,9 @@ impl PeerClient {
     }
 }
 
-/// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`], because a receiver that loses
-/// power does not close the connection. Also resolves when `log_pin` is released, because the log entries that the
-/// receiver needs after the checkpoint may then be purged.
+/// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`]. The timeout is needed because
+/// a receiver that loses power does not close the connection. Also resolves when `log_pin` is released, because the log
+/// entries that the receiver needs after the checkpoint may then be purged.
 async fn wait_for_stall(progress: &Notify, log_pin: &LogPinGuard) -> TransferError {
     while timeout(CHECKPOINT_SEND_STALL_TIMEOUT, progress.notified()).await.is_ok() {
         if !log_pin.is_pinned() {
@@ -157,7 +157,8 @@ async fn wait_for_stall(progress: &Notify, log_pin: &LogPinGuard) -> TransferErr
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Arc<StoredCheckpoint>;
 
-    /// Entries get a longer timeout than a heartbeat, because the follower syncs them before it responds.
+    /// A request with entries gets a longer timeout than a heartbeat, because the follower syncs the entries before it
+    /// responds.
     #[tracing::instrument(name = "raft.append", level = "debug", skip_all, fields(target = self.target, entries = rpc.entries.len()))]
     async fn append_entries(
         &mut self,
@@ -219,14 +220,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
     }
 
-    /// Every leadership transfer passes through here. It is recorded before any other node learns of it, so that this
-    /// node stops acting as the leader first.
+    /// Every leadership transfer calls this method. The transfer is recorded before any other node learns of it, so
+    /// that this node stops acting as the leader first.
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.peers.record_leadership_transfer(rpc.from_leader().leader_id.term);
+        self.peer_rpc.record_leadership_transfer(rpc.from_leader().leader_id.term);
         self.call_peer(RPCTypes::TransferLeader, path::TRANSFER_LEADER, &rpc, option.soft_ttl()).await
     }
 }

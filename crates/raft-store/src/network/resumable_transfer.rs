@@ -1,8 +1,8 @@
 //! The sending side of a resumable checkpoint transfer.
 //!
-//! Failed calls are retried here, because openraft would retry with the newest checkpoint, in which compaction has
-//! replaced files that were already sent. During the transfer the log is pinned: the entries after the checkpoint are
-//! not purged. Retries stop when [`crate::log_pins`] releases that pin.
+//! Failed calls are retried here, because openraft would start again with the newest checkpoint, in which compaction
+//! may have replaced the files that were already sent. During the transfer the log is pinned: the entries after the
+//! checkpoint are not purged. Retries stop when [`crate::log_pins`] releases that pin.
 
 use super::{CallError, PeerRpc, path, peers, wire};
 use crate::{
@@ -53,7 +53,7 @@ pub(super) enum TransferError {
 pub(super) struct CheckpointTransfer<'a> {
     pub target: u64,
     pub peer: &'a Peer,
-    pub peers: &'a PeerRpc,
+    pub peer_rpc: &'a PeerRpc,
     pub tasks: &'a Tasks,
     pub header: &'a CheckpointHeader,
     pub checkpoint: &'a StoredCheckpoint,
@@ -139,16 +139,16 @@ impl CheckpointTransfer<'_> {
     }
 
     /// Sends a request, and retries it for as long as the log is pinned.
-    async fn call_with_retries(&self, call_with_retries: &TransferCall) -> Result<TransferReply, TransferError> {
+    async fn call_with_retries(&self, call: &TransferCall) -> Result<TransferReply, TransferError> {
         let mut has_warned = false;
         while self.log_pin.is_pinned() {
-            match self.send_once(call_with_retries).await {
+            match self.send_once(call).await {
                 // Verifying a large checkpoint can take longer than the request timeout. Count the wait as progress if
                 // the receiver is still reachable.
                 Err(TransferError::Call(CallError::Transport(ClientError::TimedOut(_))))
-                    if matches!(call_with_retries, TransferCall::Install { .. }) =>
+                    if matches!(call, TransferCall::Install { .. }) =>
                 {
-                    if self.peers.fetch_identity(self.peer.addr, NODE_IDENTITY_TIMEOUT).await.is_ok() {
+                    if self.peer_rpc.fetch_identity(self.peer.addr, NODE_IDENTITY_TIMEOUT).await.is_ok() {
                         self.log_pin.record_progress();
                     }
                 }
@@ -168,7 +168,7 @@ impl CheckpointTransfer<'_> {
     async fn send_once(&self, call: &TransferCall) -> Result<TransferReply, TransferError> {
         let body = client::full_body(wire::encode(&(self.header.vote, call)).map_err(CallError::from)?);
         let response = self
-            .peers
+            .peer_rpc
             .post(self.target, self.peer, path::RESUMABLE_CHECKPOINT, body, CHECKPOINT_SEND_STALL_TIMEOUT)
             .await;
         let response = response.map_err(CallError::from)?;

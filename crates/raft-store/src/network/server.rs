@@ -1,6 +1,6 @@
 //! The HTTP API that a node serves to its Raft peers, as an axum router.
 //!
-//! Errors inside consensus result in status 503 with a reason. Only the responses of `/raft/propose` distinguish kinds
+//! An error from openraft results in status 503 with a reason. Only the responses of `/raft/propose` distinguish kinds
 //! of errors.
 
 use super::{
@@ -16,12 +16,12 @@ use crate::{
     log_pins::LogPins,
     propose::LeaderOps,
     rebuild::StateHealth,
-    reports::{ExchangePayloads, StatusReports},
     slow_leader::LatencyTracker,
     snapshot::{
         self, CallOutcome, Checkpoints, StoredCheckpoint,
         frames::{TransferCall, TransferReply},
     },
+    status_reports::{ExchangePayloads, StatusReports},
     store::verify::{VerifyError, VerifyPurpose, verify},
     types::{Raft, TypeConfig, Vote},
 };
@@ -68,7 +68,7 @@ pub(crate) struct PeerServer {
     pub checkpoints: Arc<Checkpoints>,
     pub log_pins: Arc<LogPins>,
     pub latency_tracker: Arc<LatencyTracker>,
-    pub reports: Arc<StatusReports>,
+    pub status_reports: Arc<StatusReports>,
     pub expelled_nodes: Arc<ExpelledNodes>,
     /// Whether this node is about to restart to rebuild its state. If so, other nodes must not count it towards a
     /// majority.
@@ -84,7 +84,7 @@ impl PeerServer {
         self.raft.metrics().borrow_watched().vote
     }
 
-    /// Verifies a received checkpoint, unless consensus will ignore it because its entries are already applied.
+    /// Verifies a received checkpoint, unless openraft will ignore it because its entries are already applied.
     async fn verify_unless_applied(&self, checkpoint: &StoredCheckpoint) -> Result<(), VerifyError> {
         if checkpoint.position() <= *self.leader_ops.format_gate.store.watch_applied_position().borrow() {
             return Ok(());
@@ -109,7 +109,7 @@ impl IntoResponse for ErrorResponse {
     }
 }
 
-/// The routes for peers. With a token, calls that do not present it get 401.
+/// Returns the routes that peers call. If a bearer `token` is given, calls that do not present it get status 401.
 pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
     let mut routes = Router::new()
         .route(path::APPEND, post(append))
@@ -118,7 +118,7 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route(path::STREAMED_CHECKPOINT, post(install_streamed_checkpoint))
         .route(path::RESUMABLE_CHECKPOINT, post(checkpoint_transfer))
         .route(path::STATE_HEALTH, post(state_health))
-        .route(path::DIGESTS, post(state_digests))
+        .route(path::MUTATION_DIGESTS, post(mutation_digests))
         .route(path::DOWNLOAD_STATE, post(download_state))
         .route(path::READ_INDEX, post(read_index))
         .route(path::CURRENT_VOTE, post(current_vote))
@@ -129,7 +129,7 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route_layer(middleware::from_fn_with_state(Arc::clone(&server), check_target_node))
         .route(path::IDENTITY, post(identity));
 
-    for path in server.reports.legacy_post_paths() {
+    for path in server.status_reports.legacy_post_paths() {
         routes = routes.route(path, post(legacy_status_exchange));
     }
 
@@ -173,15 +173,15 @@ async fn status_report(State(server): ServerState, request: Request) -> Result<B
     let wall_clock_time = server.leader_ops.env.clock.machine_time();
     let identity = server.leader_ops.format_gate.identity(server.node_id, server.incarnation, wall_clock_time);
     respond(request, |payloads: ExchangePayloads| async move {
-        Ok::<_, Infallible>(server.reports.respond(identity, &payloads))
+        Ok::<_, Infallible>(server.status_reports.respond(identity, &payloads))
     })
     .await
 }
 
 /// Serves one [`PeerStatusExchange`](crate::PeerStatusExchange) on its own path, for older builds that do not combine
-/// them in one status report. See [`crate::reports`].
+/// them in one status report. See [`crate::status_reports`].
 async fn legacy_status_exchange(State(server): ServerState, request: Request) -> Result<Vec<u8>, ErrorResponse> {
-    let exchange = server.reports.find_exchange(request.uri().path());
+    let exchange = server.status_reports.find_exchange(request.uri().path());
     let message = read_body(request).await?;
     let response = exchange.and_then(|exchange| exchange.respond(&message));
     response.ok_or_else(|| ErrorResponse(StatusCode::BAD_REQUEST, "the request is malformed".to_owned()))
@@ -215,8 +215,8 @@ async fn transfer_leader(State(server): ServerState, request: Request) -> Result
     respond(request, |message| async move { server.raft.handle_transfer_leader(message).await }).await
 }
 
-/// Returns this node's latency measurements. Fails once consensus has stopped here, because peers also use this call to
-/// count the voters that respond.
+/// Returns this node's latency measurements. Fails once Raft has stopped on this node, because peers also use this call
+/// to count the voters that respond.
 async fn latency_probe(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let handler = |()| async move {
         server.raft.metrics().borrow_watched().running_state.clone()?;
@@ -229,8 +229,9 @@ async fn latency_probe(State(server): ServerState, request: Request) -> Result<B
 /// empty message.
 async fn read_index(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let message = read_body(request).await?;
-    let is_empty = message.len() <= 1;
-    let follower_vote = if is_empty { wire::decode(&message).map(|()| None) } else { wire::decode(&message).map(Some) };
+    let has_no_vote = message.len() <= 1;
+    let follower_vote =
+        if has_no_vote { wire::decode(&message).map(|()| None) } else { wire::decode(&message).map(Some) };
     let follower_vote = follower_vote.map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?;
     wire::encode(&server.leader_ops.read_index(follower_vote).await.map_err(unavailable)?).map_err(unavailable)
 }
@@ -286,7 +287,7 @@ async fn state_health(State(server): ServerState, request: Request) -> Result<By
     respond(request, handler).await
 }
 
-async fn state_digests(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+async fn mutation_digests(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     respond(request, |()| async move { Ok::<_, Infallible>(divergence::digests_unless_build_on_trial(&server)) }).await
 }
 
@@ -331,8 +332,8 @@ async fn handle_transfer_call(server: Arc<PeerServer>, vote: Vote, call: Transfe
 
     tracing::info!(applied = ?checkpoint.applied_state().last_log_id, "a checkpoint was received");
     let (sender, install_result) = oneshot::channel();
-    // Install in a separate task, which keeps holding the lock if the connection breaks. A retried request is then not
-    // acknowledged before the installed state is durable.
+    // Install in a separate task, which keeps `partial_checkpoint` locked even if the connection breaks. A retried
+    // request is then not acknowledged before the installed state is durable.
     tasks.spawn("replica.install", async move {
         let stop_token = server.leader_ops.env.tasks.stop_token();
         let Some(verification) = stop_token.run_until_cancelled(server.verify_unless_applied(&checkpoint)).await else {

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// The protocol version. A node responds to any other version with an explicit error, and the caller retries later.
-/// Nodes are upgraded one at a time, so a version mismatch must be distinguishable from a lost message.
+/// The protocol version. A node rejects any other version with an explicit error, and the caller retries later. Nodes
+/// are upgraded one at a time, so a version mismatch must be distinguishable from a lost message.
 const VERSION: u8 = 1;
 
 /// The reason why a body could not be encoded or decoded.
@@ -80,8 +80,8 @@ mod tests {
         let transfer = TransferLeaderRequest::<TypeConfig>::new(Vote::new_committed(2, 3), 1, Some(log_id(9)));
         assert_eq!(round_trip(&transfer), transfer);
 
-        let snapshot = SnapshotResponse::<TypeConfig>::new(Vote::new(4, 1));
-        assert_eq!(round_trip(&snapshot), snapshot);
+        let snapshot_response = SnapshotResponse::<TypeConfig>::new(Vote::new(4, 1));
+        assert_eq!(round_trip(&snapshot_response), snapshot_response);
         let stored = StoredMembership::new(Some(log_id(9)), membership);
         assert_eq!(round_trip(&stored), stored);
 

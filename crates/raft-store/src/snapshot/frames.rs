@@ -21,9 +21,9 @@ use std::{
     path::Path,
 };
 
-/// The version of the whole stream.
+/// The format version of a streamed checkpoint, which is its first byte.
 pub(super) const STREAM_VERSION: u8 = 1;
-/// The size of the version and the header length.
+/// The size of the stream's prefix: the version byte and the header length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Describes a checkpoint. The files follow in this order.
@@ -36,7 +36,8 @@ pub(crate) struct CheckpointHeader {
     pub files: Vec<(String, u64)>,
 }
 
-/// One request of a resumable transfer. On the wire it follows the sender's vote. It is safe to retry.
+/// One request of a resumable checkpoint transfer. On the wire it is preceded by the sender's Raft vote. It is safe to
+/// retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransferCall {
     /// Checks whether the receiver supports resumable transfers. It is a separate, small request because an older

@@ -104,7 +104,7 @@ impl Checkpoints {
             PartialCheckpoint::open(&incoming_dir).map_err(|error| io_error("prepare", &incoming_dir, &error))?;
         let mut current: Option<(u64, StoredCheckpoint)> = None;
         for path in files::list_dir(&dir).map_err(|error| io_error("list", &dir, &error))? {
-            let loaded = parse_number(&path).and_then(|number| Some((number, load(&path)?)));
+            let loaded = parse_checkpoint_number(&path).and_then(|number| Some((number, load(&path)?)));
             let stale = match loaded {
                 Some(newer) if current.as_ref().is_none_or(|(number, _)| *number < newer.0) => {
                     current.replace(newer).map(|(_, older)| older.dir.path.clone())
@@ -133,7 +133,7 @@ impl Checkpoints {
         self.current.lock().clone()
     }
 
-    /// Durably deletes the current checkpoint. Call it only before consensus starts.
+    /// Durably deletes the current checkpoint. Call this only before Raft starts.
     pub fn delete_current(&self) -> io::Result<()> {
         let Some(checkpoint) = self.current.lock().take() else { return Ok(()) };
         // If the process crashes after this file is removed, the next start deletes the remaining files.
@@ -142,7 +142,7 @@ impl Checkpoints {
         files::remove_if_exists(&checkpoint.dir.path)
     }
 
-    /// Takes a checkpoint that is not reported to consensus, and that is deleted when the last reference is dropped.
+    /// Takes a checkpoint that is not reported to openraft, and that is deleted when the last reference is dropped.
     pub fn create_temporary(
         &self,
         database: &Database,
@@ -165,7 +165,7 @@ impl Checkpoints {
     }
 
     /// Fails unless a checkpoint of this size fits on the disk.
-    pub fn require_space(&self, bytes: u64) -> io::Result<()> {
+    pub fn check_free_space(&self, bytes: u64) -> io::Result<()> {
         let free_bytes = self.free_bytes()?;
         if free_bytes >= bytes {
             return Ok(());
@@ -249,7 +249,7 @@ fn load(dir: &Path) -> Option<StoredCheckpoint> {
     Some(StoredCheckpoint { dir: DeletableDir::new(dir.to_owned()), applied_state: postcard::from_bytes(meta).ok()? })
 }
 
-fn parse_number(path: &Path) -> Option<u64> {
+fn parse_checkpoint_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_prefix("c-")?.parse().ok()
 }
 

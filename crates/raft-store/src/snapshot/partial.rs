@@ -1,8 +1,8 @@
 //! The receiving side of a resumable checkpoint transfer, which stores the files that have arrived so far.
 //!
-//! The files are kept across connections, restarts and leader changes. RocksDB uses the same names on every node, and a
-//! power cut may tear a file, so neither name nor length identifies the contents. Invariant: a file is installed only
-//! after this process has read all of it, matched the sender's checksum, and synced it.
+//! The files are kept across connections, restarts and leader changes. RocksDB uses the same file names on every node,
+//! and a power failure may leave a file partly written, so neither name nor length identifies the contents. Invariant:
+//! a file is installed only after this process has read all of it, matched the sender's checksum, and synced it.
 
 use super::{
     DATABASE_DIR, StoredCheckpoint,
@@ -23,7 +23,7 @@ use std::{
     sync::Arc,
 };
 
-/// The prefix of the directory's name. The checkpoint's position follows it.
+/// The name of the directory for the received files is this prefix, followed by the checkpoint's log position.
 const DIR_PREFIX: &str = "p-";
 
 /// A partly received checkpoint. Its methods do blocking I/O.
@@ -74,15 +74,15 @@ impl PartialCheckpoint {
     /// Returns whether there are received files that this node no longer needs, now that it has applied
     /// `applied_position` entries.
     ///
-    /// The node must also have applied new entries since the last call, which shows that no transfer is running. The
-    /// position alone does not show this, because a leader may send a checkpoint to a node that already has its
-    /// entries. The leader sends no entries during a transfer.
+    /// The node must also have applied new entries since the last call of this method. That shows that no transfer is
+    /// running, because the leader sends no entries during a transfer. The position alone does not show it, because a
+    /// leader may send a checkpoint to a node that already has its entries.
     pub fn is_obsolete(&mut self, applied_position: u64) -> bool {
         let has_advanced = std::mem::replace(&mut self.last_applied_position, applied_position) != applied_position;
         has_advanced && self.position.is_some_and(|position| position <= applied_position)
     }
 
-    /// Deletes the files.
+    /// Deletes the received files.
     pub fn discard(&mut self) -> io::Result<()> {
         self.verified_checksums.clear();
         if let Some(position) = self.position {
@@ -220,8 +220,8 @@ impl PartialCheckpoint {
         is_intact.map(|_| TransferReply::ReceivedBytes(0))
     }
 
-    /// Hard-links the files into a separate checkpoint directory. They also stay here, in case the installation is
-    /// interrupted.
+    /// Hard-links the received files into a separate checkpoint directory. They also stay in the transfer's directory,
+    /// in case the installation is interrupted.
     fn link_for_install(&mut self, position: u64, checksums: &BTreeMap<String, u64>) -> io::Result<CallOutcome> {
         let is_verified = self.position == Some(position) && self.verified_checksums == *checksums;
         let Some(header) = self.header.as_ref().filter(|header| is_verified && header.files.len() == checksums.len())

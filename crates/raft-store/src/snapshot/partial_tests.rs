@@ -75,29 +75,29 @@ impl Sender {
 fn files_with_same_name_and_different_content_are_never_mixed() {
     let dir = TempDir::new().expect("a directory");
     let receiver = &mut PartialCheckpoint::open(dir.path()).expect("an empty directory opens");
-    let [first, second, third, fourth] =
+    let [first_leader, second_leader, third_leader, fourth_leader] =
         [(1, "aaaa"), (2, "bbbb"), (3, "cccc"), (4, "dddddd")].map(|(term, content)| Sender { term, content });
-    first.begin(receiver);
-    assert_eq!(first.append(receiver, 0, 2), TransferReply::ReceivedBytes(2));
-    assert_eq!(first.append(receiver, 0, 2), TransferReply::ReceivedBytes(2), "a retry adds nothing");
+    first_leader.begin(receiver);
+    assert_eq!(first_leader.append(receiver, 0, 2), TransferReply::ReceivedBytes(2));
+    assert_eq!(first_leader.append(receiver, 0, 2), TransferReply::ReceivedBytes(2), "a retry adds nothing");
 
-    second.begin(receiver);
-    assert!(first.begin_with_file(receiver, FILE_NAME, 4).is_err(), "a newer leader has started a transfer");
-    assert_eq!(second.append(receiver, 2, 4), TransferReply::ReceivedBytes(4));
-    assert!(second.install(receiver).is_none());
-    assert_eq!(second.verify(receiver), TransferReply::ReceivedBytes(0));
-    second.append(receiver, 0, 4);
-    assert_eq!(second.verify(receiver), TransferReply::Ok);
+    second_leader.begin(receiver);
+    assert!(first_leader.begin_with_file(receiver, FILE_NAME, 4).is_err(), "a newer leader has started a transfer");
+    assert_eq!(second_leader.append(receiver, 2, 4), TransferReply::ReceivedBytes(4));
+    assert!(second_leader.install(receiver).is_none());
+    assert_eq!(second_leader.verify(receiver), TransferReply::ReceivedBytes(0));
+    second_leader.append(receiver, 0, 4);
+    assert_eq!(second_leader.verify(receiver), TransferReply::Ok);
 
-    third.begin(receiver);
-    assert!(third.install(receiver).is_none(), "the file was verified against another checksum");
-    assert_eq!(third.verify(receiver), TransferReply::ReceivedBytes(0));
-    third.append(receiver, 0, 4);
-    assert_eq!(third.verify(receiver), TransferReply::Ok);
-    let installed = third.install(receiver).expect("the transfer is complete");
+    third_leader.begin(receiver);
+    assert!(third_leader.install(receiver).is_none(), "the file was verified against another checksum");
+    assert_eq!(third_leader.verify(receiver), TransferReply::ReceivedBytes(0));
+    third_leader.append(receiver, 0, 4);
+    assert_eq!(third_leader.verify(receiver), TransferReply::Ok);
+    let installed = third_leader.install(receiver).expect("the transfer is complete");
 
-    fourth.begin(receiver);
-    fourth.append(receiver, 4, 6);
+    fourth_leader.begin(receiver);
+    fourth_leader.append(receiver, 4, 6);
     assert_eq!(fs::read_to_string(installed.database_dir().join(FILE_NAME)).expect("linked"), "cccc");
 }
 

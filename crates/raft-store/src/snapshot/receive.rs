@@ -1,4 +1,5 @@
-//! Receives a checkpoint into `incoming/`. It is checked file by file, synced, and renamed once it is complete.
+//! Receives a streamed checkpoint into `incoming/`. Each file is checked and synced, and the directory is renamed once
+//! it is complete.
 
 use super::{
     Checkpoints, DATABASE_DIR, StoredCheckpoint,
@@ -44,7 +45,7 @@ pub(crate) async fn receive_checkpoint<R: AsyncRead + Unpin>(
     // Delete the files of any interrupted resumable transfer. A streamed checkpoint cannot reuse them, and may need
     // their disk space.
     checkpoints.discard_obsolete_transfer(u64::MAX, tasks);
-    checkpoints.require_space(header.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add))?;
+    checkpoints.check_free_space(header.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add))?;
 
     let name = format!("i-{:010}", checkpoints.next_number.fetch_add(1, Ordering::Relaxed));
     let dir = checkpoints.incoming_dir.join(&name);

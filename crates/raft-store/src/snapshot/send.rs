@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-/// Describes a checkpoint. Leaves out RocksDB's info logs and lock file.
+/// Returns the header that lists a checkpoint's files, without RocksDB's info logs and lock file.
 pub(crate) fn checkpoint_header(vote: Vote, checkpoint: &StoredCheckpoint) -> io::Result<CheckpointHeader> {
     let mut files = Vec::new();
     for path in files::list_dir(&checkpoint.database_dir())? {
@@ -32,7 +32,8 @@ pub(crate) fn checkpoint_header(vote: Vote, checkpoint: &StoredCheckpoint) -> io
     Ok(CheckpointHeader { vote, applied_state: checkpoint.applied_state().clone(), files })
 }
 
-/// Returns the bytes of the checkpoint that `header` describes. Keeps the checkpoint until they are sent.
+/// Returns a stream of the checkpoint that `header` describes. The checkpoint's files are not deleted while the stream
+/// exists.
 pub(crate) fn checkpoint_body(
     header: &CheckpointHeader,
     checkpoint: Arc<StoredCheckpoint>,

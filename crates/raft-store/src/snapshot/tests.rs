@@ -138,10 +138,10 @@ async fn damaged_or_truncated_checkpoint_is_rejected_and_deleted() {
         Checkpoints::open(sender_dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
     let encoded = encode_checkpoint(&checkpoint).await;
     let receiver_checkpoints = Checkpoints::open(receiver_dir.path()).expect("checkpoints");
-    let mut flipped = encoded.clone();
-    let middle = flipped.len() / 2;
-    flipped[middle] ^= 1;
-    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), flipped.as_slice()).await.is_err());
+    let mut corrupted = encoded.clone();
+    let middle = corrupted.len() / 2;
+    corrupted[middle] ^= 1;
+    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), corrupted.as_slice()).await.is_err());
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..encoded.len() - 4]).await.is_err());
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..3]).await.is_err());
     assert!(file_names(&receiver_dir.path().join("incoming")).is_empty());
@@ -178,8 +178,9 @@ async fn stalled_receiver_times_out_long_before_the_transfer_timeout() {
     for frame_count in [2, usize::MAX] {
         let env = Env::for_tests(1);
         let log_pins = Arc::new(LogPins::new(env.clock.clone(), u64::MAX));
-        let peers = PeerRpc::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
-        let mut factory = NetworkFactory { node_id: 1, peers, tasks: env.tasks.clone(), log_pins };
+        let peer_rpc =
+            PeerRpc::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
+        let mut factory = NetworkFactory { node_id: 1, peer_rpc, tasks: env.tasks.clone(), log_pins };
         let mut client = factory.new_client(2, &Peer::default()).await;
         let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: Arc::clone(&checkpoint) };
         let started_at = env.clock.now();

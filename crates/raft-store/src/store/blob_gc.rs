@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The RocksDB option that enables blob garbage collection. It is off when a database is opened.
 const GC_OPTION: &str = "enable_blob_garbage_collection";
 
-/// Switches garbage collection on and off for one family with large values.
+/// Switches the garbage collection of blob files on and off for one column family with large values.
 pub(super) struct BlobGcSwitch {
     family: &'static str,
     is_on: AtomicBool,

@@ -60,7 +60,7 @@ impl DamageMarker {
         }
     }
 
-    /// Converts an error of the database, and records it if it reports damage.
+    /// Converts a RocksDB error to a [`StoreError`], and marks the database as damaged if the error reports damage.
     pub fn record_if_damage(&self, error: rocksdb::Error) -> StoreError {
         if is_damage(&error) {
             self.mark_damaged(error.as_ref());

@@ -1,4 +1,4 @@
-//! The database that holds a state: RocksDB, or memory in a simulation.
+//! The database that holds a node's copy of the replicated state: RocksDB, or memory in a simulation.
 
 use super::{AppliedState, DamageMarker, View, memory::MemoryDatabase, rocks::RocksDatabase};
 use crate::{
@@ -43,7 +43,8 @@ pub(crate) enum WriteStallPolicy {
 /// Bytes of memory that a RocksDB uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreMemoryUsage {
-    /// Blocks of data, and the parts of indexes and filters that are in use. Bounded by the size of the cache.
+    /// The block cache, which holds data blocks and the parts of SST indexes and filters that are in use. Bounded by
+    /// the configured cache size.
     pub cache_bytes: u64,
     pub memtable_bytes: u64,
     /// The memory used for open files, outside of the cache.
@@ -121,7 +122,7 @@ impl Database {
         }
     }
 
-    /// Writes the memtables to sorted files, and waits until no compaction is due. A database in memory has neither.
+    /// Writes the memtables to SST files, and waits until no compaction is due. Does nothing for a database in memory.
     pub fn flush_and_compact(&self) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.flush_and_compact(),
@@ -161,7 +162,7 @@ impl Database {
         }
     }
 
-    /// Adds a change to a batch.
+    /// Adds a write of one key to a batch.
     pub fn put(
         &self,
         batch: &mut Batch,
@@ -257,7 +258,7 @@ impl StateReader for Database {
     }
 }
 
-/// A cursor over one family that owns its view.
+/// A cursor that owns the [`View`] in which it reads one column family.
 struct OwnedViewCursor {
     view: View,
     family: StateColumnFamily,

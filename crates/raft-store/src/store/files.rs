@@ -22,7 +22,7 @@ pub fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Syncs every file and directory below `dir`, and `dir`.
+/// Syncs `dir` and every file and directory below it.
 pub fn sync_tree(dir: &Path) -> io::Result<()> {
     for path in list_dir(dir)? {
         if path.is_dir() {
@@ -39,7 +39,7 @@ pub fn replace_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     durable::replace(path, durable::DEFAULT_MODE, bytes)
 }
 
-/// Copies a database. Hard-links the immutable files, copies the others, and syncs all of them.
+/// Copies a RocksDB directory. Hard-links the immutable files, copies the others, and syncs all of them.
 pub fn link_or_copy_database(from: &Path, to: &Path) -> io::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;

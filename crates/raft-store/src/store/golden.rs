@@ -1,5 +1,5 @@
-//! Golden bytes of the records that this crate keeps in addition to the log and the state machine's data: the applied
-//! state, a checkpoint's `META`, and the header of a checkpoint on the wire.
+//! Golden tests of the encoding of this crate's internal records: the applied state, a checkpoint's `META` file, and
+//! the header of a checkpoint on the wire.
 
 use super::AppliedState;
 use crate::{

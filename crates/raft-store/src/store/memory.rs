@@ -12,10 +12,10 @@ use super::{
     rocks::{APPLIED_LOG_ID_KEY, FORMAT_VERSION_KEY, INTERNAL_FAMILY_NAME, MEMBERSHIP_KEY, decode, encode},
 };
 use crate::{
+    format_version::BASE_FORMAT_VERSION,
     machine::{Mutation, StateColumnFamily, StateReader, StoreError},
     memory::{MemoryDisk, MemoryStore},
     types::{LogId, StoredMembership},
-    version::BASE_FORMAT_VERSION,
 };
 use parking_lot::RwLock;
 use std::{
@@ -26,7 +26,7 @@ use std::{
 
 const STATE_FILE: &str = "STATE";
 const DATABASE_NUMBER_FILE: &str = "LIVE";
-/// This crate's internal family, which comes after all families of a state machine.
+/// This crate's internal column family. Its index is above those of all families of a state machine.
 const INTERNAL_FAMILY: StateColumnFamily =
     StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false };
 
@@ -36,7 +36,7 @@ pub(crate) struct MemoryDatabase {
     database_number: u64,
     disk: MemoryDisk,
     dir: DeletableDir,
-    /// `None` unless damage was injected, so that other simulated nodes spend no time checking for damage.
+    /// `None` unless damage was injected, so that undamaged simulated nodes spend no time checking for damage.
     pub damage_marker: Option<DamageMarker>,
 }
 
@@ -128,7 +128,7 @@ impl MemoryDatabase {
         }
 
         Arc::make_mut(&mut self.current_state.write()).write(batch.clone());
-        self.disk.write(self.database_number, batch);
+        self.disk.write_database(self.database_number, batch);
         Ok(())
     }
 }

@@ -40,11 +40,11 @@ pub(crate) use overlay::{Overlay, OwnedOverlay};
 pub use view::{SharedState, View};
 
 use crate::{
+    format_version,
     machine::{StateColumnFamily, StateObserver, StoreError},
     medium::StorageMedium,
     resources::ResourceLimits,
     types::{LogId, StoredMembership, position_after},
-    version,
 };
 use bulkhead_service::{durable_dir, fail_point::FailPoint};
 use parking_lot::{Mutex, RwLock};
@@ -69,14 +69,14 @@ pub(crate) struct Store {
     resources: ResourceLimits,
     medium: StorageMedium,
     current_database: RwLock<Arc<Database>>,
-    /// The position up to which the state survives a power failure.
+    /// The log position (a number of entries) up to which the state survives a power failure.
     durable_position: AtomicU64,
     /// Held while `durable_position` changes.
     durability_lock: Mutex<()>,
     applied_position: watch::Sender<u64>,
     /// The group's format version, as applied on this node.
     format_version: AtomicU8,
-    pub digests: Mutex<crate::digests::MutationDigests>,
+    pub mutation_digests: Mutex<crate::mutation_digests::MutationDigests>,
     pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct AppliedState {
     #[serde(rename = "last")]
     pub last_log_id: Option<LogId>,
     pub membership: StoredMembership,
-    /// The Raft group's format version. See [`crate::version`].
+    /// The Raft group's format version. See [`crate::format_version`].
     #[serde(rename = "version")]
     pub format_version: u8,
 }
@@ -96,14 +96,15 @@ impl Default for AppliedState {
         Self {
             last_log_id: None,
             membership: StoredMembership::default(),
-            format_version: version::BASE_FORMAT_VERSION,
+            format_version: format_version::BASE_FORMAT_VERSION,
         }
     }
 }
 
 impl Store {
-    /// Opens the current generation below `dir`. In an empty directory, creates the first generation if `open_mode`
-    /// allows it. Deletes all other generations, which were left by a crash during an installation.
+    /// Opens the current generation (database directory) below `dir`. In an empty directory, creates the first
+    /// generation if `open_mode` allows it. Deletes all other generations, which a crash left behind while a checkpoint
+    /// was being installed.
     pub fn open(
         dir: PathBuf,
         families: &'static [StateColumnFamily],
@@ -129,7 +130,7 @@ impl Store {
         let applied_state = database.applied_state()?;
         let applied_position = position_after(applied_state.last_log_id.as_ref());
         Ok(Self {
-            digests: Mutex::default(),
+            mutation_digests: Mutex::default(),
             observers: RwLock::default(),
             dir,
             families,

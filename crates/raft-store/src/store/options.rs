@@ -54,7 +54,8 @@ pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: Resou
     // merged into it.
     options.set_max_bytes_for_level_base(resources.memtable_bytes * 4);
 
-    // Every write looks up its request id, which almost never exists. A bloom filter avoids the search in the memtable.
+    // Every command looks up its request id to detect a retry, and almost never finds it. A bloom filter avoids the
+    // search in the memtable.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_level_zero_file_num_compaction_trigger(LEVEL0_COMPACTION_TRIGGER_FILES);
@@ -74,7 +75,7 @@ pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: Resou
     options
 }
 
-/// Returns the options of sorted files. A file has up to a million keys, so its index and its filter are partitioned: a
+/// Returns the options of SST files. A file has up to a million keys, so its index and its filter are partitioned: a
 /// lookup reads one block of each. Unpartitioned, they would not fit into the cache, and would be read again for every
 /// lookup.
 fn table_options(cache: &Cache) -> BlockBasedOptions {
@@ -85,8 +86,8 @@ fn table_options(cache: &Cache) -> BlockBasedOptions {
     table.set_partition_filters(true);
     table.set_metadata_block_size(METADATA_BLOCK_BYTES);
 
-    // Partitions count against the cache, because otherwise memory would grow with the number of keys. The top-level
-    // index of the partitions stays in memory; it has a hundredth of their size.
+    // Keep the index and filter partitions in the block cache, because otherwise memory would grow with the number of
+    // keys. The top-level index of the partitions stays in memory; it has a hundredth of their size.
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);

@@ -24,7 +24,7 @@ type DeletedRange = (StateColumnFamily, std::ops::Range<Vec<u8>>);
 pub(crate) struct Overlay<'a> {
     base: &'a dyn StateReader,
     changes_by_family: BTreeMap<u8, (StateColumnFamily, Changes)>,
-    /// These ranges hide entries of the base, but not the entries in `changes_by_family`, which are newer.
+    /// Deleted key ranges. They hide entries of the base, but not the entries in `changes_by_family`, which are newer.
     deleted_ranges: Vec<DeletedRange>,
     empty_changes: Changes,
     /// Cached rows of the base, which does not change during a batch. Most commands read the same account and bucket.
@@ -136,13 +136,13 @@ pub(crate) struct OwnedOverlay {
 }
 
 impl OwnedOverlay {
-    /// Runs `change` on an empty overlay over `base`, and keeps the resulting changes.
+    /// Runs `add_changes` on an empty overlay over `base`, and keeps the resulting changes.
     pub fn build(
         base: View,
-        change: impl FnOnce(&mut Overlay<'_>) -> Result<(), StoreError>,
+        add_changes: impl FnOnce(&mut Overlay<'_>) -> Result<(), StoreError>,
     ) -> Result<Self, StoreError> {
         let mut overlay = Overlay::new(&base);
-        change(&mut overlay)?;
+        add_changes(&mut overlay)?;
 
         let Overlay { changes_by_family, deleted_ranges, empty_changes, .. } = overlay;
         Ok(Self { base, changes_by_family, deleted_ranges, empty_changes })

@@ -11,10 +11,10 @@ use super::{
     options,
 };
 use crate::{
+    format_version::BASE_FORMAT_VERSION,
     machine::{Cursor, StateColumnFamily, StateReader, StoreError},
     resources::ResourceLimits,
     types::{LogId, StoredMembership},
-    version::BASE_FORMAT_VERSION,
 };
 use bytes::Bytes;
 use rocksdb::{
@@ -32,7 +32,7 @@ pub(super) const INTERNAL_FAMILY_NAME: &str = "_replica";
 pub(super) const APPLIED_LOG_ID_KEY: &[u8] = b"applied";
 pub(super) const MEMBERSHIP_KEY: &[u8] = b"membership";
 pub(super) const FORMAT_VERSION_KEY: &[u8] = b"version";
-/// The format version of this crate's own records: one byte, then postcard.
+/// The format version of this crate's internal records. Each record is this byte, followed by the postcard encoding.
 const INTERNAL_FORMAT_V1: u8 = 1;
 
 /// An open RocksDB and its directory.
@@ -56,8 +56,8 @@ impl RocksDatabase {
         open_mode: OpenMode,
     ) -> Result<Self, StoreError> {
         let damage_marker = DamageMarker::load(&dir)?;
-        // Use a HyperClockCache because it has few shards, so it can also hold the large index and filter blocks of
-        // files that older builds wrote.
+        // Use a HyperClockCache because it has few cache shards. Each is then large enough for the unpartitioned index
+        // and filter blocks of SST files that older builds wrote.
         let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
         let mut options = options::for_database(resources);
         options.create_if_missing(open_mode == OpenMode::CreateIfMissing);
@@ -119,15 +119,15 @@ impl RocksDatabase {
 
     /// Writes a consistent copy of this database to `dir`, which must not exist. Most files of the copy are hard links.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        // Also turn blob garbage collection on or off as needed. Once per checkpoint is often enough, because only a
-        // bounded amount is written between two checkpoints.
+        // Also turn the garbage collection of RocksDB's blob files on or off as needed. Once per checkpoint is often
+        // enough, because only a bounded amount is written between two checkpoints.
         self.blob_gc_switches.iter().try_for_each(|blob_gc_switch| blob_gc_switch.update(&self.db))?;
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
             .map_err(|error| self.damage_marker.record_if_damage(error))
     }
 
-    /// Writes the memtables to sorted files, and waits until no compaction is due.
+    /// Writes the memtables to SST files, and waits until no compaction is due.
     pub fn flush_and_compact(&self) -> Result<(), StoreError> {
         let mut wait_options = WaitForCompactOptions::default();
         wait_options.set_flush(true);
@@ -150,7 +150,7 @@ impl RocksDatabase {
         })
     }
 
-    /// Adds a change to a batch.
+    /// Adds a write of one key to a batch.
     pub fn put(
         &self,
         batch: &mut WriteBatch,
@@ -237,7 +237,7 @@ pub(super) fn read_options_with_upper_bound(end: &[u8]) -> ReadOptions {
     options
 }
 
-/// Steps through one family of a database or a snapshot of it.
+/// A cursor over one column family of a database or of a RocksDB snapshot.
 pub(super) struct RocksCursor<'a> {
     /// The iterator, or an error if the family does not exist. That error is returned by the first seek.
     pub iterator: Result<DBRawIterator<'a>, StoreError>,

@@ -26,7 +26,7 @@ fn log_id(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
-/// Applies one entry that sets `k` in both families.
+/// Applies one log entry that sets the key `k` to `value` in both column families.
 fn apply_entry(store: &Store, index: u64, value: &[u8]) {
     let database = store.database();
     let mut batch = database.new_batch();
@@ -112,7 +112,7 @@ fn write_many_keys_and_compact(store: &Store, key_count: u64) {
 }
 
 #[test]
-fn space_of_overwritten_large_values_is_freed_from_shared_files() {
+fn blob_gc_frees_overwritten_values_in_files_that_also_hold_live_ones() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
     let database = store.database();
@@ -122,7 +122,7 @@ fn space_of_overwritten_large_values_is_freed_from_shared_files() {
 
     for round in 0..rounds {
         let mut batch = database.new_batch();
-        // Each round overwrites the shared keys, and writes one new key that is never overwritten.
+        // Each round overwrites the same 20 keys, and writes one new key that is never overwritten.
         for key in (0..overwritten_keys).chain([overwritten_keys + round]) {
             database
                 .put(&mut batch, LARGE_VALUES_FAMILY, &key.to_be_bytes(), &[7; 4 << 10])
@@ -135,13 +135,14 @@ fn space_of_overwritten_large_values_is_freed_from_shared_files() {
 
     let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("the column family exists");
     let used_bytes = rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
-    // Each round left a file with one live value, so without garbage collection no file would be deleted.
+    // Each round left a blob file with one live value, so without garbage collection no file would be deleted.
     let used_bytes = used_bytes.expect("a number");
     let written_bytes = rounds * (overwritten_keys + 1) * (4 << 10);
     assert!(used_bytes < written_bytes / 2, "{used_bytes} bytes are left of {written_bytes}");
 }
 
-/// Allows for one filter block, one index block and one data block, which vary a little in size.
+/// The most bytes that one lookup may read: one filter block, one index block and one data block, which vary a little
+/// in size.
 const LOOKUP_BYTES_MAX: u64 = 16 << 10;
 
 #[test]
@@ -331,9 +332,9 @@ fn only_applied_entries_can_be_made_durable() {
     assert!(store.make_durable(&log_id(4)).is_err());
 }
 
-/// A point at which the installation of a checkpoint can crash: its name, whether the new state is already current, and
-/// a function that sets up the files as the crash would leave them. The function receives the checkpoint directory and
-/// the state directory.
+/// A point at which the installation of a checkpoint can crash. The tuple holds its name, whether the new state is
+/// already current, and a function that sets up the files as the crash would leave them. The function receives the
+/// checkpoint directory and the state directory.
 type CrashPoint = (&'static str, bool, fn(&Path, &Path));
 
 #[test]

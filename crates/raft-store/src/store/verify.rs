@@ -1,11 +1,11 @@
-//! Reads every row of a checkpoint, which makes RocksDB verify the checksums of its blocks and blobs.
+//! Reads every row of a checkpoint, which makes RocksDB verify the checksums in its SST files and blob files.
 
 use super::{damage_marker::is_damage, memory::MemoryDatabase, options};
 use crate::{
     limits::{CHECKPOINT_VERIFY_STEP_BYTES, SCRUB_PAUSE_FACTOR},
     resources::ResourceLimits,
 };
-use bulkhead_service::{Env, env::BlockingError};
+use bulkhead_service::{Env, env::UnfinishedTaskError};
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, ReadOptions};
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub(crate) enum VerifyError {
     #[error("cannot read the checkpoint: {0}")]
     Unreadable(rocksdb::Error),
     #[error(transparent)]
-    Interrupted(#[from] BlockingError),
+    Interrupted(#[from] UnfinishedTaskError),
 }
 
 impl From<rocksdb::Error> for VerifyError {
@@ -27,9 +27,9 @@ impl From<rocksdb::Error> for VerifyError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VerifyPurpose {
-    /// Reads at full speed.
+    /// A received checkpoint is about to be installed. It is read at full speed.
     Installation,
-    /// Pauses between reads, and bypasses the page cache if the file system allows it.
+    /// A background scrub. It pauses between reads, and bypasses the page cache if the file system allows it.
     Scrub,
 }
 

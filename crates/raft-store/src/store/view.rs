@@ -28,8 +28,8 @@ mod owned_snapshot {
     );
 }
 
-/// An immutable state at one applied index. Creating a view is cheap, but RocksDB cannot reclaim the data that it sees,
-/// so do not keep it for long.
+/// The immutable state as of one applied log entry. Creating a view is cheap, but RocksDB cannot reclaim the data that
+/// the view can read, so do not keep it for long.
 pub struct View(ViewSource);
 
 /// An immutable state that several views can share.

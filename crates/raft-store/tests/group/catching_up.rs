@@ -1,4 +1,4 @@
-//! Followers that catch up from a checkpoint while writes continue.
+//! Tests of followers that catch up from a checkpoint while writes continue.
 
 use crate::{
     cluster::{Cluster, PINNED_ENTRIES_MAX, StoppedNode, deadline, read_value},
@@ -32,7 +32,7 @@ struct FaultyLink {
 }
 
 impl FaultyLink {
-    fn attach(cluster: &mut Cluster, break_after_bytes: u64, append_permits: usize) -> Arc<Self> {
+    fn attach_to_new_nodes(cluster: &mut Cluster, break_after_bytes: u64, append_permits: usize) -> Arc<Self> {
         let append_permits = Semaphore::new(append_permits);
         let link = Arc::new(Self {
             break_after_bytes: break_after_bytes.into(),
@@ -98,7 +98,7 @@ async fn assert_caught_up(cluster: &Cluster, node: u64, prefix: &str) {
 async fn interrupted_transfer_resumes_while_writes_continue() {
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
     write_until_purged(&cluster, leader, "before-").await;
-    let link = FaultyLink::attach(&mut cluster, 10 * MIB, Semaphore::MAX_PERMITS);
+    let link = FaultyLink::attach_to_new_nodes(&mut cluster, 10 * MIB, Semaphore::MAX_PERMITS);
     let follower = cluster.start_node(stopped).await;
     cluster.wait_until("the connection breaks", |_| link.is_broken()).await;
     let stopped = cluster.kill(NodeId(follower)).await;
@@ -141,11 +141,12 @@ async fn older_build_gets_the_checkpoint_in_one_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_slower_than_the_writes_does_not_pin_the_log() {
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
-    let link = FaultyLink::attach(&mut cluster, 0, 0);
+    let link = FaultyLink::attach_to_new_nodes(&mut cluster, 0, 0);
     let follower = cluster.start_node(stopped).await;
     cluster.node(follower).replica.linearizable_view(deadline()).await.expect("a view");
 
-    // An append has at most 1,024 entries, so the follower falls behind by over 1,000 in each round.
+    // An append request has at most 1,024 entries, and each iteration writes 2,080 but allows only one request. So the
+    // follower falls behind by over 1,000 entries each time.
     for _ in 0..3 * PINNED_ENTRIES_MAX / 1_000 {
         write_key_batches(cluster.node(leader), "", 26, &"x".repeat(1 << 10)).await;
         link.append_permits.add_permits(1);

@@ -33,10 +33,10 @@ use tokio::{net::TcpSocket, time::Instant};
 /// The timeout of all operations in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const KEYS_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "keys", has_large_values: true };
-/// The format of [`put_command_in_newer_format`].
+/// The format version of the commands that [`put_command_in_newer_format`] returns.
 pub const NEWER_FORMAT: u8 = 2;
 pub const PINNED_ENTRIES_MAX: u64 = 4_000;
-const TOKEN: &str = "a-token-of-more-than-32-characters";
+const PEER_TOKEN: &str = "a-token-of-more-than-32-characters";
 
 /// A key-value state machine with text commands. `p key value` sets a key. `a key value` appends to its value, and
 /// returns the previous length. `P key value` is like `p`, but in a format that only newer builds read. `broken` fails
@@ -132,7 +132,8 @@ impl PeerStatusExchange for NodeIdExchange {
     }
 }
 
-/// Emulates a build that predates combined status reports. Used for builds that read only the first format.
+/// Middleware that emulates a build that predates combined status reports. It is applied to nodes that read only format
+/// 1.
 async fn emulate_build_without_reports(request: Request, next: Next) -> Response {
     if request.uri().path() == "/raft/report" { StatusCode::NOT_FOUND.into_response() } else { next.run(request).await }
 }
@@ -170,7 +171,7 @@ impl Node {
 
     /// Requests the node's id in the way that a build without combined status reports does.
     pub async fn request_node_id_via_legacy_call(&self) -> (StatusCode, Bytes) {
-        let client = Client::new(Some(&Token::new(TOKEN).expect("the token is long enough")), None);
+        let client = Client::new(Some(&Token::new(PEER_TOKEN).expect("the token is long enough")), None);
         let request = client
             .build_request(Method::POST, self.member.peer_address, "/number", full_body("number"))
             .expect("a request");
@@ -182,7 +183,7 @@ impl Node {
 pub struct Cluster {
     nodes: BTreeMap<u64, Node>,
     checkpoint_log_bytes: u64,
-    /// Wraps the peer API of nodes that are started from now on.
+    /// Adds middleware to the peer API of each node that is started from now on.
     pub wrap_peer_api: Box<dyn Fn(Router) -> Router + Send + Sync>,
     /// The number of node starts so far. It is part of each node's random seed.
     start_count: u64,
@@ -284,16 +285,16 @@ impl Cluster {
         StoppedNode { member: node.member, dir: node.dir, newest_format: node.newest_format }
     }
 
-    /// Makes a node hang, like a stopped process: while the listener is held, connections are accepted but get no
-    /// response.
+    /// Makes a node hang, like a suspended process: as long as the caller keeps the returned listener, connections are
+    /// accepted but get no response.
     pub async fn hang(&mut self, id: NodeId) -> (StoppedNode, TcpListener) {
         let stopped = self.kill(id).await;
         let listener = bind_when_free(stopped.member.peer_address).await;
         (stopped, listener)
     }
 
-    /// Blocks the calls to a node: while the listener is held, connections are accepted but get no response. The node's
-    /// own calls still work.
+    /// Blocks the calls to a node: as long as the caller keeps the returned listener, connections are accepted but get
+    /// no response. The node's own calls still work.
     pub async fn block_incoming(&mut self, id: NodeId) -> TcpListener {
         let node = self.nodes.get_mut(&id.0).expect("a running node");
         node.server.take().expect("the node is still listening").stop().await;
@@ -361,7 +362,7 @@ pub fn replica_config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64)
         cache_bytes: 8 << 20,
         resources: ResourceLimits { pinned_log_entries_max: PINNED_ENTRIES_MAX, ..ResourceLimits::default() },
         checkpoint_log_bytes,
-        peer_token: Some(Token::new(TOKEN).expect("the token is long enough")),
+        peer_token: Some(Token::new(PEER_TOKEN).expect("the token is long enough")),
         transport_security: Default::default(),
     }
 }

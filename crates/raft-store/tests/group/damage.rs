@@ -54,13 +54,13 @@ fn corrupt_value(node: &Node) {
     corrupt_state_files(node.dir.path(), ".blob", b"preciousprecious");
 }
 
-fn corrupt_and_read(node: &Node) {
+fn corrupt_and_detect_by_reading(node: &Node) {
     corrupt_value(node);
     assert!(node.replica.local_view().get(KEYS_FAMILY, b"precious").is_err());
     assert!(node.replica.damage_reason().is_some());
 }
 
-async fn restart_when_node_asks(cluster: &mut Cluster, id: NodeId) {
+async fn restart_when_rebuild_is_needed(cluster: &mut Cluster, id: NodeId) {
     tokio::time::timeout(TIMEOUT, cluster.node(id.0).replica.wait_for_fatal_error())
         .await
         .expect("the node asks for a restart");
@@ -88,7 +88,7 @@ async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
     cluster.add_node(4).await;
     cluster.node(leader.0).replica.add_learner(&cluster.node(4).member).await.expect("added");
 
-    restart_when_node_asks(&mut cluster, leader).await;
+    restart_when_rebuild_is_needed(&mut cluster, leader).await;
     assert!(cluster.node(4).replica.wait_ready(deadline()).await);
     assert_intact(&cluster).await;
     cluster.stop().await;
@@ -97,8 +97,8 @@ async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_damaged_nodes_are_rebuilt_from_the_third() {
     let mut cluster = cluster_with_flushed_value().await;
-    corrupt_and_read(cluster.node(1));
-    // Node 2 does not detect its corruption until it has served a copy of its state.
+    corrupt_and_detect_by_reading(cluster.node(1));
+    // Node 2 does not detect its corruption until another node downloads its state, which starts a scrub.
     corrupt_value(cluster.node(2));
 
     let stopped_node_3 = cluster.kill(NodeId(3)).await;
@@ -106,7 +106,7 @@ async fn two_damaged_nodes_are_rebuilt_from_the_third() {
     cluster.start_node(stopped_node_1).await;
     assert!(
         cluster.node(1).replica.damage_reason().is_some(),
-        "the damage is remembered, and the damaged copy is rejected"
+        "node 1 is still marked as damaged, and has rejected node 2's damaged copy"
     );
     assert_eq!(read_value(&cluster.node(1).replica.local_view(), "other").as_deref(), Some("intact"));
     cluster.wait_until("node 2 is scrubbed", |cluster| cluster.node(2).replica.damage_reason().is_some()).await;
@@ -114,7 +114,7 @@ async fn two_damaged_nodes_are_rebuilt_from_the_third() {
     cluster.start_node(stopped_node_3).await;
     let stopped_node_1 = cluster.kill(NodeId(1)).await;
     cluster.start_node(stopped_node_1).await;
-    restart_when_node_asks(&mut cluster, NodeId(2)).await;
+    restart_when_rebuild_is_needed(&mut cluster, NodeId(2)).await;
     assert_intact(&cluster).await;
     cluster.stop().await;
 }

@@ -12,9 +12,10 @@ async fn view_on_any_node_includes_acknowledged_writes() {
     // return stale data.
     let padding = "x".repeat(512 << 10);
     for round in 0..30_u64 {
-        let proposer = cluster.node(round % 3 + 1);
+        let proposing_node = cluster.node(round % 3 + 1);
         let expected_value = format!("{round} {padding}");
-        let outcome = proposer.replica.propose(put_command("k", &expected_value), deadline()).await.expect("proposed");
+        let outcome =
+            proposing_node.replica.propose(put_command("k", &expected_value), deadline()).await.expect("proposed");
         assert_eq!(&outcome[..], b"put");
 
         let readers = cluster.nodes().map(|reader| async {
@@ -174,12 +175,12 @@ async fn follower_far_behind_catches_up_from_a_checkpoint() {
     cluster.stop().await;
 }
 
-/// Writes 80 keys per round, named `{prefix}{round}-{i}`. With 20 rounds, that exceeds the number of entries that the
-/// log retains after a checkpoint, and triggers many checkpoints.
-pub async fn write_key_batches(node: &Node, prefix: &str, rounds: u64, filler: &str) {
+/// Writes 80 keys per round, named `{prefix}{round}-{i}`, each with `value`. 20 rounds write more entries than the log
+/// retains after a checkpoint, and trigger many checkpoints.
+pub async fn write_key_batches(node: &Node, prefix: &str, rounds: u64, value: &str) {
     for round in 0..rounds {
         let batch =
-            (0..80).map(|i| node.replica.propose(put_command(&format!("{prefix}{round}-{i}"), filler), deadline()));
+            (0..80).map(|i| node.replica.propose(put_command(&format!("{prefix}{round}-{i}"), value), deadline()));
         for outcome in futures::future::join_all(batch).await {
             outcome.expect("proposed");
         }
@@ -230,7 +231,7 @@ pub fn is_log_purged(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_larger_than_an_entry_is_rejected() {
+async fn command_above_the_log_entry_size_limit_is_rejected() {
     let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let oversized_command = bytes::Bytes::from(vec![0; bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX + 1]);
     let result = cluster.node(1).replica.propose(oversized_command, deadline()).await;

@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, deadline, now, put_command, read_value};
 use bulkhead_model::NodeId;
 use std::time::Duration;
 
-/// The maximum duration of a request that does not need the hung member.
+/// The maximum duration of a request that does not depend on a response from the hung member.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,8 +63,8 @@ async fn leader_without_followers_loses_its_lease() {
     let other_follower = NodeId((leader.0 + 1) % 3 + 1);
     assert!(!has_lease(&cluster, follower) && !has_lease(&cluster, other_follower));
 
-    let _first = cluster.hang(follower).await;
-    let _second = cluster.hang(other_follower).await;
+    let _hung_follower = cluster.hang(follower).await;
+    let _other_hung_follower = cluster.hang(other_follower).await;
     cluster.wait_until("the leader no longer holds the lead", |cluster| !has_lease(cluster, leader)).await;
     cluster.stop().await;
 }

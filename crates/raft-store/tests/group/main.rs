@@ -1,4 +1,4 @@
-//! Tests with groups of replicas in one process. They are one program, because each program links all of RocksDB.
+//! Tests that run Raft groups in one process. They form a single test binary, because each binary links all of RocksDB.
 
 mod catching_up;
 mod cluster;

@@ -78,7 +78,8 @@ async fn leadership_can_be_transferred_and_a_voter_replaced() {
 async fn replacing_all_voters_under_load_loses_no_writes() {
     let mut cluster = Cluster::start_three_node_group(1 << 20).await;
     let stop = AtomicBool::new(false);
-    // The writer is a node that stays in the group. `acknowledged` collects each value whose append was acknowledged.
+    // Writes are proposed on the new node, which stays in the group. `acknowledged` collects each value whose append
+    // was acknowledged.
     let mut acknowledged = Vec::new();
     let mut replaced_count = 0;
     let filler = "x".repeat(2 << 10);
@@ -89,17 +90,17 @@ async fn replacing_all_voters_under_load_loses_no_writes() {
         let voters: Vec<u64> = (old_node + 1..=new_node).collect();
         stop.store(false, Ordering::SeqCst);
 
-        let writer = cluster.node(new_node);
-        let load = async {
+        let writing_node = cluster.node(new_node);
+        let write_until_stopped = async {
             let mut written = Vec::new();
             for n in 0_u64.. {
                 let value = format!("{old_node}-{n},");
-                if writer.replica.propose(append_command("list", &value), deadline()).await.is_ok() {
+                if writing_node.replica.propose(append_command("list", &value), deadline()).await.is_ok() {
                     written.push(value);
                 }
 
                 let filler_command = put_command(&format!("f{}", n % 50), &filler);
-                let _ignored_outcome = writer.replica.propose(filler_command, deadline()).await;
+                let _ignored_outcome = writing_node.replica.propose(filler_command, deadline()).await;
                 if stop.load(Ordering::SeqCst) && n > 20 {
                     break;
                 }
@@ -113,7 +114,7 @@ async fn replacing_all_voters_under_load_loses_no_writes() {
             stop.store(true, Ordering::SeqCst);
         };
 
-        let (written, ()) = tokio::join!(load, replace_voter);
+        let (written, ()) = tokio::join!(write_until_stopped, replace_voter);
         acknowledged.extend(written);
         replaced_count += 1;
         cluster.kill(NodeId(old_node)).await;
@@ -175,8 +176,8 @@ async fn wiped_node_does_not_vote_and_reports_that_it_must_be_replaced() {
 async fn learner_with_wrong_node_id_is_rejected() {
     let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
-    let other = cluster.add_node(4).await;
-    let mut member_with_wrong_id = cluster.node(other).member.clone();
+    let node_4 = cluster.add_node(4).await;
+    let mut member_with_wrong_id = cluster.node(node_4).member.clone();
     member_with_wrong_id.node = NodeId(5);
 
     let result = cluster.node(leader.0).replica.add_learner(&member_with_wrong_id).await;

@@ -34,7 +34,7 @@ struct Network {
     cut_links: BTreeSet<(u16, u16)>,
     /// The port of the node whose heartbeats and log entries are dropped.
     dropped_appends_from: Option<u16>,
-    /// How long the response to a forwarded proposal takes.
+    /// How long the response to a forwarded proposal is delayed.
     proposal_delay: Duration,
 }
 
@@ -148,8 +148,8 @@ impl SimulatedGroup {
         wait_until("there is a leader", || find_leader(&self.nodes, candidates)).await
     }
 
-    /// Returns a group of three voters that know their leader and have applied `k = old`, and their indexes, with the
-    /// leader first.
+    /// Starts a group of three voters that know their leader and have set the key `k` to `old`. Returns the group and
+    /// the nodes' indexes, with the leader first.
     async fn start_with_initial_value() -> (Self, [usize; 3]) {
         let group = Self::start_and_form(3).await;
         let leader = group.wait_for_leader_among(&[0, 1, 2]).await;
@@ -285,7 +285,7 @@ async fn write_sent_to_hung_leader_fails_after_the_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forwarded_write_waits_briefly_for_a_slow_leader_that_has_handed_over() {
+async fn forwarded_write_waits_briefly_for_a_slow_former_leader() {
     for (delay_seconds, should_succeed) in [(2, true), (4, false)] {
         let (group, [old_leader, new_leader, follower_b]) = SimulatedGroup::start_with_initial_value().await;
         group.network.lock().expect("the lock is not poisoned").proposal_delay = Duration::from_secs(delay_seconds);

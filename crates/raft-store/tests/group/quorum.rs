@@ -1,4 +1,4 @@
-//! Without a majority, requests to the remaining member fail long before their deadline.
+//! Tests that, without a majority, requests to the remaining member fail long before their deadline.
 
 use crate::cluster::{Cluster, TIMEOUT, deadline, now, put_command, read_value};
 use bulkhead_model::NodeId;

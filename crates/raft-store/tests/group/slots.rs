@@ -10,7 +10,7 @@ use bulkhead_raft_store::{ApplyOutput, Replica, Slot, StateColumnFamily, StateMa
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// A state machine that allows slots from format [`NEWER_FORMAT`] on.
+/// A state machine that allows memberships with slots in format [`NEWER_FORMAT`] and later.
 struct SlotAwareMachine(KeyValueMachine);
 
 impl StateMachine for SlotAwareMachine {
@@ -115,7 +115,7 @@ impl NineNodeGroup {
         self.group.set_cut_links(links.filter(|(from, to)| is_isolated(*from) != is_isolated(*to)));
     }
 
-    async fn run_while_maintaining_voters(&self, scenario: impl Future<Output = ()>) {
+    async fn run_with_learner_promotion(&self, scenario: impl Future<Output = ()>) {
         let tasks = self.group.nodes.iter().map(|node| node.clone().maintain_voters(3, NEWER_FORMAT));
         tokio::select! {
             _ = futures::future::join_all(tasks) => panic!("all nodes have stopped"),
@@ -171,7 +171,7 @@ async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
         fixture.write_and_assert_all_read("returned").await;
     };
 
-    fixture.run_while_maintaining_voters(scenario).await;
+    fixture.run_with_learner_promotion(scenario).await;
     fixture.group.stop().await;
 }
 
@@ -207,7 +207,7 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
         assert_eq!(lost_voters.map(|node| fixture.slot(node)), lost_voters.map(Slot::EvenSpread));
     };
 
-    fixture.run_while_maintaining_voters(scenario).await;
+    fixture.run_with_learner_promotion(scenario).await;
     fixture.group.stop().await;
 }
 
@@ -270,7 +270,8 @@ async fn forming_and_replacing_continue_after_an_interruption() {
     }
     fixture.write_and_assert_all_read("formed").await;
 
-    // The request is interrupted between the two steps of joint consensus, and then the new node dies too.
+    // The membership change is interrupted between the two steps of joint consensus, and then the replacement node
+    // fails too.
     fixture.node(4).shutdown().await;
     fixture.add_replacement_for(4).await;
     fixture.group.set_cut_links([(0, 6)]);
@@ -290,7 +291,7 @@ async fn forming_and_replacing_continue_after_an_interruption() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn group_without_slots_inherits_slots_once_all_nodes_support_them() {
+async fn replacement_in_slotless_group_inherits_slot_only_if_all_support_slots() {
     for (voter_count, last_node_format, expected_slot) in [(3, 1, 11), (9, NEWER_FORMAT, 2)] {
         let mut fixture = NineNodeGroup::start_and_form(voter_count, last_node_format).await;
         for old_node in [2, 10] {

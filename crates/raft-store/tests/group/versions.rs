@@ -1,4 +1,4 @@
-//! Upgrades a group node by node: no member receives a command in a format that it cannot read.
+//! Tests of upgrading a Raft group node by node. No member may receive a command in a format that it cannot read.
 
 use crate::cluster::{Cluster, NEWER_FORMAT, deadline, put_command_in_newer_format, read_value};
 use bulkhead_model::NodeId;

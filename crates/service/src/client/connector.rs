@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     limits,
-    tls::{self, rejection},
+    tls::{self, certificate_errors},
 };
 use futures::future::BoxFuture;
 use http::Uri;
@@ -64,9 +64,9 @@ impl Connector {
         Self::with_options(Proxy::from_environment(), Resolver::Unrestricted, tls, None)
     }
 
-    /// Like [`Connector::external`], but for hosts whose DNS records a tenant may control. Rejects a name that resolves
-    /// to this machine or to instance metadata, except `localhost`. A proxy resolves names itself, and must apply its
-    /// own rules.
+    /// Like [`Connector::external`], but for host names whose DNS records a tenant may control. Rejects any name other
+    /// than `localhost` that resolves to this machine or to the cloud's instance metadata service. A proxy resolves
+    /// names itself, and must apply its own rules.
     pub fn for_untrusted_hosts(tls: Option<rustls::ClientConfig>) -> Self {
         Self::with_options(Proxy::from_environment(), Resolver::RejectLocal, tls, None)
     }
@@ -77,7 +77,7 @@ impl Connector {
         tls: Option<rustls::ClientConfig>,
         receive_buffer_bytes: Option<usize>,
     ) -> Self {
-        if let Some(simulated_machine) = crate::simulated::current_machine() {
+        if let Some(simulated_machine) = crate::simulated_machine::current_machine() {
             return Self::Custom(simulated_machine);
         }
 
@@ -103,7 +103,7 @@ impl Connector {
     /// Returns the reason why a connection to `server` failed, if the cause is a certificate.
     pub(super) fn certificate_error(&self, error: &(dyn Error + 'static), server: &str) -> Option<String> {
         match self {
-            Self::Network { tls, .. } => rejection::describe_call_failure(error, server, tls),
+            Self::Network { tls, .. } => certificate_errors::describe_call_failure(error, server, tls),
             Self::Custom(_) => None,
         }
     }
@@ -146,7 +146,7 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// An open connection of either kind.
+/// An open connection, either over the network or from a [`Dialer`].
 pub enum Stream {
     /// Boxed, because a TLS stream is large and a pool holds many streams of either kind.
     Network(Box<MaybeHttpsStream<TokioIo<TcpStream>>>),

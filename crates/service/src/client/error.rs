@@ -54,7 +54,7 @@ impl ClientError {
         }
     }
 
-    /// Converts a pool error, and includes its causes in the message.
+    /// Converts an error of the connection pool, and includes its causes in the message.
     pub fn from_pool(error: &PoolError) -> Self {
         match error {
             PoolError::Unreachable(cause) => Self::Unreachable(format_with_causes(&**cause)),

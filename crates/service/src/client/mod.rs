@@ -114,8 +114,9 @@ impl Client {
         Ok(request)
     }
 
-    /// Sends a request with this client's token, the deadline and the current span's trace, and returns the response as
-    /// soon as its headers arrive, whatever its status. `timeout` does not cover the body of the response.
+    /// Sends a request with headers for this client's bearer token, the deadline and the current trace context. Returns
+    /// the response as soon as its headers arrive, whatever its status. `timeout` does not cover the body of the
+    /// response.
     ///
     /// # Errors
     /// Fails if there is no response within `timeout`.

@@ -8,7 +8,7 @@ use crate::{
     buffers::{AssignedBufferSize, BufferSizePolicy},
     env::Clock,
     limits,
-    tls::rejection,
+    tls::certificate_errors,
 };
 use bytes::Bytes;
 use futures::{
@@ -74,15 +74,15 @@ struct PoolInner<B: PoolRequestBody> {
 
 struct Destinations<B: PoolRequestBody> {
     by_address: HashMap<Authority, Destination<B>>,
-    /// When connections that had been idle for too long were last closed.
+    /// The time of the last cleanup, which closes connections that have been idle for too long.
     last_cleanup_at: Instant,
 }
 
 struct Destination<B: PoolRequestBody> {
-    /// The idle connections, each with the time since when it is idle. The most recently used one is last.
+    /// The idle connections, each with the time at which it became idle. The most recently used one is last.
     idle: Vec<(Instant, Box<PooledConnection<B>>)>,
-    /// Requests that found no idle connection and are opening one. Bounded by the number of requests in flight, which
-    /// the callers limit.
+    /// Requests that found no idle connection and are opening one. They accept a connection that becomes idle first.
+    /// Their number is bounded by the requests in flight, which the callers limit.
     waiters: VecDeque<oneshot::Sender<Box<PooledConnection<B>>>>,
 }
 
@@ -169,7 +169,7 @@ impl<B: PoolRequestBody> PoolInner<B> {
     /// it, because many callers only count failures.
     fn certificate_error(&self, server: &Authority, error: &(dyn Error + 'static)) -> Option<PoolError> {
         let reason = self.connector.certificate_error(error, server.as_str())?;
-        rejection::warn_rate_limited(&reason, self.clock.now());
+        certificate_errors::warn_rate_limited(&reason, self.clock.now());
         Some(PoolError::CertificateRejected(reason))
     }
 
@@ -184,9 +184,9 @@ impl<B: PoolRequestBody> PoolInner<B> {
         };
 
         let mut http = http1::Builder::new();
-        let buffer = self.buffer_policy.as_ref().map(BufferSizePolicy::acquire);
-        if let Some(buffer) = &buffer {
-            http.max_buf_size(buffer.bytes);
+        let buffer_size = self.buffer_policy.as_ref().map(BufferSizePolicy::acquire);
+        if let Some(buffer_size) = &buffer_size {
+            http.max_buf_size(buffer_size.bytes);
         }
 
         let (sender, connection) = http.handshake(stream).await.map_err(PoolError::ConnectionLost)?;
@@ -194,7 +194,7 @@ impl<B: PoolRequestBody> PoolInner<B> {
             sender,
             connection: Some(connection),
             wake_proxy: Arc::default(),
-            _buffer: buffer,
+            _buffer_size: buffer_size,
         }))
     }
 
@@ -275,7 +275,7 @@ struct PooledConnection<B: PoolRequestBody> {
     /// `None` once the connection has closed. Dropping the connection hands an unsent request back to the caller.
     connection: Option<http1::Connection<Stream, B>>,
     wake_proxy: Arc<WakeProxy>,
-    _buffer: Option<AssignedBufferSize>,
+    _buffer_size: Option<AssignedBufferSize>,
 }
 
 impl<B: PoolRequestBody> PooledConnection<B> {
@@ -386,8 +386,9 @@ const POLLING: u8 = 1;
 /// The connection is being polled, and has to be polled again.
 const POLL_AGAIN: u8 = 2;
 
-/// Wakes the task that waits for a connection. The connection and the body of its response also wake each other. If
-/// that happens while the task is polling them, the task polls them once more instead of being scheduled again.
+/// A waker that forwards wake-ups to the task that drives a connection. The connection and the body of its response
+/// also wake each other. If that happens while the task is polling them, the task polls them once more instead of being
+/// scheduled again.
 #[derive(Default)]
 struct WakeProxy {
     task_waker: AtomicWaker,

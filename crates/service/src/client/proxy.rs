@@ -1,7 +1,7 @@
 //! Opens TCP connections, either directly or through the proxy that `HTTPS_PROXY` and `NO_PROXY` select.
 //!
-//! Only HTTPS uses the proxy, in a `CONNECT` tunnel, so the proxy never sees a request. Loopback and instance metadata
-//! are always reached directly.
+//! Only HTTPS uses the proxy, in a `CONNECT` tunnel, so the proxy never sees a request. Loopback addresses and the
+//! cloud's instance metadata service are always reached directly.
 
 use super::{
     error::format_with_causes,

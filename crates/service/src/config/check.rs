@@ -1,8 +1,8 @@
 //! Finds all problems in a configuration file, not only the first.
 //!
-//! Each key of the file is substituted on its own into a valid sample configuration, and each key of the sample is
-//! omitted once to find out whether it is required. This module therefore needs no knowledge of the type that it
-//! checks.
+//! Each key of the file is inserted on its own into a valid sample configuration, which is then parsed. Likewise, each
+//! key of the sample that the file lacks is removed from the sample, to find out whether it is required. This module
+//! therefore needs no knowledge of the type that it checks.
 
 use super::{DocumentedConfig, localhost};
 use std::{fs, path::Path};
@@ -28,8 +28,8 @@ pub fn find_problems<T: DocumentedConfig>(file: &Path) -> Vec<String> {
         problems
     };
 
-    // If a table has several forms, there is a sample of each. The sample with the fewest problems is assumed to be the
-    // intended form.
+    // If a TOML table has several alternative forms, there is a sample configuration for each. The sample that gives
+    // the fewest problems is assumed to be the intended form.
     let mut problems = T::SAMPLES.iter().map(problems_against_sample).min_by_key(Vec::len).unwrap_or_default();
     if problems.is_empty() {
         let validation = parse::<T>(&table).and_then(|config| config.validate());
@@ -103,7 +103,7 @@ fn check_files_readable(table: &Table, key_prefix: &str, problems: &mut Vec<Stri
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+    #![expect(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
     use super::*;
     use crate::config::Validate;

@@ -1,5 +1,5 @@
-//! Generates an example configuration file with every key and its description. The values come from a sample, and the
-//! descriptions from the doc comments in the code.
+//! Generates an example configuration file with every key and its description. The values come from the sample
+//! configurations in [`DocumentedConfig::SAMPLES`], and the descriptions from the doc comments in the JSON schema.
 
 use super::DocumentedConfig;
 use serde_json::Value;
@@ -13,8 +13,8 @@ struct KeyInfo<'a> {
     is_required: bool,
 }
 
-/// Returns an example with every key of `T`. Optional keys are commented out with `#`. The first sample is included in
-/// full, and the others contribute only the tables that have not appeared yet.
+/// Returns an example with every key of `T`. Optional keys are commented out with `#`. The first sample configuration
+/// is included in full, and the others contribute only the TOML tables that have not appeared yet.
 pub fn example<T: DocumentedConfig>() -> String {
     let schema = schemars::schema_for!(T).to_value();
     let mut text = String::new();

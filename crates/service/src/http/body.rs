@@ -81,18 +81,14 @@ impl RequestBody {
         Self { incoming, progress, stall_timeout, idle_timeout: IdleTimeout::new(stall_timeout), minimum_rate }
     }
 
-    /// Wraps the body of another server's response, so that it can be forwarded as a request body. `stall_timeout`
-    /// limits the time without progress.
-    pub fn from_http_body<B>(response: B, stall_timeout: Duration, clock: Clock) -> Self
+    /// Wraps any HTTP body, such as bytes in memory or another server's response, so that it can be used as a request
+    /// body. `stall_timeout` limits the time without progress.
+    pub fn from_http_body<B>(body: B, stall_timeout: Duration, clock: Clock) -> Self
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Sync + 'static,
     {
-        let response = response.map_err(Into::into).boxed();
-        Self::from_source(
-            Either::Right(Either::Right(response)),
-            stall_timeout,
-            MinimumRate::new(clock, stall_timeout, 1),
-        )
+        let body = body.map_err(Into::into).boxed();
+        Self::from_source(Either::Right(Either::Right(body)), stall_timeout, MinimumRate::new(clock, stall_timeout, 1))
     }
 
     pub(super) fn progress(&self) -> ReadProgress {

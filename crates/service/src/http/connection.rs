@@ -12,7 +12,7 @@ use super::{
     proxy_protocol,
     timeout_stream::TimeoutStream,
 };
-use crate::{env::Clock, limits, tls::rejection};
+use crate::{env::Clock, limits, tls::certificate_errors};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::{body::Incoming, server::conn::http1, service::Service};
@@ -35,8 +35,8 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// Identifies the client of a new connection: its peer or, if the peer is a proxy, the client that the proxy reports.
-/// Returns `None` if the proxy does not speak the PROXY protocol, or the server stops.
+/// Identifies the client of a new connection. This is the TCP peer or, if the peer is a trusted proxy, the client that
+/// the proxy reports. Returns `None` if the proxy sends no valid PROXY protocol header, or the server stops.
 pub(super) async fn identify_client(
     stream: &mut TcpStream,
     peer: ClientAddress,
@@ -99,8 +99,8 @@ pub(super) async fn run(
         Ok(Err(error)) => {
             metrics::counter!("bulkhead_http_tls_handshakes_failed_total", "server" => options.name).increment(1);
             tracing::debug!(server = options.name, peer = %client.address.0, %error, "a TLS handshake failed");
-            if let Some(reason) = rejection::describe_handshake_failure(&error, client.address.0.ip()) {
-                rejection::warn_rate_limited(&reason, clock.now());
+            if let Some(reason) = certificate_errors::describe_handshake_failure(&error, client.address.0.ip()) {
+                certificate_errors::warn_rate_limited(&reason, clock.now());
             }
         }
         Err(_) => {
@@ -140,7 +140,7 @@ impl ClientInfo {
     }
 }
 
-/// Like [`run`], but on a stream that is ready for HTTP/1.1.
+/// Like [`run`], but serves HTTP/1.1 on a stream that is already set up, including any TLS handshake.
 pub(super) async fn serve_http1<IO>(
     io: IO,
     client: ClientInfo,
@@ -163,14 +163,14 @@ pub(super) async fn serve_http1<IO>(
         allows_read_pauses: timeout_stream.allows_read_pauses_flag(),
     };
 
-    let buffer = options.buffer_policy.acquire();
+    let buffer_size = options.buffer_policy.acquire();
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         // hyper's timeout also covers the idle time between requests; `TimeoutStream` enforces the shorter timeout for
         // request headers.
         .header_read_timeout(options.idle_timeout)
         .max_header_size(limits::REQUEST_HEAD_BYTES_MAX)
-        .max_buf_size(buffer.bytes)
+        .max_buf_size(buffer_size.bytes)
         .serve_connection(TokioIo::new(timeout_stream), service);
 
     let result = tokio::select! {

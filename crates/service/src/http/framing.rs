@@ -1,8 +1,9 @@
 //! Watches a connection for requests whose length two parsers could read differently (request smuggling).
 //!
-//! hyper rejects most of them, but accepts `Content-Length` together with `Transfer-Encoding` and drops the former, so
-//! that a handler cannot see it. This module independently finds where each request begins and ends. It does not affect
-//! unambiguous requests. Once [`FramingTracker::is_ambiguous`] is true for a connection, it stays true.
+//! hyper rejects most of them. However, it accepts `Content-Length` together with `Transfer-Encoding`, and removes
+//! `Content-Length`, so a handler cannot detect the conflict. This module independently finds where each request begins
+//! and ends. It does not affect unambiguous requests. Once [`FramingTracker::is_ambiguous`] is true for a connection,
+//! it stays true.
 
 /// The number of bytes of a header line that are examined. It is enough for `Content-Length` and `Transfer-Encoding`
 /// with any reasonable value.
@@ -33,7 +34,7 @@ enum ParserState {
     Invalid,
 }
 
-/// The information about the body in the header lines that have been read so far.
+/// What the request head that has been read so far says about the length of the body.
 #[derive(Debug, Default)]
 struct Head {
     has_started: bool,

@@ -1,9 +1,9 @@
 //! Sets the capitalization of header names in HTTP/1.1 responses. S3 writes `ETag` and `Last-Modified`, and some
 //! clients match them case-sensitively.
 //!
-//! hyper writes names in lower case, unless the response has the extension in which hyper preserves the header case of
-//! a parsed message. That extension is private, so this module obtains one by making hyper parse a message with the
-//! desired names.
+//! hyper writes names in lower case, unless the response has a certain extension, which hyper normally uses to preserve
+//! the case of a parsed message. The type of that extension is private, so this module obtains a value by making hyper
+//! parse a message with the desired names.
 
 use bytes::Bytes;
 use futures::FutureExt as _;

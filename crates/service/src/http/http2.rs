@@ -44,7 +44,8 @@ pub const ALPN: &[u8] = b"h2";
 /// One permit for each connection that has a large flow-control window for uploads.
 static LARGE_WINDOW_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_LARGE_WINDOWS_MAX);
 
-/// One permit for each in-flight request. Over HTTP/1.1, the connection limit bounds the number of requests instead.
+/// One permit for each in-flight HTTP/2 request in this process. Over HTTP/1.1, the connection limit bounds the number
+/// of requests instead.
 static REQUEST_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_TOTAL_REQUESTS_MAX);
 
 /// Connection-specific headers, which HTTP/2 does not allow.
@@ -98,7 +99,7 @@ pub(super) async fn serve<IO>(
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, mut responder))) => {
                     let Ok(permit) = REQUEST_PERMITS.try_acquire() else {
-                        // This reason tells clients that nothing was executed, so they retry the request.
+                        // `REFUSED_STREAM` tells clients that nothing was executed, so they retry the request.
                         responder.send_reset(Reason::REFUSED_STREAM);
                         continue;
                     };
@@ -304,8 +305,8 @@ impl ResponseStream {
         Ok(self.stream.send_data(Bytes::new(), true)?)
     }
 
-    /// Waits briefly for a client that is still sending. Finishing the request resets the stream, and curl discards a
-    /// response that arrives together with a reset.
+    /// Waits briefly for a client that is still sending its body to reset the stream. Otherwise the server resets it
+    /// when the request ends, and curl discards a response that arrives together with a reset.
     async fn wait_for_client_reset(mut self) {
         // A timeout is expected here and is not an error.
         let _ = timeout(limits::LINGER_TIMEOUT, poll_fn(|cx| self.stream.poll_reset(cx))).await;

@@ -14,20 +14,20 @@ mod header_case;
 mod http2;
 mod minimum_rate;
 mod proxy_protocol;
-pub mod sources;
+pub mod source_limiter;
 mod timeout_stream;
 
 pub use body::{BodyError, RequestBody};
 pub use header_case::HeaderCase;
 pub use http2::ALPN as HTTP2_ALPN;
 
-use crate::{Env, buffers::BufferSizePolicy, client::DialedStream, limits, simulated, tls::TransportSecurity};
+use crate::{Env, buffers::BufferSizePolicy, client::DialedStream, limits, simulated_machine, tls::TransportSecurity};
 use bulkhead_model::IpNetwork;
 use bytes::Bytes;
 use erased_handler::ErasedHandler;
 use http::{Request, Response};
 use http_body::Body;
-use sources::SourceLimiter;
+use source_limiter::SourceLimiter;
 use std::{
     error::Error,
     io,
@@ -56,7 +56,7 @@ impl ClientAddress {
     /// Returns the network to which the per-source connection limit applies: an IPv4 address, or the first 64 bits of
     /// an IPv6 address.
     pub fn source_network(self) -> IpAddr {
-        sources::source_network(self.0.ip())
+        source_limiter::source_network(self.0.ip())
     }
 }
 
@@ -176,8 +176,8 @@ impl ServerHandle {
     }
 }
 
-/// Like [`TcpListener::bind`], but with a larger backlog. With the default of 128, the kernel drops the rest of a burst
-/// of connections, and those clients wait for seconds.
+/// Like [`TcpListener::bind`], but with a larger backlog. With the default backlog of 128, the kernel drops further
+/// connections in a burst, and those clients wait for seconds.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -216,7 +216,7 @@ where
 fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: ErasedHandler) -> io::Result<ServerHandle> {
     let stop = env.tasks.stop_token().child_token();
     let mut server = ServerHandle { name: options.name, address, stop, connections: TaskTracker::new() };
-    if let Some(machine) = simulated::current_machine() {
+    if let Some(machine) = simulated_machine::current_machine() {
         machine.listen(address, new_acceptor(env.clone(), options, handler));
         server.connections.close();
         return Ok(server);
@@ -239,7 +239,7 @@ fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: Eras
     Ok(server)
 }
 
-fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> simulated::Acceptor {
+fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> simulated_machine::Acceptor {
     Arc::new(move |stream, peer| {
         let env = env.clone();
         let options = options.clone();
@@ -263,7 +263,8 @@ where
     accept(Box::new(io), peer).await;
 }
 
-/// Counts a connection while it is open, even if its handler panics.
+/// Counts a connection in the gauge of open connections until this guard is dropped, which also happens if the handler
+/// panics.
 struct ConnectionGaugeGuard(metrics::Gauge);
 
 impl ConnectionGaugeGuard {
@@ -312,7 +313,7 @@ impl AcceptLoop {
                     return;
                 };
 
-                // Behind a proxy, the limit is for each client and not for the proxy.
+                // Behind a proxy, the per-source connection limit applies to each client and not to the proxy.
                 let Some(source_permit) = source_limiter.try_acquire(client.address.0.ip()) else {
                     rejected_connections.increment(1);
                     return;

@@ -96,8 +96,8 @@ fn parse_v1(line: &[u8]) -> Option<ProxyHeader> {
     Some(ProxyHeader { address: Some(parse_address(client, port)?), tls_version: None })
 }
 
-/// Parses the part after the signature: version and command, address family and transport, and `rest`, which starts
-/// with the addresses.
+/// Parses the part of a version 2 header after the signature. `command` is the byte with the version and command, and
+/// `family` the byte with the address family and transport. `rest` starts with the addresses.
 fn parse_v2(command: u8, family: u8, rest: &[u8]) -> Option<ProxyHeader> {
     match command {
         // The LOCAL command: the proxy opened the connection on its own behalf.

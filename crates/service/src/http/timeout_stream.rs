@@ -26,14 +26,14 @@ use tokio::{
 pub(super) struct TimeoutStream<IO> {
     io: IO,
     framing: FramingTracker,
-    /// Set once the framing is ambiguous; the server reads it for every request.
+    /// Set once a request with ambiguous framing has arrived. The server checks this flag for every request.
     has_ambiguous_framing: Arc<AtomicBool>,
     header_timeout: IdleTimeout,
     stall_timeout: IdleTimeout,
     /// Whether the current response has the [`AllowReadPauses`](super::AllowReadPauses) extension. If so,
-    /// `pause_timeout` replaces `stall_timeout` and `minimum_rate`.
+    /// `read_pause_timeout` replaces `stall_timeout` and `minimum_rate`.
     allows_read_pauses: Arc<AtomicBool>,
-    pause_timeout: IdleTimeout,
+    read_pause_timeout: IdleTimeout,
     /// The minimum rate at which the client must read responses.
     minimum_rate: MinimumRate,
 }
@@ -47,7 +47,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> TimeoutStream<IO> {
             header_timeout: IdleTimeout::new(header_timeout),
             stall_timeout: IdleTimeout::new(stall_timeout),
             allows_read_pauses: Arc::default(),
-            pause_timeout: IdleTimeout::new(limits::READ_PAUSE_TIMEOUT),
+            read_pause_timeout: IdleTimeout::new(limits::READ_PAUSE_TIMEOUT),
             minimum_rate,
         }
     }
@@ -166,11 +166,11 @@ impl<IO> TimeoutStream<IO> {
         cx: &mut Context<'_>,
         io_result: Poll<std::io::Result<T>>,
     ) -> Poll<std::io::Result<T>> {
-        let Self { stall_timeout, pause_timeout, allows_read_pauses, .. } = self;
+        let Self { stall_timeout, read_pause_timeout, allows_read_pauses, .. } = self;
         let (active_timeout, inactive_timeout) = if allows_read_pauses.load(Ordering::Relaxed) {
-            (pause_timeout, stall_timeout)
+            (read_pause_timeout, stall_timeout)
         } else {
-            (stall_timeout, pause_timeout)
+            (stall_timeout, read_pause_timeout)
         };
         inactive_timeout.reset();
         active_timeout.check_progress(cx, io_result)

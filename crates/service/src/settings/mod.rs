@@ -58,12 +58,14 @@ pub struct LiveSettings(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     current: ArcSwap<Settings>,
-    /// The settings in the last response, even if they were not applied because this process rejected them or the
-    /// directory was being recovered. [`LiveSettings::allowed_hosts`] still uses them to restrict the allowed hosts.
+    /// The settings in the control plane's last response, even if they were not applied because this process rejected
+    /// them or the control plane's directory was being recovered. [`LiveSettings::allowed_hosts`] still uses them to
+    /// restrict the allowed hosts.
     last_received: ArcSwap<Settings>,
-    /// The directory in which the settings are saved, or `None` if they are not saved.
+    /// The file system directory in which the settings are saved, or `None` if they are not saved.
     dir: Option<PathBuf>,
-    /// The kind of this process (cell node or router), which determines the settings that it reads, and its cell.
+    /// The kind of this process (cell node or router), which determines the settings that apply to it, and the cell of
+    /// a node.
     process_kind_and_cell: Option<(SettingReader, Option<CellId>)>,
     poll_count: AtomicU64,
     /// Whether the last poll succeeded and its response enabled long polling.
@@ -131,8 +133,8 @@ impl LiveSettings {
     async fn poll(&self, control_plane: &FailoverClient) -> Result<bool, PollError> {
         let cell = self.0.process_kind_and_cell.as_ref().and_then(|(_, cell)| cell.as_ref());
         let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
-        // Occasionally request all settings regardless of their version, because an upgraded control plane may have
-        // additional settings under the same version.
+        // Occasionally request all settings even if this process has their current version number, because an upgraded
+        // control plane may have additional settings under the same number.
         let poll_count = self.0.poll_count.fetch_add(1, Ordering::Relaxed) + 1;
         let known_version = if poll_count.is_multiple_of(SETTINGS_POLLS_PER_FULL_FETCH) { 0 } else { self.version() };
 
@@ -149,11 +151,11 @@ impl LiveSettings {
         let response: ProcessSettings = control_plane.call_json(Method::GET, &path, None::<&()>, timeout).await?;
         self.0.use_long_poll.store(response.long_poll, Ordering::Relaxed);
 
-        let received_rules = response.scoped_values.clone().or(response.values_during_recovery).unwrap_or_default();
-        self.0.last_received.store(Arc::new(Settings { version: response.version, scoped_values: received_rules }));
+        let received_values = response.scoped_values.clone().or(response.values_during_recovery).unwrap_or_default();
+        self.0.last_received.store(Arc::new(Settings { version: response.version, scoped_values: received_values }));
 
-        let Some(rules) = response.scoped_values else { return Ok(false) };
-        Ok(self.apply(Settings { version: response.version, scoped_values: rules })?)
+        let Some(scoped_values) = response.scoped_values else { return Ok(false) };
+        Ok(self.apply(Settings { version: response.version, scoped_values })?)
     }
 
     /// Applies settings, unless they are older or invalid. Returns whether they changed anything.
@@ -186,7 +188,7 @@ impl LiveSettings {
         }
     }
 
-    /// The version in force.
+    /// Returns the version number of the settings that are in force.
     pub fn version(&self) -> u64 {
         self.0.current.load().version
     }
@@ -202,7 +204,7 @@ impl LiveSettings {
 
     /// Whether a setting has a configured value, as opposed to its default.
     pub fn is_set(&self, setting: &Setting) -> bool {
-        self.0.current.load().is_set(setting)
+        self.0.current.load().is_set_for_fleet(setting)
     }
 
     /// Returns the value of a numeric setting, or 0 for settings of other kinds.
@@ -228,9 +230,9 @@ impl LiveSettings {
         }
     }
 
-    /// Returns the hosts that a setting allows, or none for settings of other kinds. If the last response had a
-    /// different list that was not applied, as can happen after a recovery of the control plane, either list may be the
-    /// newer one. A host must then be in both.
+    /// Returns the host names that an allowlist setting allows, or none for settings of other kinds. If the control
+    /// plane's last response had a different list that was not applied, as can happen after a recovery of the control
+    /// plane, either list may be the newer one. A host must then be in both.
     pub fn allowed_hosts(&self, setting: &Setting) -> HostAllowlist {
         let hosts_in = |settings: &Settings| match settings.effective_value(setting, None, None) {
             Value::Choice(hosts) => HostAllowlist::parse(&hosts).unwrap_or_default(),
@@ -255,13 +257,13 @@ impl Shared {
         let settings = self.current.load_full();
         let percentages = account_percentages_by_value(&settings, *process_kind, cell.as_ref());
         let mut published_gauges = self.published_gauges.lock();
-        for (setting, variant) in published_gauges.keys().filter(|key| !percentages.contains_key(*key)) {
-            metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => variant.clone()).set(0.0);
+        for (setting, value) in published_gauges.keys().filter(|key| !percentages.contains_key(*key)) {
+            metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => value.clone()).set(0.0);
         }
 
-        for ((setting, variant), percent) in &percentages {
+        for ((setting, value), percent) in &percentages {
             let percent = f64::from(u32::try_from(*percent).unwrap_or(100));
-            metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => variant.clone()).set(percent);
+            metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => value.clone()).set(percent);
         }
 
         metrics::gauge!("bulkhead_setting_version").set(settings.version as f64);

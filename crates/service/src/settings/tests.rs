@@ -6,22 +6,24 @@ use crate::{
     http::{ListenerOptions, serve},
 };
 use axum::{Json, Router, routing::get};
-use bulkhead_model::settings::{HEDGED_REQUESTS, PercentOverride, RETRY_PERCENT, ScopedSettingValues, SettingValue};
+use bulkhead_model::settings::{
+    HEDGED_REQUESTS, PercentOverride, ROUTER_RETRY_PERCENT, ScopedSettingValues, SettingValue,
+};
 use http::Uri;
 
 fn settings(version: u64, setting: &Setting, value: SettingValue) -> Settings {
-    let rule = ScopedSettingValues { fleet: Some(value), cells: BTreeMap::new() };
-    Settings { version, scoped_values: BTreeMap::from([(setting.name.to_owned(), rule)]) }
+    let scoped_values = ScopedSettingValues { fleet: Some(value), cells: BTreeMap::new() };
+    Settings { version, scoped_values: BTreeMap::from([(setting.name.to_owned(), scoped_values)]) }
 }
 
 fn retry_settings(version: u64, percent: u64) -> Settings {
-    settings(version, &RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(percent)))
+    settings(version, &ROUTER_RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(percent)))
 }
 
 #[test]
 fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
     let live_settings = LiveSettings::default();
-    assert_eq!(live_settings.number(&RETRY_PERCENT, None), 10, "the default");
+    assert_eq!(live_settings.number(&ROUTER_RETRY_PERCENT, None), 10, "the default");
     assert_eq!(live_settings.apply(retry_settings(4, 5)), Ok(true));
     assert_eq!(live_settings.apply(retry_settings(4, 5)), Ok(false), "identical settings change nothing");
     assert!(matches!(live_settings.apply(retry_settings(5, 11)), Err(SettingsRejection::Invalid { version: 5, .. })));
@@ -29,7 +31,7 @@ fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
         live_settings.apply(retry_settings(3, 7)),
         Err(SettingsRejection::Older { current_version: 4, offered: 3 })
     );
-    assert_eq!((live_settings.version(), live_settings.number(&RETRY_PERCENT, None)), (4, 5));
+    assert_eq!((live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)), (4, 5));
 }
 
 #[test]
@@ -58,13 +60,13 @@ fn gauges_report_the_percentage_of_accounts_per_setting_value() {
         percent_overrides: vec![percent_override(10, "reads"), percent_override(20, "all"), percent_override(5, "off")],
     };
     let percentages = account_percentages_by_value(&settings(1, &HEDGED_REQUESTS, value), SettingReader::Routers, None);
-    let percent_for = |setting: &Setting, variant: &str| percentages.get(&(setting.name, variant.to_owned())).copied();
+    let percent_for = |setting: &Setting, value: &str| percentages.get(&(setting.name, value.to_owned())).copied();
     assert_eq!(
-        ["reads", "all", "off"].map(|variant| percent_for(&HEDGED_REQUESTS, variant)),
+        ["reads", "all", "off"].map(|value| percent_for(&HEDGED_REQUESTS, value)),
         [Some(10), Some(20), Some(70)]
     );
 
-    assert_eq!(percent_for(&RETRY_PERCENT, "10"), Some(100), "a default value is reported too");
+    assert_eq!(percent_for(&ROUTER_RETRY_PERCENT, "10"), Some(100), "a default value is reported too");
     assert!(percentages.keys().all(|(setting, _)| setting.starts_with("router.")), "{percentages:?}");
 }
 
@@ -103,11 +105,11 @@ async fn last_valid_settings_are_saved_and_loaded_at_startup() {
 
     let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(7, 3))).await;
     assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=0&cell=c1", true));
-    assert_eq!((live_settings.version(), live_settings.number(&RETRY_PERCENT, None)), (7, 3));
+    assert_eq!((live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)), (7, 3));
 
     let reopened = LiveSettings::open(&settings_dir, None);
     assert_eq!(
-        (reopened.version(), reopened.number(&RETRY_PERCENT, None)),
+        (reopened.version(), reopened.number(&ROUTER_RETRY_PERCENT, None)),
         (7, 3),
         "the saved settings are loaded without a control plane"
     );
@@ -115,13 +117,13 @@ async fn last_valid_settings_are_saved_and_loaded_at_startup() {
     let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(9, 99))).await;
     assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=7&cell=c1", false));
     assert_eq!(
-        (live_settings.version(), live_settings.number(&RETRY_PERCENT, None)),
+        (live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)),
         (7, 3),
         "invalid settings are rejected"
     );
 
     assert_eq!(
-        LiveSettings::open(&settings_dir, None).number(&RETRY_PERCENT, None),
+        LiveSettings::open(&settings_dir, None).number(&ROUTER_RETRY_PERCENT, None),
         3,
         "invalid settings are not saved"
     );
@@ -148,7 +150,7 @@ async fn full_poll_fetches_settings_added_under_the_same_version() {
     for _ in 0..crate::limits::SETTINGS_POLLS_PER_FULL_FETCH {
         live_settings.poll_and_save(&control_plane, &env).await.expect("a response");
     }
-    assert_eq!(live_settings.number(&RETRY_PERCENT, None), 3);
+    assert_eq!(live_settings.number(&ROUTER_RETRY_PERCENT, None), 3);
 }
 
 #[test]
@@ -164,7 +166,7 @@ fn file_format_is_stable_and_invalid_file_falls_back_to_defaults() {
         std::fs::write(dir.path().join("settings.json"), invalid_content).expect("writable");
         let live_settings = LiveSettings::open(dir.path(), None);
         assert_eq!(
-            (live_settings.version(), live_settings.number(&RETRY_PERCENT, None)),
+            (live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)),
             (0, 10),
             "the defaults apply if the file contains {invalid_content}"
         );

@@ -177,8 +177,8 @@ mod tests {
     use super::*;
     use std::{fs, path::Path};
 
-    /// Returns the concatenated source files below a directory, except this file and the one that lists the old metric
-    /// names.
+    /// Returns the concatenated source files below a directory, except this file and `telemetry/metrics.rs`, which
+    /// lists the old metric names.
     fn read_sources(dir: &Path) -> String {
         let entries = fs::read_dir(dir).expect("readable").map(|entry| entry.expect("readable").path());
         let read = |path: std::path::PathBuf| match path.extension() {

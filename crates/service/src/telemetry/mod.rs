@@ -3,7 +3,7 @@
 //!
 //! Call [`init`] once at the start of `main`, and [`Telemetry::shutdown`] at the end so that no spans are lost.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod help;
 mod metrics;
@@ -61,8 +61,8 @@ impl Default for TelemetryConfig {
 }
 
 impl TelemetryConfig {
-    /// Adds log directives that apply unless the configured filter mentions the same targets, for example to quieten a
-    /// noisy library.
+    /// Adds log filter directives, for example to quieten a noisy library. The configured filter overrides them for the
+    /// same targets.
     pub fn add_default_directives(&mut self, directives: &str) {
         self.log = format!("{directives},{}", self.log);
     }

@@ -15,8 +15,8 @@ const MOVED_MODULES: [(&str, &str); 11] = [
     ("bulkhead_control_plane::transfers::standbys::task", "bulkhead_worker::standbys::task"),
 ];
 
-/// For each directive that matches the former path of a module, adds an equivalent directive for its current path,
-/// unless `filter` already uses the new path.
+/// For each directive of a log filter that matches the former path of a module, adds an equivalent directive for its
+/// current path, unless `filter` already uses the current path.
 pub fn translate_filter(filter: &str) -> String {
     let mut directives: Vec<_> = filter.split(',').map(split_target).collect();
     // Sort from general to specific. If two directives have the same target, the later one applies, so the more

@@ -44,7 +44,7 @@ pub fn format_date(time: Timestamp) -> String {
         .map_or_else(|_| format!("{seconds} s after 1970"), |time| time.date().to_string())
 }
 
-/// Describes the certificates of a file by their purpose, the file's name and their earliest expiry. Returns `None` if
+/// Returns the purpose, the file name and the earliest expiry time of the certificates in a file. Returns `None` if
 /// none of them has a readable date.
 pub(super) fn chain_expiry_info(
     purpose: TlsPurpose,

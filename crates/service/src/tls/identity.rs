@@ -1,7 +1,7 @@
-//! Reads and parses the files with a process's certificate, key and CA, and validates them in the same way that peers
-//! will.
+//! Reads and parses the files with a process's TLS certificate, key and CA, and validates them in the same way that
+//! peers will.
 
-use super::{TlsConfig, TlsError, crypto_provider, expiry, rejection};
+use super::{TlsConfig, TlsError, certificate_errors, crypto_provider, expiry};
 use crate::env::Clock;
 use bulkhead_model::{
     Timestamp,
@@ -40,12 +40,12 @@ impl PemFiles {
         self.certificate == other.certificate && self.key == other.key
     }
 
-    /// Returns the certificate and its key, if peers that trust the CA and connect to one of `listeners` will accept
-    /// them.
+    /// Returns the certificate and its key, if peers that trust the CA will accept them when they connect to any of
+    /// `listen_addresses`.
     pub fn validated_identity(
         &self,
         config: &TlsConfig,
-        listeners: &[SocketAddr],
+        listen_addresses: &[SocketAddr],
         clock: &Clock,
     ) -> Result<CertifiedKey, TlsError> {
         let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE_FILE_KIND)?;
@@ -54,7 +54,7 @@ impl PemFiles {
         let key_file = config.key.clone();
         let mismatch = |reason| TlsError::KeyMismatch { certificate, key: key_file, reason };
         let identity = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(mismatch)?;
-        verify_chain(config, &identity.cert, &Arc::new(self.roots(config)?), listeners, clock)?;
+        verify_chain(config, &identity.cert, &Arc::new(self.roots(config)?), listen_addresses, clock)?;
         Ok(identity)
     }
 
@@ -140,13 +140,16 @@ fn verify_chain(
     config: &TlsConfig,
     chain: &[CertificateDer<'static>],
     roots: &Arc<RootCertStore>,
-    listeners: &[SocketAddr],
+    listen_addresses: &[SocketAddr],
     clock: &Clock,
 ) -> Result<(), TlsError> {
     let rejection_error = |role, reason: rustls::Error| match reason {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             let subject = format!("the certificate in {}", config.certificate.display());
-            TlsError::Expired(rejection::expired_message(&subject, rejection::to_timestamp(not_after)))
+            TlsError::Expired(certificate_errors::expired_message(
+                &subject,
+                certificate_errors::to_timestamp(not_after),
+            ))
         }
         reason => {
             let certificate = config.certificate.clone();
@@ -161,7 +164,7 @@ fn verify_chain(
     let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine_time().unix_seconds()));
     let result = client_verifier(&config.ca, roots)?.verify_client_cert(leaf, intermediates, now);
     result.map_err(|reason| rejection_error("a client", reason))?;
-    if listeners.is_empty() {
+    if listen_addresses.is_empty() {
         return Ok(());
     }
 
@@ -169,7 +172,7 @@ fn verify_chain(
     let algorithms = crypto_provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
         .map_err(|reason| rejection_error("a server", reason))?;
-    for address in listeners.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()) {
+    for address in listen_addresses.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()) {
         let name_check = verify_server_name(&parsed, &ServerName::from(address));
         name_check.map_err(|_| TlsError::AddressNotCovered { certificate: config.certificate.clone(), address })?;
     }

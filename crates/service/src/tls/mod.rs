@@ -7,13 +7,13 @@
 //!
 //! [`open_public_tls`] is for external clients, which have no certificates.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
+pub(crate) mod certificate_errors;
 pub mod expiry;
 mod identity;
 mod pinned;
 mod public;
-pub(crate) mod rejection;
 mod renewal;
 mod report;
 pub mod x509;
@@ -99,7 +99,7 @@ pub enum TlsError {
 #[derive(Debug, Clone)]
 pub struct MutualTls {
     config: TlsConfig,
-    listeners: Arc<[SocketAddr]>,
+    listen_addresses: Arc<[SocketAddr]>,
     clock: Clock,
     current_identity: Arc<CurrentIdentity>,
     /// The expiry information of the CA, which is loaded only at startup.
@@ -109,15 +109,15 @@ pub struct MutualTls {
 }
 
 impl MutualTls {
-    /// Reads and validates the files. The key must belong to the certificate, the CA must accept the certificate for
-    /// its use at the time of `clock`, and the certificate must be valid for the addresses in `listeners`. Without
-    /// listeners, it is validated only as a client certificate.
+    /// Reads and validates the certificate, key and CA files. The key must belong to the certificate, the CA must
+    /// accept the certificate at the time of `clock`, and the certificate must be valid for `listen_addresses`. If that
+    /// list is empty, it is validated only as a client certificate.
     ///
     /// # Errors
     /// Reports the file and its problem.
-    pub fn open(config: &TlsConfig, listeners: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
+    pub fn open(config: &TlsConfig, listen_addresses: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
         let files = PemFiles::read(config)?;
-        let certified_key = files.validated_identity(config, listeners, clock)?;
+        let certified_key = files.validated_identity(config, listen_addresses, clock)?;
         let roots = Arc::new(files.roots(config)?);
         let ca_expiry_info = files.ca_expiry_info(config);
         let current_identity = Arc::new(CurrentIdentity::new(certified_key, files));
@@ -133,18 +133,18 @@ impl MutualTls {
             .with_client_cert_resolver(current_identity.clone());
 
         let config = config.clone();
-        let listeners = listeners.into();
+        let listen_addresses = listen_addresses.into();
         let clock = clock.clone();
-        Ok(Self { config, listeners, clock, current_identity, ca_expiry_info, server: Arc::new(server), client })
+        Ok(Self { config, listen_addresses, clock, current_identity, ca_expiry_info, server: Arc::new(server), client })
     }
 
-    /// Returns a server configuration that presents this identity, and requires a certificate from the CA from every
-    /// client.
+    /// Returns a server configuration that presents this process's certificate, and requires every client to present
+    /// one from the CA.
     pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 
-    /// Returns a client configuration that trusts only the CA, and presents this identity.
+    /// Returns a client configuration that trusts only the CA, and presents this process's certificate.
     pub fn client_config(&self) -> ClientConfig {
         self.client.clone()
     }
@@ -153,14 +153,14 @@ impl MutualTls {
     /// changed. The CA is loaded only at startup.
     ///
     /// # Errors
-    /// Fails if the files would be rejected at startup. The current identity stays in use, and the same files are not
-    /// tried again.
+    /// Fails if the files would be rejected at startup. The current certificate stays in use, and the same file
+    /// contents are not tried again.
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let files = PemFiles::read(&self.config)?;
         if !self.current_identity.record_if_changed(&files) {
             return Ok(false);
         }
-        let certified_key = files.validated_identity(&self.config, &self.listeners, &self.clock)?;
+        let certified_key = files.validated_identity(&self.config, &self.listen_addresses, &self.clock)?;
         self.current_identity.replace(certified_key);
         Ok(true)
     }
@@ -196,13 +196,13 @@ pub enum TransportSecurity {
 
 impl TransportSecurity {
     /// Uses mutual TLS if `config` is given. Reloads a renewed certificate while the tasks of `env` run, and warns
-    /// before it expires. `listeners` are the addresses of this process.
+    /// before it expires. `listen_addresses` are the addresses at which this process serves its peers.
     ///
     /// # Errors
     /// Fails in the same cases as [`MutualTls::open`].
-    pub fn open(config: Option<&TlsConfig>, listeners: &[SocketAddr], env: &Env) -> Result<Self, TlsError> {
+    pub fn open(config: Option<&TlsConfig>, listen_addresses: &[SocketAddr], env: &Env) -> Result<Self, TlsError> {
         let Some(config) = config else { return Ok(Self::Plain) };
-        let mutual = MutualTls::open(config, listeners, &env.clock)?;
+        let mutual = MutualTls::open(config, listen_addresses, &env.clock)?;
         env.tasks
             .spawn("certificate", renewal::watch_for_renewal(env.clone(), config.certificate.clone(), mutual.clone()));
         Ok(Self::Mutual(Box::new(mutual)))

@@ -1,7 +1,7 @@
-//! Trusts a CA that is known only by its fingerprint. Used by a machine that has no certificates yet.
+//! Trusts a CA that is known only by its fingerprint. Used by a machine that has no TLS certificates yet.
 //!
-//! The server sends the CA's certificate along with its own. Once the fingerprint matches, the server's certificate is
-//! verified against that CA in the usual way.
+//! The server sends the CA's certificate along with its own. If the fingerprint of the CA's certificate matches, the
+//! server's certificate is verified against that CA in the usual way.
 
 use super::{TlsError, crypto_provider};
 use bulkhead_model::text::without_bom;

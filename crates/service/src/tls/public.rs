@@ -1,7 +1,7 @@
 //! TLS for external clients. They present no certificate, and the server selects its own certificate by the host name
 //! that they request (SNI).
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::{
     TlsError, crypto_provider, expiry,
@@ -108,10 +108,10 @@ impl RenewableCertificates for Arc<ServerCertificates> {
 
     fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
         let certified_keys = self.certified_keys.load();
-        let summarize = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
+        let to_expiry_info = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
             expiry::chain_expiry_info(TlsPurpose::S3Clients, &files.certificate, &key.cert)
         };
-        self.files.iter().zip(certified_keys.iter()).filter_map(summarize).collect()
+        self.files.iter().zip(certified_keys.iter()).filter_map(to_expiry_info).collect()
     }
 }
 

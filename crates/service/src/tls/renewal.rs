@@ -17,34 +17,35 @@ use std::{
     sync::Arc,
 };
 
-/// The certificate in use, and the file contents that were last read, whether they were usable or not.
+/// The certificate and private key in use, and the contents of their PEM files when they were last read, whether those
+/// contents were usable or not.
 pub(super) struct CurrentIdentity {
-    key: ArcSwap<CertifiedKey>,
-    last_files: Mutex<PemFiles>,
+    certified_key: ArcSwap<CertifiedKey>,
+    last_read_files: Mutex<PemFiles>,
 }
 
 impl CurrentIdentity {
-    pub fn new(key: CertifiedKey, files: PemFiles) -> Self {
-        Self { key: ArcSwap::from_pointee(key), last_files: Mutex::new(files) }
+    pub fn new(certified_key: CertifiedKey, files: PemFiles) -> Self {
+        Self { certified_key: ArcSwap::from_pointee(certified_key), last_read_files: Mutex::new(files) }
     }
 
     /// Records `files` as the contents that were last read, and returns whether their certificate or key has changed.
     pub fn record_if_changed(&self, files: &PemFiles) -> bool {
-        let mut last_files = self.last_files.lock();
-        let has_changed = !last_files.has_same_identity(files);
+        let mut last_read_files = self.last_read_files.lock();
+        let has_changed = !last_read_files.has_same_identity(files);
         if has_changed {
-            *last_files = files.clone();
+            *last_read_files = files.clone();
         }
         has_changed
     }
 
-    pub fn replace(&self, key: CertifiedKey) {
-        self.key.store(Arc::new(key));
+    pub fn replace(&self, certified_key: CertifiedKey) {
+        self.certified_key.store(Arc::new(certified_key));
     }
 
     /// Returns the expiry information of the certificate in use, which was read from `file`.
     pub fn expiry_info(&self, file: &Path) -> Option<TlsCertificateInfo> {
-        expiry::chain_expiry_info(TlsPurpose::ProcessIdentity, file, &self.key.load().cert)
+        expiry::chain_expiry_info(TlsPurpose::ProcessIdentity, file, &self.certified_key.load().cert)
     }
 }
 
@@ -56,13 +57,13 @@ impl fmt::Debug for CurrentIdentity {
 
 impl ResolvesServerCert for CurrentIdentity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.key.load_full())
+        Some(self.certified_key.load_full())
     }
 }
 
 impl ResolvesClientCert for CurrentIdentity {
     fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.key.load_full())
+        Some(self.certified_key.load_full())
     }
 
     fn has_certs(&self) -> bool {
@@ -85,7 +86,7 @@ pub(super) trait RenewableCertificates: Clone + Send + Sync + 'static {
 /// Polls for renewed certificates until the process stops, and reports how long the current ones are valid. `file`
 /// identifies them in the log.
 pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: impl RenewableCertificates) {
-    let stopping = env.tasks.stop_token();
+    let stop_token = env.tasks.stop_token();
     let mut expiry_monitor = expiry::ExpiryMonitor::default();
     loop {
         for warning in
@@ -93,7 +94,7 @@ pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: imp
         {
             tracing::warn!("{warning}");
         }
-        if stopping.run_until_cancelled(env.clock.sleep_coarse(TLS_RENEWAL_POLL_INTERVAL)).await.is_none() {
+        if stop_token.run_until_cancelled(env.clock.sleep_coarse(TLS_RENEWAL_POLL_INTERVAL)).await.is_none() {
             return;
         }
 

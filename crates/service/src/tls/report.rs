@@ -24,7 +24,7 @@ pub async fn report_certificates_until_stopped(
     control_plane: FailoverClient,
     env: Env,
 ) {
-    let stopping = env.tasks.stop_token();
+    let stop_token = env.tasks.stop_token();
     let is_cell_node = matches!(process, FleetProcess::Node { .. });
     let interval = if is_cell_node { CERTIFICATE_REPORT_INTERVAL } else { LIVENESS_REPORT_INTERVAL };
     let mut report_delay = CERTIFICATE_REPORT_RETRY_DELAY.min(interval);
@@ -36,7 +36,7 @@ pub async fn report_certificates_until_stopped(
 
         let report = ReportTlsCertificates { process: process.clone(), certificates, s3_address };
         let broadcast = control_plane.broadcast(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
-        let Some(failures) = stopping.run_until_cancelled(broadcast).await else { return };
+        let Some(failures) = stop_token.run_until_cancelled(broadcast).await else { return };
         for (node, error) in &failures {
             // A node that is down or runs an older build does not accept the report.
             tracing::debug!(%node, %error, "the certificates of this process were not reported");
@@ -50,7 +50,7 @@ pub async fn report_certificates_until_stopped(
         let mut remaining = report_delay / 2 + env.rng.jitter(report_delay);
         while !remaining.is_zero() && active_certificates() == report.certificates {
             let sleep_duration = remaining.min(LIVENESS_REPORT_INTERVAL);
-            if stopping.run_until_cancelled(env.clock.sleep_coarse(sleep_duration)).await.is_none() {
+            if stop_token.run_until_cancelled(env.clock.sleep_coarse(sleep_duration)).await.is_none() {
                 return;
             }
             remaining -= sleep_duration;

@@ -8,14 +8,14 @@ use der::{
 };
 use std::time::{Duration, SystemTime};
 
-/// The tag of the version field, which version 1 certificates omit.
+/// The tag of the version field, which X.509 version 1 certificates omit.
 const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 const KEY_IDENTIFIER_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
 /// The object identifier 2.5.29.35.
 const AUTHORITY_KEY_IDENTIFIER_OID: &[u8] = &[85, 29, 35];
 
-/// A certificate, split into the parts of its signed body.
+/// A certificate, split into the fields of its signed body.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     /// The version, serial number, signature algorithm, issuer, validity, subject, subject's public key and extensions.
@@ -75,14 +75,14 @@ impl Certificate {
         (valid_from, expires_at): (Timestamp, Timestamp),
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, E> {
-        let mut parts = self.body.clone();
-        parts[self.serial_index] = encode(&UintRef::new(&serial).expect(ENCODING_CANNOT_FAIL));
-        parts[self.serial_index + 3] = encode(&[encode_time(valid_from), encode_time(expires_at)]);
-        let body = encode(&parts);
+        let mut body_fields = self.body.clone();
+        body_fields[self.serial_index] = encode(&UintRef::new(&serial).expect(ENCODING_CANNOT_FAIL));
+        body_fields[self.serial_index + 3] = encode(&[encode_time(valid_from), encode_time(expires_at)]);
+        let body = encode(&body_fields);
 
         let signature = sign(&body.to_der().expect(ENCODING_CANNOT_FAIL))?;
         let signature = encode(&BitStringRef::from_bytes(&signature).expect(ENCODING_CANNOT_FAIL));
-        let algorithm = parts[self.serial_index + 1].clone();
+        let algorithm = body_fields[self.serial_index + 1].clone();
 
         Ok([body, algorithm, signature].to_der().expect(ENCODING_CANNOT_FAIL))
     }
@@ -153,8 +153,9 @@ mod tests {
             let reissued = parsed.reissue([0x80; 16], (MARCH_2026, expires_at), |body| key.sign(body)).expect("signed");
             let reissued = Certificate::parse(&reissued).expect("a certificate");
             assert_eq!(reissued.expires_at, expires_at);
-            let changed_parts = (0..parsed.body.len()).filter(|&part| parsed.body[part] != reissued.body[part]);
-            assert_eq!(changed_parts.collect::<Vec<_>>(), [1, 4]);
+            let changed_field_indexes =
+                (0..parsed.body.len()).filter(|&field_index| parsed.body[field_index] != reissued.body[field_index]);
+            assert_eq!(changed_field_indexes.collect::<Vec<_>>(), [1, 4]);
         }
 
         assert!(Certificate::parse(b"no certificate").is_err());
@@ -166,10 +167,10 @@ mod tests {
     fn reissuing_with_the_same_serial_number_and_dates_changes_no_byte() {
         // Ed25519 signatures are deterministic.
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("randomness");
-        let mut leading_zeros = [7; 16];
-        leading_zeros[..2].fill(0);
+        let mut serial_with_leading_zeros = [7; 16];
+        serial_with_leading_zeros[..2].fill(0);
 
-        for serial in [[0x80; 16], [1; 16], leading_zeros] {
+        for serial in [[0x80; 16], [1; 16], serial_with_leading_zeros] {
             let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
             params.serial_number = Some(serial.to_vec().into());
             params.not_before = date_time_ymd(2026, 3, 1);

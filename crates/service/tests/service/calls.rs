@@ -52,7 +52,7 @@ async fn unused_address() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn call_sends_token_deadline_and_json_body() {
+async fn call_sends_bearer_token_deadline_and_json_body() {
     let server = start_server(ListenerOptions::new("test")).await;
     let client = Client::new(Some(&token()), None);
     let echoed: Vec<String> =

@@ -55,20 +55,20 @@ impl TestCa {
         self.dir.path().join(name)
     }
 
-    /// Issues a certificate and key for loopback that expired at the start of `year`.
+    /// Issues a key and a certificate for the loopback address. The certificate expired at the start of `year`.
     fn issue_expired(&self, name: &str, year: i32) -> TlsConfig {
         let mut params = CertificateParams::new(vec![LOOPBACK.to_owned()]).expect("parameters");
         params.not_before = date_time_ymd(2010, 1, 1);
         params.not_after = date_time_ymd(year, 1, 1);
-        self.sign(name, params)
+        self.issue_with_params(name, params)
     }
 
     /// Issues a certificate and key for an address.
     fn issue(&self, name: &str, address: &str) -> TlsConfig {
-        self.sign(name, CertificateParams::new(vec![address.to_owned()]).expect("parameters"))
+        self.issue_with_params(name, CertificateParams::new(vec![address.to_owned()]).expect("parameters"))
     }
 
-    fn sign(&self, name: &str, params: CertificateParams) -> TlsConfig {
+    fn issue_with_params(&self, name: &str, params: CertificateParams) -> TlsConfig {
         let key = KeyPair::generate().expect("a key");
         let leaf = params.signed_by(&key, &self.ca).expect("a certificate");
         let certificate = self.file(&format!("{name}.crt.pem"));
@@ -116,19 +116,21 @@ async fn only_clients_with_a_certificate_from_the_ca_are_served() {
 
     // Each client trusts the server, so the rejection must come from the server.
     let other_ca_files = other_ca.issue("client", LOOPBACK);
-    for client in
-        [Client::new(None, None), untrusted_client(&fleet_ca, None), untrusted_client(&fleet_ca, Some(&other_ca_files))]
-    {
+    for client in [
+        Client::new(None, None),
+        client_without_trusted_certificate(&fleet_ca, None),
+        client_without_trusted_certificate(&fleet_ca, Some(&other_ca_files)),
+    ] {
         assert!(call(client, &server).await.is_err());
     }
 
     let mismatched_files = TlsConfig { ca: fleet_ca.file("ca.pem"), ..other_ca_files };
-    let error = open_error(&mismatched_files, &[]);
+    let error = error_from_opening(&mismatched_files, &[]);
     assert!(error.contains("client.crt.pem would be refused as a client by peers that trust"), "{error}");
 }
 
 /// A client that trusts the CA, and presents no certificate or one of another CA.
-fn untrusted_client(test_ca: &TestCa, identity: Option<&TlsConfig>) -> Client {
+fn client_without_trusted_certificate(test_ca: &TestCa, identity: Option<&TlsConfig>) -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(test_ca.ca.der().to_vec())).expect("a CA");
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -205,7 +207,7 @@ async fn expiry_error_says_whose_certificate_expired_and_when() {
     );
 
     log.assert_contains(&format!("the certificate of the client {LOOPBACK} expired on 2019-01-01; {renewal_advice}"));
-    // By now, the first server has read the client's alert.
+    // By now, the server with the expired certificate has read the client's TLS alert.
     log.assert_contains(&format!("the client {LOOPBACK} says that the certificate of this process has expired"));
 }
 
@@ -232,9 +234,10 @@ impl io::Write for CapturedLog {
     }
 }
 
-fn open_error(files: &TlsConfig, listeners: &[&str]) -> String {
-    let listeners: Vec<SocketAddr> = listeners.iter().map(|address| address.parse().expect("an address")).collect();
-    MutualTls::open(files, &listeners, &Clock::system()).expect_err("unusable").to_string()
+fn error_from_opening(files: &TlsConfig, listen_addresses: &[&str]) -> String {
+    let listen_addresses: Vec<SocketAddr> =
+        listen_addresses.iter().map(|address| address.parse().expect("an address")).collect();
+    MutualTls::open(files, &listen_addresses, &Clock::system()).expect_err("unusable").to_string()
 }
 
 #[test]
@@ -254,7 +257,7 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
     let client_auth_only_files = || {
         let mut params = CertificateParams::new(vec![LOOPBACK.to_owned()]).expect("parameters");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        test_ca.sign("clients", params)
+        test_ca.issue_with_params("clients", params)
     };
 
     let missing_file = PathBuf::from("/nowhere/x.pem");
@@ -268,14 +271,15 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
         (client_auth_only_files(), "clients.crt.pem", "would be refused as a server"),
         (valid_files(), "node.crt.pem", "is not valid for 10.0.0.1"),
     ] {
-        let error = open_error(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
+        let error = error_from_opening(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
         assert!(error.contains(file) && error.contains(reason), "{error}");
     }
 
-    let listeners = ["127.0.0.1:1", "0.0.0.0:2"].map(|address| address.parse().expect("an address"));
-    MutualTls::open(&valid_files(), &listeners, &Clock::system()).expect("the certificate need not cover 0.0.0.0");
+    let listen_addresses = ["127.0.0.1:1", "0.0.0.0:2"].map(|address| address.parse().expect("an address"));
+    MutualTls::open(&valid_files(), &listen_addresses, &Clock::system())
+        .expect("the certificate need not cover 0.0.0.0");
     MutualTls::open(&client_auth_only_files(), &[], &Clock::system())
-        .expect("a client-only certificate suffices without listeners");
+        .expect("a client-only certificate suffices for a process that listens on no address");
 
     let past_clock = Clock::manual(Timestamp(1_560_000_000_000));
     MutualTls::open(&expired_files(), &[], &past_clock).expect("the certificate was valid at that time");

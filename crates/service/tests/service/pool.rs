@@ -41,10 +41,11 @@ async fn fetch(pool: &Pool<Empty<Bytes>>, address: SocketAddr) -> Bytes {
 
 /// Starts a server that responds with the client's port at `/`, and with a large body at `/long`.
 async fn start_server() -> ServerHandle {
-    let report_port = |Extension(ClientAddress(peer_address)): Extension<ClientAddress>| async move {
+    let respond_with_client_port = |Extension(ClientAddress(peer_address)): Extension<ClientAddress>| async move {
         peer_address.port().to_string()
     };
-    let routes = Router::new().route("/", get(report_port)).route("/long", get(async || vec![0; 16 << 20]));
+    let routes =
+        Router::new().route("/", get(respond_with_client_port)).route("/long", get(async || vec![0; 16 << 20]));
     let any_port = "127.0.0.1:0".parse().expect("an address");
     serve(&Env::for_tests(1), any_port, ListenerOptions::new("test"), routes).await.expect("a free port")
 }
@@ -63,12 +64,13 @@ async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Resu
 struct CountingDialer {
     env: Env,
     connections_max: usize,
-    connections: AtomicUsize,
+    connection_attempts: AtomicUsize,
 }
 
 impl CountingDialer {
     fn with_pool(connections_max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
-        let dialer = Arc::new(Self { env: Env::for_tests(1), connections_max, connections: AtomicUsize::new(0) });
+        let dialer =
+            Arc::new(Self { env: Env::for_tests(1), connections_max, connection_attempts: AtomicUsize::new(0) });
         let pool = Pool::new(Connector::Custom(Arc::clone(&dialer) as Arc<dyn Dialer>), None);
         (dialer, pool)
     }
@@ -76,7 +78,7 @@ impl CountingDialer {
 
 impl Dialer for CountingDialer {
     fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
-        if self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
+        if self.connection_attempts.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
             return Box::pin(std::future::pending());
         }
         let (client, mut server) = duplex(1024);
@@ -124,10 +126,12 @@ async fn request_uses_a_new_connection_if_the_idle_one_was_closed() {
 async fn connection_idle_for_too_long_is_not_reused() {
     let (dialer, pool) = CountingDialer::with_pool(2);
     let address = "192.0.2.1:80".parse().expect("an address");
-    for (idle_time, connections) in [(Duration::ZERO, 1), (POOL_IDLE_TIMEOUT / 2, 1), (POOL_IDLE_TIMEOUT * 2, 2)] {
+    for (idle_time, expected_connections) in
+        [(Duration::ZERO, 1), (POOL_IDLE_TIMEOUT / 2, 1), (POOL_IDLE_TIMEOUT * 2, 2)]
+    {
         advance(idle_time).await;
         assert_eq!(fetch(&pool, address).await, "hi");
-        assert_eq!(dialer.connections.load(Ordering::Relaxed), connections, "after {idle_time:?}");
+        assert_eq!(dialer.connection_attempts.load(Ordering::Relaxed), expected_connections, "after {idle_time:?}");
     }
 }
 

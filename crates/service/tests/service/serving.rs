@@ -219,8 +219,8 @@ async fn non_reading_client_is_disconnected_with_little_data_buffered() {
 }
 
 #[tokio::test]
-async fn pausable_response_is_exempt_from_the_stall_timeout() {
-    const BYTES: usize = 8 << 20;
+async fn response_that_allows_read_pauses_is_exempt_from_the_stall_timeout() {
+    const RESPONSE_BYTES: usize = 8 << 20;
     let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
     let body_dropped = Arc::new(Notify::new());
     let drop_notifier = Arc::clone(&body_dropped);
@@ -233,7 +233,7 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
     });
 
     let pausable_route =
-        get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; BYTES]) });
+        get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; RESPONSE_BYTES]) });
     let server =
         start_server(options, Router::new().route("/endless", endless_route).route("/pausable", pausable_route)).await;
     let mut paused_stream = connect(&server).await;
@@ -242,7 +242,7 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
     paused_stream.read_exact(&mut [0]).await.expect("the response starts");
     stalled_stream.write_all(b"GET /endless HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
     timeout(TIMEOUT, body_dropped.notified()).await.expect("the ordinary response is dropped");
-    paused_stream.read_exact(&mut vec![0; BYTES]).await.expect("the pausable response continues");
+    paused_stream.read_exact(&mut vec![0; RESPONSE_BYTES]).await.expect("the pausable response continues");
 }
 
 #[tokio::test]
@@ -416,13 +416,13 @@ async fn connection_beyond_the_limit_waits_until_another_closes() {
 
 #[tokio::test]
 async fn shutdown_lets_the_in_flight_request_finish() {
-    let arrived = Arc::new(Notify::new());
-    let proceed = Arc::new(Notify::new());
-    let handler_arrived = Arc::clone(&arrived);
-    let handler_proceed = Arc::clone(&proceed);
+    let request_arrived = Arc::new(Notify::new());
+    let may_respond = Arc::new(Notify::new());
+    let request_arrived_in_handler = Arc::clone(&request_arrived);
+    let may_respond_in_handler = Arc::clone(&may_respond);
     let slow_route = get(move || async move {
-        handler_arrived.notify_one();
-        handler_proceed.notified().await;
+        request_arrived_in_handler.notify_one();
+        may_respond_in_handler.notified().await;
         "done"
     });
 
@@ -430,13 +430,13 @@ async fn shutdown_lets_the_in_flight_request_finish() {
     let mut stream = connect(&server).await;
     let mut idle_stream = connect(&server).await;
     stream.write_all(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
-    arrived.notified().await;
+    request_arrived.notified().await;
 
     let address = server.address;
     let finish_request = async {
         assert!(is_closed_by_server(&mut idle_stream).await, "idle connections close at once");
         assert!(TcpStream::connect(address).await.is_err(), "nothing new is accepted");
-        proceed.notify_one();
+        may_respond.notify_one();
         read_until(&mut stream, "done").await
     };
 

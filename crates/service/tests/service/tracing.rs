@@ -1,5 +1,5 @@
-//! Tests that spans reach a collector and that a trace propagates across a call. This is a single test because a
-//! process has only one subscriber.
+//! Tests that spans reach an OpenTelemetry collector and that a trace propagates across a call. This is a single test
+//! because a process has only one `tracing` subscriber.
 
 use axum::{Router, body::Bytes, http::HeaderMap, routing::post};
 use bulkhead_service::{

@@ -9,8 +9,8 @@ use crate::{
 use bulkhead_model::CellId;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-/// Sends the chunks that the target's receipt requests, and then commits the import. `read_chunk` fetches a chunk of a
-/// blob by its index and length.
+/// Sends the chunks that the target requests in `receipt`, its response to an import call, and then commits the import.
+/// `read_chunk` fetches a chunk of a blob by its index and length.
 ///
 /// # Errors
 /// If a chunk cannot be read, or the target fails.
@@ -23,7 +23,8 @@ pub async fn complete_import<F: Future<Output = Result<Chunk, TransferFailure>>>
     Ok(complete_import_from(receipt, (None, target), throttle, read_chunk).await?)
 }
 
-/// Like [`complete_import`], but counts the chunks against the budget of their source cell.
+/// Like [`complete_import`], but also counts the chunks against the worker's limit on bytes in flight from their source
+/// cell.
 pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, TransferFailure>>>(
     receipt: ImportReceipt,
     (source, target): (Option<&CellId>, &CellClient),
@@ -36,7 +37,7 @@ pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, Transf
     };
     send_requested_chunks((import_id, blobs), (source, target), throttle, read_chunk).await?;
     let status: AccountStatus = target.call_current_node(&Call::CommitImport { import_id }).await?;
-    throttle.window.set_busy(status.is_busy);
+    throttle.window.set_cell_busy(status.is_busy);
     Ok(status)
 }
 
@@ -50,13 +51,14 @@ pub(super) async fn send_requested_chunks<F: Future<Output = Result<Chunk, Trans
     let budgets = &throttle.window.chunk_budgets(source, &target.cell);
     let chunks =
         (0..).zip(blobs).flat_map(|(blob_index, blob)| blob.chunks().map(move |chunk| (blob_index, blob, chunk)));
-    let admit = |(blob_index, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
-        let permit = throttle.admit(budgets, len).await;
+    let wait_for_capacity = |(blob_index, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
+        let permit = throttle.admit_chunk(budgets, len).await;
         Ok::<_, TransferFailure>((blob_index, blob, (index, len), permit))
     };
 
-    let transfers =
-        stream::iter(chunks).then(admit).try_for_each_concurrent(None, |(blob_index, blob, (index, len), permit)| {
+    let transfers = stream::iter(chunks).then(wait_for_capacity).try_for_each_concurrent(
+        None,
+        |(blob_index, blob, (index, len), permit)| {
             let chunk = read_chunk(blob, (index, len));
             async move {
                 target
@@ -65,7 +67,8 @@ pub(super) async fn send_requested_chunks<F: Future<Output = Result<Chunk, Trans
                 permit.mark_stored();
                 Ok(())
             }
-        });
+        },
+    );
 
     transfers.await
 }

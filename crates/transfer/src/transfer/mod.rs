@@ -1,7 +1,8 @@
 //! Transfers pages (opaque batches of index rows) and their chunks from an account's cell to a copy in another cell.
 //!
-//! Each call performs one *pass*, a pipeline in which several batches of pages are in different stages. No data that a
-//! pass has read is kept after it returns.
+//! Each call of [`copy_pages`] performs one *pass*, a pipeline that works on several batches of pages at once. To
+//! *stage* a batch is to ask the target which chunks it needs, so that they can be sent before the import. No data that
+//! a pass has read is kept after it returns.
 //!
 //! ```text
 //!  batch 1   export ─► stage ─► chunks ──────► import
@@ -9,7 +10,8 @@
 //! ```
 //!
 //! Invariants: pages are exported in order, and a page is imported only after the preceding page of the same pass. The
-//! source is told only positions that the copy has committed, so it never trims feed entries that the copy needs.
+//! source is told only positions that the copy has committed, so it never trims change feed entries that the copy
+//! needs.
 
 mod chunks;
 mod pass;
@@ -31,11 +33,11 @@ pub struct CopyPagesOutcome {
     pub status: AccountStatus,
     /// Whether the copy is up to date with the source as of the start of the pass.
     pub has_caught_up: bool,
-    pub is_busy: bool,
+    pub is_either_cell_busy: bool,
 }
 
-/// Transfers the pages after `status` to the copy identified by `start_epoch`, until it has caught up, a cell is busy,
-/// or [`crate::limits::PASS_TIME_LIMIT`] has passed.
+/// Transfers the pages after the position in `status` to the copy identified by `start_epoch`, until it has caught up,
+/// a cell is busy with tenant requests, or [`crate::limits::PASS_TIME_LIMIT`] has passed.
 ///
 /// # Errors
 /// If a cell fails or rejects a call. The copy may have advanced nevertheless.
@@ -67,7 +69,7 @@ pub(crate) async fn copy_pages_starting_with(
 ) -> Result<CopyPagesOutcome, TransferFailure> {
     ensure_is_copy(target, start_epoch, &status)?;
     if first_page.page.is_none() {
-        return Ok(CopyPagesOutcome { status, has_caught_up: true, is_busy: first_page.is_busy });
+        return Ok(CopyPagesOutcome { status, has_caught_up: true, is_either_cell_busy: first_page.is_busy });
     }
     pass::CopyPass::new((source, target), start_epoch, status, throttle).transfer(first_page).boxed().await
 }

@@ -5,9 +5,9 @@
 use super::{CopyPagesOutcome, chunks};
 use crate::{
     AccountPresence, CellClient, Throttle,
-    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
     call::{AccountStatus, Blob, Call, Chunk, ExportedPage, TransferFailure},
-    limits::{BATCH_PAGES_MAX, BATCHES_PER_PASS_MAX, CALL_TIME_TARGET, NODE_POLL_INTERVAL, PASS_TIME_LIMIT},
+    limits::{BATCH_PAGES_MAX, BATCHES_PER_PASS_MAX, CALL_DURATION_GOAL, NODE_POLL_INTERVAL, PASS_TIME_LIMIT},
+    page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
     response::CodedFailure,
 };
 use bulkhead_model::{Epoch, error_text::TransferErrorCode};
@@ -29,22 +29,22 @@ pub(super) struct CopyPass<'r> {
     target: &'r CellClient,
     start_epoch: Epoch,
     throttle: &'r Throttle,
-    state: Mutex<State>,
+    state: Mutex<PassState>,
     /// Signals that the remaining chunks of the newest batch nearly fit in the window (the limit on bytes in flight),
     /// so the next batch should be exported.
     next_batch_signal: Notify,
 }
 
-struct State {
+struct PassState {
     /// The status of the copy after the last import.
-    status: AccountStatus,
+    copy_status: AccountStatus,
     /// The staged blobs of each batch that has not been imported.
     staged_blobs: VecDeque<Vec<Blob>>,
     /// The number of pages for the next batch.
     pages_max: u32,
     source_nodes: LiveNodes,
     target_nodes: LiveNodes,
-    is_busy: bool,
+    is_either_cell_busy: bool,
     must_yield_to_tenants: bool,
     target_lacks_batch_calls: bool,
 }
@@ -71,7 +71,7 @@ struct PendingBatch {
     is_last: bool,
     /// The node that stages the chunks, and the blobs that it expects.
     staged: Option<(CellClient, StagedBlobs)>,
-    export_time: Duration,
+    export_duration: Duration,
     _memory_permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -84,13 +84,13 @@ impl<'r> CopyPass<'r> {
         status: AccountStatus,
         throttle: &'r Throttle,
     ) -> Self {
-        let state = State {
-            status,
+        let state = PassState {
+            copy_status: status,
             staged_blobs: VecDeque::new(),
             pages_max: 1,
             source_nodes: LiveNodes { clients: vec![source.independent_clone()], next_index: 0 },
             target_nodes: LiveNodes { clients: vec![target.independent_clone()], next_index: 0 },
-            is_busy: false,
+            is_either_cell_busy: false,
             must_yield_to_tenants: false,
             target_lacks_batch_calls: false,
         };
@@ -99,7 +99,7 @@ impl<'r> CopyPass<'r> {
     }
 
     pub async fn transfer(self, first_page: ExportedPage) -> Result<CopyPagesOutcome, TransferFailure> {
-        let was_busy = self.state.lock().status.is_busy;
+        let was_busy = self.state.lock().copy_status.is_busy;
         let is_single_page = self.record_busy(first_page.is_busy || was_busy) || first_page.is_last;
         let has_caught_up = tokio::select! {
             biased;
@@ -107,9 +107,9 @@ impl<'r> CopyPass<'r> {
             never = self.watch_nodes(is_single_page) => match never {},
         };
 
-        let State { status, is_busy, .. } = self.state.into_inner();
+        let PassState { copy_status: status, is_either_cell_busy, .. } = self.state.into_inner();
         let has_caught_up = has_caught_up && status.presence == AccountPresence::Copy { start_epoch: self.start_epoch };
-        Ok(CopyPagesOutcome { status, has_caught_up, is_busy })
+        Ok(CopyPagesOutcome { status, has_caught_up, is_either_cell_busy })
     }
 
     /// Returns whether the copy has caught up. If a batch fails, the error is returned only after all earlier batches
@@ -163,19 +163,19 @@ impl<'r> CopyPass<'r> {
             if state.must_yield_to_tenants || self.elapsed(pass_started_at) >= PASS_TIME_LIMIT {
                 return Ok(None);
             }
-            (state.status.position.clone(), state.pages_max)
+            (state.copy_status.position.clone(), state.pages_max)
         };
 
         let memory_permit = throttle.window.try_reserve_batch();
         let started_at = self.throttle.clock.now();
         let pages_max = if memory_permit.is_some() { desired_pages } else { 1 };
-        let blob_bytes = throttle.window.window_bytes();
+        let blob_bytes_max = throttle.window.window_bytes();
         let export = ExportPages {
             feed_consumer: self.target.feed_consumer_name(),
             position,
             committed_position,
             pages_max,
-            blob_bytes_max: blob_bytes,
+            blob_bytes_max,
         };
 
         let batch: PageBatch = match self.source.call_if_supported(&Call::ExportPages(export)).await {
@@ -189,8 +189,12 @@ impl<'r> CopyPass<'r> {
         };
 
         self.record_busy(batch.pages.iter().any(|page| page.is_busy));
-        let staged = self.stage(batch).await?;
-        Ok(Some(PendingBatch { export_time: self.elapsed(started_at), _memory_permit: memory_permit, ..staged }))
+        let staged_batch = self.stage(batch).await?;
+        Ok(Some(PendingBatch {
+            export_duration: self.elapsed(started_at),
+            _memory_permit: memory_permit,
+            ..staged_batch
+        }))
     }
 
     async fn stage(&self, PageBatch { pages, has_blobs }: PageBatch) -> Result<PendingBatch, TransferFailure> {
@@ -222,17 +226,18 @@ impl<'r> CopyPass<'r> {
             .lock()
             .staged_blobs
             .push_back(staged.as_ref().map(|(_, staged)| staged.blobs.clone()).unwrap_or_default());
-        Ok(PendingBatch { pages, end_position, is_last, staged, export_time: Duration::ZERO, _memory_permit: None })
+        Ok(PendingBatch { pages, end_position, is_last, staged, export_duration: Duration::ZERO, _memory_permit: None })
     }
 
     async fn send_chunks(&self, batch: Result<PendingBatch, TransferFailure>) -> Result<PendingBatch, TransferFailure> {
         let batch = batch?;
-        let mut unsent_signal = Some(&self.next_batch_signal);
+        let mut pending_next_batch_signal = Some(&self.next_batch_signal);
         if let Some((node, StagedBlobs { import_id, blobs })) = &batch.staged {
             let mut unread_bytes: u64 = blobs.iter().map(|blob| blob.len).sum();
-            let read = |blob: Blob, (index, len): (u32, u32)| {
+            let read_chunk = |blob: Blob, (index, len): (u32, u32)| {
                 unread_bytes -= u64::from(len);
-                if let Some(signal) = unsent_signal.take_if(|_| unread_bytes <= self.throttle.window.window_bytes() * 2)
+                if let Some(signal) =
+                    pending_next_batch_signal.take_if(|_| unread_bytes <= self.throttle.window.window_bytes() * 2)
                 {
                     signal.notify_one();
                 }
@@ -243,12 +248,12 @@ impl<'r> CopyPass<'r> {
                 (*import_id, blobs.clone()),
                 (Some(&self.source.cell), node),
                 self.throttle,
-                read,
+                read_chunk,
             )
             .await?;
         }
 
-        if let Some(signal) = unsent_signal {
+        if let Some(signal) = pending_next_batch_signal {
             signal.notify_one();
         }
         Ok(batch)
@@ -271,12 +276,13 @@ impl<'r> CopyPass<'r> {
         let started_at = self.throttle.clock.now();
         let mut remaining_pages = &batch.pages[..];
         while !remaining_pages.is_empty() {
-            let previous_status = self.state.lock().status.clone();
+            let previous_status = self.state.lock().copy_status.clone();
             let ImportedPages { count, receipt } =
                 self.send_pages(node, &previous_status, page_contents(remaining_pages), staged_import_id).await?;
-            let read = |blob, chunk| self.read_chunk(blob, chunk);
+            let read_chunk = |blob, chunk| self.read_chunk(blob, chunk);
             let (count, status) =
-                match chunks::complete_import_from(receipt, (Some(&self.source.cell), node), self.throttle, read).await
+                match chunks::complete_import_from(receipt, (Some(&self.source.cell), node), self.throttle, read_chunk)
+                    .await
                 {
                     Err(CodedFailure { code: TransferErrorCode::CopyChanged, .. }) => (0, node.status().await?),
                     status => (count, status?),
@@ -288,7 +294,7 @@ impl<'r> CopyPass<'r> {
                 && status.import_step == previous_status.import_step + count as u64;
             let has_caught_up = batch.is_last && status.position == batch.end_position;
             self.record_busy(status.is_busy);
-            self.state.lock().status = status;
+            self.state.lock().copy_status = status;
 
             // Stop if another worker has imported pages, because they may have newer rows than the remaining pages of
             // this pass.
@@ -298,10 +304,10 @@ impl<'r> CopyPass<'r> {
             remaining_pages = &remaining_pages[count..];
         }
 
-        let elapsed_ms = self.elapsed(started_at).max(batch.export_time).as_millis().max(1);
-        let pages_in_target_time = batch.pages.len() as u128 * CALL_TIME_TARGET.as_millis() / elapsed_ms;
+        let elapsed_ms = self.elapsed(started_at).max(batch.export_duration).as_millis().max(1);
+        let pages_within_duration_goal = batch.pages.len() as u128 * CALL_DURATION_GOAL.as_millis() / elapsed_ms;
         let mut state = self.state.lock();
-        state.pages_max = u32::try_from(pages_in_target_time).unwrap_or(u32::MAX).clamp(1, BATCH_PAGES_MAX);
+        state.pages_max = u32::try_from(pages_within_duration_goal).unwrap_or(u32::MAX).clamp(1, BATCH_PAGES_MAX);
         state.staged_blobs.pop_front();
         Ok(batch.is_last.then_some(true))
     }
@@ -341,13 +347,13 @@ impl<'r> CopyPass<'r> {
         }
 
         loop {
-            let ((sources, is_source_busy), (targets, is_target_busy)) =
+            let ((source_nodes, is_source_busy), (target_nodes, is_target_busy)) =
                 join(poll_nodes(self.source), poll_nodes(self.target)).await;
-            if !sources.is_empty() && !targets.is_empty() {
+            if !source_nodes.is_empty() && !target_nodes.is_empty() {
                 let state = &mut *self.state.lock();
-                state.source_nodes.clients = sources;
-                state.target_nodes.clients = targets;
-                state.is_busy = false;
+                state.source_nodes.clients = source_nodes;
+                state.target_nodes.clients = target_nodes;
+                state.is_either_cell_busy = false;
             }
 
             self.record_busy(is_source_busy || is_target_busy);
@@ -359,8 +365,8 @@ impl<'r> CopyPass<'r> {
     /// can pause.
     fn record_busy(&self, is_busy: bool) -> bool {
         let state = &mut *self.state.lock();
-        state.is_busy |= is_busy;
-        state.must_yield_to_tenants = self.throttle.window.set_busy(state.is_busy);
+        state.is_either_cell_busy |= is_busy;
+        state.must_yield_to_tenants = self.throttle.window.set_cell_busy(state.is_either_cell_busy);
         state.must_yield_to_tenants
     }
 

@@ -1,4 +1,5 @@
-//! Fake source and target cells of three nodes each, both 100 ms from the worker. Pages and positions are encoded as
+//! Fake source and target cells of three nodes each. Every call from the transfer worker takes 100 ms. Nodes are
+//! identified by their ports. Pages (batches of index rows) and positions (the progress of the copy) are encoded as
 //! plain numbers.
 
 use bulkhead_model::{AccountId, Epoch};
@@ -8,8 +9,8 @@ use bulkhead_service::{
 };
 use bulkhead_transfer::{
     AccountPresence, CellClient, Throttle,
-    batch::{ImportedPages, PageBatch, StagedBlobs},
     call::{self, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
+    page_batch::{ImportedPages, PageBatch, StagedBlobs},
     response::{self, CodedFailure},
     transfer::{self, CopyPagesOutcome},
 };
@@ -26,13 +27,13 @@ pub const TARGET_PORTS: [u16; 3] = [4, 5, 6];
 
 #[derive(Default)]
 pub struct State {
-    pub pages: u64,
+    pub page_count: u64,
     /// The number of 1 MiB chunks in each page.
     pub chunks_per_page: u64,
     /// How long a chunk occupies the network link.
     pub link_time_per_chunk: Duration,
     pub link_free_at: Option<Instant>,
-    pub is_busy: bool,
+    pub is_busy_with_tenants: bool,
     pub old_build_nodes: Vec<u16>,
     pub hung_nodes: Vec<u16>,
     pub import_step: u64,
@@ -63,19 +64,19 @@ impl State {
             first_feed_entry_as_owner: 0,
             objects: 0,
             bytes: 0,
-            is_busy: self.is_busy,
+            is_busy: self.is_busy_with_tenants,
         }
     }
 
     fn export(&self, from: u64, committed: u64) -> ExportedPage {
         assert!(committed <= self.import_step, "the source would trim changes that the copy lacks");
-        let position = call::encode(&self.pages.min(from + 1));
-        let page = (from < self.pages).then(|| position.clone());
-        ExportedPage { page, position, is_last: from + 1 >= self.pages, is_busy: self.is_busy }
+        let position = call::encode(&self.page_count.min(from + 1));
+        let page = (from < self.page_count).then(|| position.clone());
+        ExportedPage { page, position, is_last: from + 1 >= self.page_count, is_busy: self.is_busy_with_tenants }
     }
 
-    fn blobs(&self, pages: usize) -> Vec<Blob> {
-        vec![Blob { id: 0, len: self.chunks_per_page << 20, chunk_bytes: 1 << 20 }; pages]
+    fn blobs(&self, page_count: usize) -> Vec<Blob> {
+        vec![Blob { id: 0, len: self.chunks_per_page << 20, chunk_bytes: 1 << 20 }; page_count]
     }
 
     fn import(&mut self, pages: &[Bytes], is_staged: bool) -> ImportedPages {
@@ -114,7 +115,8 @@ impl State {
                     request.blob_bytes_max.div_ceil((self.chunks_per_page << 20).max(1)).min(request.pages_max.into());
                 let from = decode_number(&request.position);
                 let committed = decode_number(&request.committed_position);
-                let pages = (from..self.pages.min(from + count)).map(|from| self.export(from, committed)).collect();
+                let pages =
+                    (from..self.page_count.min(from + count)).map(|from| self.export(from, committed)).collect();
                 ok_response(PageBatch { pages, has_blobs: self.chunks_per_page > 0 })
             }
             Call::StageBlobs(stage) => ok_response(
@@ -174,8 +176,8 @@ impl Transport for FakeCells {
 }
 
 impl FakeCells {
-    pub fn new(pages: u64, chunks_per_page: u64) -> Self {
-        Self(Arc::new(State { pages, chunks_per_page, ..State::default() }.into()))
+    pub fn new(page_count: u64, chunks_per_page: u64) -> Self {
+        Self(Arc::new(State { page_count, chunks_per_page, ..State::default() }.into()))
     }
 
     fn client(&self, cell: &str, nodes: [u16; 3]) -> CellClient {
@@ -212,7 +214,7 @@ impl FakeCells {
         loop {
             let outcome = self.copy_one_pass(cell_names, status, &throttle).await.expect("no call fails");
             if outcome.has_caught_up {
-                assert_eq!(outcome.status.import_step, self.0.lock().pages);
+                assert_eq!(outcome.status.import_step, self.0.lock().page_count);
                 return (throttle.clock.now() - started_at).as_millis();
             }
             status = outcome.status;

@@ -1,4 +1,5 @@
-//! Tests the rate, fairness and ordering of transfers in simulated time.
+//! Tests the rate, fairness and ordering of transfers in simulated time. An account is transferred in pages (batches of
+//! index rows), and a *window* limits the bytes in flight.
 
 mod cells;
 
@@ -55,7 +56,7 @@ async fn job_respects_its_rate_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slowing_link_stays_saturated_without_timeouts() {
+async fn link_that_becomes_slower_stays_saturated_without_timeouts() {
     let cells = FakeCells::new(1, 100_000);
     let check = async {
         for chunk_ms in [1, 100, 250, 1_000] {
@@ -73,7 +74,7 @@ async fn busy_cell_slows_a_running_transfer_but_not_a_cutover() {
     let cells = FakeCells::new(1, 100_000);
     let check = async {
         for (is_busy, expected) in [(false, 600..700), (true, 30..50), (false, 600..700)] {
-            cells.0.lock().is_busy = is_busy;
+            cells.0.lock().is_busy_with_tenants = is_busy;
             cells.sleep_and_measure_mib(3).await;
             let written_mib = cells.sleep_and_measure_mib(2).await;
             assert!(expected.contains(&written_mib), "{written_mib} MiB, busy: {is_busy}");
@@ -83,10 +84,10 @@ async fn busy_cell_slows_a_running_transfer_but_not_a_cutover() {
     check_during(cells.copy_all_pages(CELL_PAIR, standalone_throttle()), check).await;
 
     let cells = FakeCells::new(10, 0);
-    cells.0.lock().is_busy = true;
+    cells.0.lock().is_busy_with_tenants = true;
     let status = cells.0.lock().status();
     let outcome = cells.copy_one_pass(CELL_PAIR, status, &standalone_throttle()).await.expect("one page");
-    assert!(outcome.is_busy && outcome.status.import_step == 1, "{outcome:?}");
+    assert!(outcome.is_either_cell_busy && outcome.status.import_step == 1, "{outcome:?}");
     assert!(
         cells
             .copy_one_pass(CELL_PAIR, outcome.status, &standalone_throttle().for_cutover())
@@ -97,20 +98,23 @@ async fn busy_cell_slows_a_running_transfer_but_not_a_cutover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_sharing_a_window_each_get_two_thirds_of_a_fair_share() {
+async fn jobs_of_one_worker_each_get_at_least_two_thirds_of_a_fair_share() {
     let window = InFlightWindow::default();
-    let jobs = [32, 32, 640, 100_000].map(|chunks| FakeCells::new(1_000, chunks));
+    let cells_by_job = [32, 32, 640, 100_000].map(|chunks| FakeCells::new(1_000, chunks));
     let check = async {
-        let written_mib = join_all(jobs.iter().map(|cells| cells.sleep_and_measure_mib(20))).await;
-        // While a job is between two calls to `copy_pages`, the other jobs use its share.
+        let written_mib = join_all(cells_by_job.iter().map(|cells| cells.sleep_and_measure_mib(20))).await;
+        // Each job copies in several passes. Between two of its passes, the other jobs use its share.
         assert!(
             written_mib.iter().all(|written_mib| (1_600..3_600).contains(written_mib)),
             "{written_mib:?} of 9,600 MiB"
         );
     };
 
-    check_during(join_all(jobs.iter().map(|cells| cells.copy_all_pages(CELL_PAIR, job_throttle(&window)))), check)
-        .await;
+    check_during(
+        join_all(cells_by_job.iter().map(|cells| cells.copy_all_pages(CELL_PAIR, job_throttle(&window)))),
+        check,
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,19 +19,19 @@ pub struct FlipSummary {
     pub total_bytes: u64,
 }
 
-/// Flips `bits` different bits, chosen at random from the files below `directory` whose paths satisfy `is_target`.
+/// Flips `bits` different bits, chosen at random from the files below `directory` whose paths satisfy `is_eligible`.
 ///
 /// # Errors
 /// Fails if the files have too few bits, or cannot be changed.
 pub fn flip_bits(
     directory: &Path,
-    is_target: impl Fn(&Path) -> bool,
+    is_eligible: impl Fn(&Path) -> bool,
     bits: u64,
     rng: &mut StdRng,
 ) -> anyhow::Result<FlipSummary> {
     let mut files = Vec::new();
     collect_files(directory, &mut files)?;
-    files.retain(|(path, length)| *length > 0 && is_target(path));
+    files.retain(|(path, length)| *length > 0 && is_eligible(path));
     files.sort();
 
     let total_bytes: u64 = files.iter().map(|(_, length)| length).sum();
@@ -86,7 +86,7 @@ mod tests {
     use rand::SeedableRng as _;
 
     #[test]
-    fn flips_the_requested_number_of_bits_only_in_target_files() {
+    fn flips_the_requested_number_of_bits_only_in_eligible_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |name: &str| directory.path().join(name);
         fs::create_dir(path("below")).expect("the directory is created");
@@ -94,8 +94,8 @@ mod tests {
             fs::write(path(name), [0; 500]).expect("written");
         }
 
-        let is_target = |path: &Path| !path.ends_with("other");
-        let summary = flip_bits(directory.path(), is_target, 1_000, &mut StdRng::seed_from_u64(1)).expect("flipped");
+        let is_eligible = |path: &Path| !path.ends_with("other");
+        let summary = flip_bits(directory.path(), is_eligible, 1_000, &mut StdRng::seed_from_u64(1)).expect("flipped");
         assert_eq!(summary, FlipSummary { bits: 1_000, files: 2, total_bytes: 1_000 });
 
         let count_set_bits = |name: &str| {

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The mounted disks. Dropping them unmounts them.
+/// The mounted disks. They are unmounted when this value is dropped.
 #[derive(Debug)]
 pub struct LoopDisks {
     mount_points: Vec<PathBuf>,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// The reason why a process could not be signalled or did not exit.
 #[derive(Debug, thiserror::Error)]
-pub enum KillError {
+pub enum SignalError {
     #[error("{0} is not running")]
     NotRunning(String),
     #[error("process {pid} is no longer {name}: refusing to signal it")]
@@ -26,7 +26,7 @@ pub enum KillError {
 pub struct VictimProcess {
     pub name: String,
     pid: u32,
-    start_ticks: u64,
+    start_time_ticks: u64,
 }
 
 impl VictimProcess {
@@ -34,50 +34,50 @@ impl VictimProcess {
     ///
     /// # Errors
     /// Fails if the process is not running, or its pid was reused.
-    pub fn identify(listed_process: &ProcessInfo) -> Result<Self, KillError> {
-        let not_running = || KillError::NotRunning(listed_process.name.clone());
+    pub fn identify(listed_process: &ProcessInfo) -> Result<Self, SignalError> {
+        let not_running = || SignalError::NotRunning(listed_process.name.clone());
         let pid = listed_process.pid.filter(|_| listed_process.alive).ok_or_else(not_running)?;
-        let start_ticks = machine::process_stats(pid).ok_or_else(not_running)?.start_ticks;
+        let start_time_ticks = machine::process_stats(pid).ok_or_else(not_running)?.start_ticks;
 
         // The command line of a process that is exiting, or is a zombie, is empty.
         let command_line = machine::command_line(pid).filter(|line| !line.is_empty()).ok_or_else(not_running)?;
         if listed_process.argv.is_empty() || command_line != listed_process.argv {
-            return Err(KillError::PidReused { name: listed_process.name.clone(), pid });
+            return Err(SignalError::PidReused { name: listed_process.name.clone(), pid });
         }
-        Ok(Self { name: listed_process.name.clone(), pid, start_ticks })
+        Ok(Self { name: listed_process.name.clone(), pid, start_time_ticks })
     }
 
     /// Sends SIGKILL. Returns the time at which it was sent.
     ///
     /// # Errors
     /// Fails if the process has exited, or the kernel rejects the signal.
-    pub fn kill(&self) -> Result<Instant, KillError> {
-        self.send(Signal::KILL)
+    pub fn kill(&self) -> Result<Instant, SignalError> {
+        self.send_signal(Signal::KILL)
     }
 
     /// Pauses the process (SIGSTOP), with its connections open, until [`Self::resume`].
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::kill`].
-    pub fn pause(&self) -> Result<Instant, KillError> {
-        self.send(Signal::STOP)
+    pub fn pause(&self) -> Result<Instant, SignalError> {
+        self.send_signal(Signal::STOP)
     }
 
     /// Resumes a paused process.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::kill`].
-    pub fn resume(&self) -> Result<Instant, KillError> {
-        self.send(Signal::CONT)
+    pub fn resume(&self) -> Result<Instant, SignalError> {
+        self.send_signal(Signal::CONT)
     }
 
-    fn send(&self, signal: Signal) -> Result<Instant, KillError> {
+    fn send_signal(&self, signal: Signal) -> Result<Instant, SignalError> {
         if !self.is_alive() {
-            return Err(KillError::PidReused { name: self.name.clone(), pid: self.pid });
+            return Err(SignalError::PidReused { name: self.name.clone(), pid: self.pid });
         }
         let raw_pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        let pid = raw_pid.ok_or_else(|| KillError::NotRunning(self.name.clone()))?;
-        kill_process(pid, signal).map_err(|source| KillError::Kill { pid: self.pid, source })?;
+        let pid = raw_pid.ok_or_else(|| SignalError::NotRunning(self.name.clone()))?;
+        kill_process(pid, signal).map_err(|source| SignalError::Kill { pid: self.pid, source })?;
         Ok(clock::now())
     }
 
@@ -85,13 +85,13 @@ impl VictimProcess {
     ///
     /// # Errors
     /// Fails if the process is still running after `timeout`.
-    pub async fn wait_for_exit(&self, timeout: Duration) -> Result<(), KillError> {
+    pub async fn wait_for_exit(&self, timeout: Duration) -> Result<(), SignalError> {
         let has_exited = clock::wait_until(timeout, async || !self.is_alive()).await;
-        if has_exited { Ok(()) } else { Err(KillError::StillRunning(self.pid)) }
+        if has_exited { Ok(()) } else { Err(SignalError::StillRunning(self.pid)) }
     }
 
     fn is_alive(&self) -> bool {
-        machine::process_stats(self.pid).is_some_and(|process| process.start_ticks == self.start_ticks)
+        machine::process_stats(self.pid).is_some_and(|process| process.start_ticks == self.start_time_ticks)
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
         victim.wait_for_exit(Duration::from_secs(5)).await.expect("the child exits");
         child.wait().expect("the child is reaped");
         assert!(
-            matches!(victim.kill(), Err(KillError::PidReused { .. })),
+            matches!(victim.kill(), Err(SignalError::PidReused { .. })),
             "a process that has exited must not be signalled again"
         );
     }
@@ -148,7 +148,7 @@ mod tests {
         let has_empty_command_line = async || machine::command_line(pid).is_none_or(|line| line.is_empty());
         assert!(clock::wait_until(Duration::from_secs(5), has_empty_command_line).await);
         let result = VictimProcess::identify(&process_info(pid, &["sleep", "100"]));
-        assert!(matches!(result, Err(KillError::NotRunning(_))), "{result:?}");
+        assert!(matches!(result, Err(SignalError::NotRunning(_))), "{result:?}");
         child.wait().expect("the child is reaped");
     }
 
@@ -157,8 +157,8 @@ mod tests {
         let mut child = spawn_sleep().await;
         let wrong_argv_result = VictimProcess::identify(&process_info(child.id(), &["bulkhead-cell", "--config", "x"]));
         let empty_argv_result = VictimProcess::identify(&process_info(child.id(), &[]));
-        assert!(matches!(wrong_argv_result, Err(KillError::PidReused { .. })));
-        assert!(matches!(empty_argv_result, Err(KillError::PidReused { .. })));
+        assert!(matches!(wrong_argv_result, Err(SignalError::PidReused { .. })));
+        assert!(matches!(empty_argv_result, Err(SignalError::PidReused { .. })));
         child.kill().expect("the child can be killed");
         child.wait().expect("the child is reaped");
     }

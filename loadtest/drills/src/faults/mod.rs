@@ -11,6 +11,6 @@ mod private_cluster;
 
 pub use bit_flips::flip_bits;
 pub use disks::check_supported as check_disks_supported;
-pub use kill::{KillError, VictimProcess};
-pub use network::{Host, Network};
+pub use kill::{SignalError, VictimProcess};
+pub use network::{Network, NetworkHost};
 pub use private_cluster::{CapacityLimits, ClusterOptions, PrivateCluster};

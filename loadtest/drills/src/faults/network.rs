@@ -24,13 +24,13 @@ use std::{
 const INSIDE_NAMESPACE_VARIABLE: &str = "BULKHEAD_LOADTEST_NAMESPACE";
 const SWITCH_NAMESPACE: &str = "switch";
 const NODE_COUNT: u8 = 3;
-/// The priority of the routing rules that drop packets. No other rule uses it, so [`Network::heal`] can delete these
-/// rules by priority.
+/// The priority of the routing rules that drop packets. No other rule uses it, so [`Network::unblock_all_links`] can
+/// delete these rules by priority.
 const DROP_RULE_PRIORITY: &str = "77";
 
-/// A host of the private network.
+/// A simulated machine on the private network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Host {
+pub enum NetworkHost {
     /// The clients, the router and the control plane.
     Clients,
     /// The node with this number in each cell. These nodes share one namespace.
@@ -41,7 +41,7 @@ pub enum Host {
 #[derive(Debug, Clone, Copy)]
 pub struct Network(());
 
-impl Host {
+impl NetworkHost {
     /// All nodes.
     pub fn nodes() -> impl Iterator<Item = Self> {
         (1..=NODE_COUNT).map(Self::Node)
@@ -67,7 +67,7 @@ impl Host {
     }
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for NetworkHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clients => f.write_str("clients"),
@@ -120,8 +120,8 @@ impl Network {
             "the switch cannot forward"
         );
 
-        connect_to_switch(Host::Clients, "")?;
-        for node in Host::nodes() {
+        connect_to_switch(NetworkHost::Clients, "")?;
+        for node in NetworkHost::nodes() {
             let namespace = node.namespace();
             ip(&format!("netns add {namespace}"))?;
             connect_to_switch(node, &format!("-n {namespace} "))?;
@@ -131,9 +131,9 @@ impl Network {
         Ok(Self(()))
     }
 
-    /// The address of the router and the control plane, then those of the nodes.
+    /// Returns the address that the router and the control plane share, followed by the addresses of the nodes.
     pub fn host_addresses(self) -> Vec<IpAddr> {
-        [Host::Clients].into_iter().chain(Host::nodes()).map(|host| host.address().into()).collect()
+        [NetworkHost::Clients].into_iter().chain(NetworkHost::nodes()).map(|host| host.address().into()).collect()
     }
 
     /// Returns a shell script that runs a node in its network namespace. The script reads the node's number from the
@@ -150,7 +150,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if the routing rule cannot be added.
-    pub fn block_one_way(self, from: Host, to: Host) -> anyhow::Result<()> {
+    pub fn block_one_way(self, from: NetworkHost, to: NetworkHost) -> anyhow::Result<()> {
         let from = from.address();
         let to = to.address();
         ip(&format!("-n {SWITCH_NAMESPACE} rule add from {from} to {to} blackhole priority {DROP_RULE_PRIORITY}"))
@@ -160,7 +160,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if a routing rule cannot be removed.
-    pub fn heal(self) -> anyhow::Result<()> {
+    pub fn unblock_all_links(self) -> anyhow::Result<()> {
         while list_routing_rules()?.lines().any(|line| line.starts_with(&format!("{DROP_RULE_PRIORITY}:"))) {
             ip(&format!("-n {SWITCH_NAMESPACE} rule del priority {DROP_RULE_PRIORITY}"))?;
         }
@@ -174,13 +174,13 @@ fn list_routing_rules() -> anyhow::Result<String> {
 }
 
 /// Connects a host to the switch. `namespace_options` make `ip` operate in the host's namespace.
-fn connect_to_switch(host: Host, namespace_options: &str) -> anyhow::Result<()> {
+fn connect_to_switch(host: NetworkHost, namespace_options: &str) -> anyhow::Result<()> {
     let number = host.number();
     let host_interface = format!("near{number}");
     let switch_interface = format!("far{number}");
     ip(&format!("link add {host_interface} type veth peer name {switch_interface}"))?;
     ip(&format!("link set {switch_interface} netns {SWITCH_NAMESPACE}"))?;
-    if host != Host::Clients {
+    if host != NetworkHost::Clients {
         ip(&format!("link set {host_interface} netns {}", host.namespace()))?;
     }
 

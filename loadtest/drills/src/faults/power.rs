@@ -1,5 +1,5 @@
-//! Simulates power cuts: each process of a private (temporary) cluster has its own volume, which loses unsynced writes
-//! when its power is cut.
+//! Simulates power cuts: each process of a private (temporary) cluster has its own volume, a FUSE file system that
+//! loses unsynced writes when its power is cut.
 
 use crate::powercut::{Mount, PowerCutLosses, Volume};
 use anyhow::Context;

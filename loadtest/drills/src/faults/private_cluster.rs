@@ -26,9 +26,10 @@ use tempfile::TempDir;
 pub struct ClusterOptions {
     /// If set, every process has a volume whose power can be cut. The seed decides which writes survive a cut.
     pub power_cut_seed: Option<u64>,
-    /// Uses small logs and extents, so that checkpoints, log purges and new extents occur after a few MiB.
+    /// Uses small Raft logs and extents, so that a node takes checkpoints, truncates its log and starts new extents
+    /// after a few MiB.
     pub small_logs_and_extents: bool,
-    /// Cells run without admission control and limits.
+    /// Cells run without admission control and without per-account limits.
     pub without_admission_control: bool,
     /// Nodes run in their own network namespaces.
     pub network: Option<Network>,
@@ -117,14 +118,14 @@ impl PrivateCluster {
     /// Fails if a program is missing, volumes or disks cannot be mounted, or the cluster does not start. The error
     /// includes the cluster's output.
     pub async fn start(binaries_dir: &Path, options: ClusterOptions) -> anyhow::Result<Self> {
-        Self::start_with(binaries_dir, options, |_| ()).await
+        Self::start_with_modified_blueprint(binaries_dir, options, |_| ()).await
     }
 
     /// Like [`Self::start`], with further changes to the blueprint.
     ///
     /// # Errors
     /// See [`Self::start`].
-    pub async fn start_with(
+    pub async fn start_with_modified_blueprint(
         binaries_dir: &Path,
         options: ClusterOptions,
         modify_blueprint: impl FnOnce(&mut Blueprint),
@@ -164,7 +165,7 @@ impl PrivateCluster {
         self.power_cut_volumes.as_mut()
     }
 
-    /// Copies all files, to diagnose a failure. Returns the directory of the copy.
+    /// Copies the cluster's data directory, so that a failure can be diagnosed. Returns the directory of the copy.
     ///
     /// # Errors
     /// Fails if the files cannot be copied.
@@ -191,7 +192,7 @@ impl PrivateCluster {
         Ok(())
     }
 
-    /// The processes of the cluster.
+    /// The fleet that runs in this cluster.
     pub fn fleet(&self) -> &TemporaryFleet {
         &self.fleet
     }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The history of one writer's keys. Any number of clients may read them.
 #[derive(Debug, Default)]
 pub struct WriteLedger {
-    inner: Mutex<Inner>,
+    state: Mutex<LedgerState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct LedgerState {
     registers: BTreeMap<String, Register>,
     counts: OperationCounts,
 }
@@ -22,7 +22,8 @@ struct Inner {
 pub struct OperationCounts {
     pub puts_acknowledged: u64,
     pub deletes_acknowledged: u64,
-    pub writes_unknown: u64,
+    #[serde(rename = "writes_unknown")]
+    pub writes_with_unknown_outcome: u64,
     #[serde(rename = "writes_refused")]
     pub writes_rejected: u64,
     pub reads_checked: u64,
@@ -49,13 +50,13 @@ impl WriteLedger {
     /// Ends the put in progress on `key`.
     pub fn end_put(&self, key: &str, outcome: WriteOutcome) {
         self.with_register(key, |register| register.end_write(outcome));
-        self.inner.lock().counts.record_write(outcome, |counts| &mut counts.puts_acknowledged);
+        self.state.lock().counts.record_write(outcome, |counts| &mut counts.puts_acknowledged);
     }
 
     /// Ends the delete in progress on `key`.
     pub fn end_delete(&self, key: &str, outcome: WriteOutcome) {
         self.with_register(key, |register| register.end_write(outcome));
-        self.inner.lock().counts.record_write(outcome, |counts| &mut counts.deletes_acknowledged);
+        self.state.lock().counts.record_write(outcome, |counts| &mut counts.deletes_acknowledged);
     }
 
     /// Starts a read of `key`.
@@ -68,16 +69,16 @@ impl WriteLedger {
     /// # Errors
     /// Returns the key and the problem if no correct store could have returned this result.
     pub fn end_read(&self, key: &str, read: &InFlightRead, result: ReadResult) -> Result<(), String> {
-        self.inner.lock().counts.reads_checked += 1;
+        self.state.lock().counts.reads_checked += 1;
         self.with_register(key, |register| register.end_read(read, result))
             .map_err(|violation| format!("{key}: {violation}"))
     }
 
     /// Starts a listing of all keys.
     pub fn begin_list(&self) -> InFlightListing {
-        let inner = self.inner.lock();
+        let state = self.state.lock();
         InFlightListing {
-            reads_by_key: inner.registers.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect(),
+            reads_by_key: state.registers.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect(),
         }
     }
 
@@ -86,15 +87,15 @@ impl WriteLedger {
     /// # Errors
     /// Reports the first key that is missing, should not exist, or was never written.
     pub fn end_list(&self, listing: &InFlightListing, listed_keys: &BTreeSet<String>) -> Result<(), String> {
-        let mut inner = self.inner.lock();
-        inner.counts.listings_checked += 1;
+        let mut state = self.state.lock();
+        state.counts.listings_checked += 1;
         for (key, read) in &listing.reads_by_key {
             let result = if listed_keys.contains(key) { ReadResult::Present } else { ReadResult::Absent };
-            let register = inner.registers.get_mut(key).expect("registers are never removed");
+            let register = state.registers.get_mut(key).expect("registers are never removed");
             register.end_read(read, result).map_err(|violation| format!("listing: {key}: {violation}"))?;
         }
 
-        match listed_keys.iter().find(|key| !inner.registers.contains_key(*key)) {
+        match listed_keys.iter().find(|key| !state.registers.contains_key(*key)) {
             Some(key) => Err(format!("listing: {key}: nobody ever wrote it")),
             None => Ok(()),
         }
@@ -107,25 +108,25 @@ impl WriteLedger {
 
     /// All keys ever written.
     pub fn keys(&self) -> Vec<String> {
-        self.inner.lock().registers.keys().cloned().collect()
+        self.state.lock().registers.keys().cloned().collect()
     }
 
     /// Number of keys that certainly hold an object.
     #[cfg(test)]
     pub fn existing_object_count(&self) -> usize {
-        self.inner.lock().registers.values().filter(|register| register.certainly_exists()).count()
+        self.state.lock().registers.values().filter(|register| register.certainly_exists()).count()
     }
 
     /// The counts so far.
     pub fn operation_counts(&self) -> OperationCounts {
-        self.inner.lock().counts
+        self.state.lock().counts
     }
 
     fn with_register<T>(&self, key: &str, work: impl FnOnce(&mut Register) -> T) -> T {
-        let mut inner = self.inner.lock();
-        match inner.registers.get_mut(key) {
+        let mut state = self.state.lock();
+        match state.registers.get_mut(key) {
             Some(register) => work(register),
-            None => work(inner.registers.entry(key.to_owned()).or_default()),
+            None => work(state.registers.entry(key.to_owned()).or_default()),
         }
     }
 }
@@ -135,7 +136,7 @@ impl OperationCounts {
         match outcome {
             WriteOutcome::Acknowledged => *acknowledged_counter(self) += 1,
             WriteOutcome::Rejected => self.writes_rejected += 1,
-            WriteOutcome::Unknown => self.writes_unknown += 1,
+            WriteOutcome::Unknown => self.writes_with_unknown_outcome += 1,
         }
     }
 }
@@ -144,7 +145,7 @@ impl std::ops::AddAssign for OperationCounts {
     fn add_assign(&mut self, other: Self) {
         self.puts_acknowledged += other.puts_acknowledged;
         self.deletes_acknowledged += other.deletes_acknowledged;
-        self.writes_unknown += other.writes_unknown;
+        self.writes_with_unknown_outcome += other.writes_with_unknown_outcome;
         self.writes_rejected += other.writes_rejected;
         self.reads_checked += other.reads_checked;
         self.listings_checked += other.listings_checked;

@@ -1,12 +1,13 @@
-//! A consistency checker: decides whether a store's reads and listings are correct, given everything that was written.
+//! A consistency checker (test oracle): decides whether a store's reads and listings are correct, given everything that
+//! was written.
 //!
 //! A write with an unknown outcome may take effect at any time until a read has observed it. This module does not
 //! depend on HTTP or on the store's implementation.
 
 pub mod ledger;
-pub mod register;
 #[cfg(test)]
-mod soundness;
+mod property_tests;
+pub mod register;
 
 pub use ledger::{OperationCounts, WriteLedger};
 pub use register::{ReadResult, WriteId, WriteOutcome};

@@ -33,10 +33,10 @@ pub enum ReadResult {
 
 /// A result that no correct store returns.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("read {result:?}, but only {allowed} is possible")]
+#[error("read {result:?}, but only {allowed_values} is possible")]
 pub struct Violation {
     pub result: ReadResult,
-    pub allowed: String,
+    pub allowed_values: String,
 }
 
 /// A write, and whether the key holds an object after it.
@@ -63,10 +63,10 @@ pub struct InFlightRead {
     possible_writes: Vec<Write>,
     /// Writes with this id or a higher one started during the read.
     first_concurrent_write_id: u64,
-    generation: u64,
+    candidates_generation: u64,
 }
 
-/// The possible states of one key.
+/// The values that one key may hold. The key is modelled as a read/write register, as in linearizability checking.
 #[derive(Debug, Clone)]
 pub struct Register {
     last_write_id: u64,
@@ -77,7 +77,7 @@ pub struct Register {
     in_flight: Option<InFlightWrite>,
     last_delete_id: u64,
     /// Counts changes of `current_candidates`. A read narrows the possible values only if nothing changed while it ran.
-    generation: u64,
+    candidates_generation: u64,
 }
 
 impl Default for Register {
@@ -89,7 +89,7 @@ impl Default for Register {
             pending_writes: Vec::new(),
             in_flight: None,
             last_delete_id: 0,
-            generation: 0,
+            candidates_generation: 0,
         }
     }
 }
@@ -123,7 +123,7 @@ impl Register {
             WriteOutcome::Acknowledged | WriteOutcome::Unknown if is_observed => {}
             WriteOutcome::Acknowledged if is_order_ambiguous => {
                 self.current_candidates.push(write);
-                self.generation += 1;
+                self.candidates_generation += 1;
             }
             WriteOutcome::Acknowledged => self.set_current_candidates(vec![write]),
             WriteOutcome::Unknown => self.pending_writes.push(write),
@@ -137,7 +137,11 @@ impl Register {
             self.in_flight.iter().filter(|in_flight| !in_flight.is_observed).map(|in_flight| in_flight.write);
         let possible_writes =
             self.current_candidates.iter().chain(&self.pending_writes).copied().chain(in_flight).collect();
-        InFlightRead { possible_writes, first_concurrent_write_id: self.last_write_id + 1, generation: self.generation }
+        InFlightRead {
+            possible_writes,
+            first_concurrent_write_id: self.last_write_id + 1,
+            candidates_generation: self.candidates_generation,
+        }
     }
 
     /// Ends a read: checks its result, and narrows the possible values accordingly.
@@ -154,7 +158,7 @@ impl Register {
         };
 
         if matching_writes.is_empty() && !may_be_concurrent_write {
-            return Err(Violation { result, allowed: format!("{:?}", in_flight_read.possible_writes) });
+            return Err(Violation { result, allowed_values: format!("{:?}", in_flight_read.possible_writes) });
         }
         if let ([only_match], false) = (matching_writes.as_slice(), may_be_concurrent_write) {
             self.record_observation(in_flight_read, *only_match);
@@ -183,7 +187,7 @@ impl Register {
     }
 
     fn record_observation(&mut self, in_flight_read: &InFlightRead, write: Write) {
-        if self.generation != in_flight_read.generation || self.current_candidates == [write] {
+        if self.candidates_generation != in_flight_read.candidates_generation || self.current_candidates == [write] {
             return;
         }
 
@@ -202,7 +206,7 @@ impl Register {
 
     fn set_current_candidates(&mut self, current_candidates: Vec<Write>) {
         self.current_candidates = current_candidates;
-        self.generation += 1;
+        self.candidates_generation += 1;
     }
 }
 
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_write_is_optional_until_a_read_observes_it() {
+    fn unknown_write_need_not_take_effect_until_a_read_observes_it() {
         let mut register = Register::default();
         let old = put(&mut register, WriteOutcome::Acknowledged);
         let unknown_write = put(&mut register, WriteOutcome::Unknown);

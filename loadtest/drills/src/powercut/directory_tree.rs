@@ -1,5 +1,5 @@
-//! The directory entries of a simulated power-cut volume: the state that processes see, the durable state, and the
-//! unsynced changes between the two. Does no I/O.
+//! The directory entries of a file system that simulates power cuts (a *volume*): the state that processes see, the
+//! durable state, and the unsynced changes between the two. Does no I/O.
 
 use super::{InodeNumber, PowerCutLosses, ROOT_INODE};
 use rand::{RngExt as _, rngs::StdRng};
@@ -121,7 +121,7 @@ impl DirectoryTree {
         self.unsynced_changes.retain(|_| !is_synced.next().unwrap_or(false));
     }
 
-    /// Simulates a power cut: each directory keeps a prefix of its unsynced changes.
+    /// Simulates a power cut: each directory keeps its unsynced changes up to a random point, and loses the rest.
     pub fn cut_power(&mut self, rng: &mut StdRng) -> PowerCutLosses {
         let survival_probability = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         let mut dirs_with_lost_change = BTreeSet::new();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn syncing_a_rename_target_persists_earlier_changes_of_the_source() {
+    fn syncing_target_dir_of_rename_persists_earlier_changes_of_source_dir() {
         let results = outcomes_after_power_cut(|tree| {
             tree.add(DIR, "earlier", 9);
             tree.add(DIR, "new", 10);

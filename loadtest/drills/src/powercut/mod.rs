@@ -15,8 +15,8 @@
 //! module does not depend on clusters.
 
 mod directory_tree;
-mod image;
 mod mount;
+mod simulated_file;
 #[cfg(test)]
 mod tests;
 mod volume;

@@ -24,7 +24,7 @@ use std::{
 const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
 const BLOCK_BYTES: u32 = 4096;
 
-/// A mounted volume. Dropping it unmounts.
+/// A mounted volume. It is unmounted when this value is dropped.
 #[derive(Debug)]
 pub struct Mount {
     mount_point: PathBuf,
@@ -146,18 +146,18 @@ fn to_utf8(name: &OsStr) -> Result<&str, rustix::io::Errno> {
     name.to_str().ok_or(rustix::io::Errno::ILSEQ)
 }
 
-fn attributes(status: &InodeAttributes) -> FileAttr {
+fn to_file_attr(inode_attributes: &InodeAttributes) -> FileAttr {
     FileAttr {
-        ino: INodeNo(status.ino),
-        size: status.len,
-        blocks: status.len.div_ceil(512),
-        atime: status.modified_at,
-        mtime: status.modified_at,
-        ctime: status.modified_at,
-        crtime: status.modified_at,
-        kind: file_type(status.is_directory),
-        perm: status.mode,
-        nlink: status.links,
+        ino: INodeNo(inode_attributes.ino),
+        size: inode_attributes.len,
+        blocks: inode_attributes.len.div_ceil(512),
+        atime: inode_attributes.modified_at,
+        mtime: inode_attributes.modified_at,
+        ctime: inode_attributes.modified_at,
+        crtime: inode_attributes.modified_at,
+        kind: file_type(inode_attributes.is_directory),
+        perm: inode_attributes.mode,
+        nlink: inode_attributes.links,
         uid: rustix::process::getuid().as_raw(),
         gid: rustix::process::getgid().as_raw(),
         rdev: 0,
@@ -172,7 +172,7 @@ fn file_type(is_directory: bool) -> FileType {
 
 fn reply_entry(reply: ReplyEntry, result: Result<InodeAttributes, rustix::io::Errno>) {
     match result {
-        Ok(status) => reply.entry(&ATTRIBUTE_TTL, &attributes(&status), Generation(0)),
+        Ok(inode_attributes) => reply.entry(&ATTRIBUTE_TTL, &to_file_attr(&inode_attributes), Generation(0)),
         Err(error) => reply.error(to_fuse_errno(error)),
     }
 }
@@ -186,7 +186,7 @@ fn reply_empty(reply: ReplyEmpty, result: Result<(), rustix::io::Errno>) {
 
 fn reply_attributes(reply: ReplyAttr, result: Result<InodeAttributes, rustix::io::Errno>) {
     match result {
-        Ok(status) => reply.attr(&ATTRIBUTE_TTL, &attributes(&status)),
+        Ok(inode_attributes) => reply.attr(&ATTRIBUTE_TTL, &to_file_attr(&inode_attributes)),
         Err(error) => reply.error(to_fuse_errno(error)),
     }
 }
@@ -202,7 +202,7 @@ impl Filesystem for FuseHandler {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply_attributes(reply, self.volume.lock().status(ino.0));
+        reply_attributes(reply, self.volume.lock().attributes(ino.0));
     }
 
     fn setattr(
@@ -228,7 +228,7 @@ impl Filesystem for FuseHandler {
             volume.set_mode(ino.0, permissions(mode, 0));
         }
         let resize_result = size.map_or(Ok(()), |size| volume.set_len(ino.0, size));
-        reply_attributes(reply, resize_result.and_then(|()| volume.status(ino.0)));
+        reply_attributes(reply, resize_result.and_then(|()| volume.attributes(ino.0)));
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
@@ -292,10 +292,10 @@ impl Filesystem for FuseHandler {
     ) {
         let mut volume = self.volume.lock();
         let create_result = to_utf8(name).and_then(|name| volume.create(parent.0, name, permissions(mode, umask)));
-        match create_result.and_then(|status| volume.open(status.ino).map(|()| status)) {
-            Ok(status) => {
-                let attributes = attributes(&status);
-                reply.created(&ATTRIBUTE_TTL, &attributes, Generation(0), FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
+        match create_result.and_then(|inode_attributes| volume.open(inode_attributes.ino).map(|()| inode_attributes)) {
+            Ok(inode_attributes) => {
+                let file_attr = to_file_attr(&inode_attributes);
+                reply.created(&ATTRIBUTE_TTL, &file_attr, Generation(0), FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
             }
             Err(error) => reply.error(to_fuse_errno(error)),
         }

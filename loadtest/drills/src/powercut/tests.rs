@@ -1,5 +1,5 @@
-//! Tests of a mounted power-cut volume through the kernel. They are skipped with a message if FUSE file systems cannot
-//! be mounted.
+//! Tests of the FUSE file system that simulates power cuts (a *volume*), mounted and used through the kernel. They are
+//! skipped with a message if FUSE file systems cannot be mounted.
 
 use super::{Mount, Volume, check_supported};
 use std::{

@@ -4,7 +4,7 @@
 use super::{
     InodeNumber, PowerCutLosses, ROOT_INODE,
     directory_tree::{DirectoryTree, Entries},
-    image::FileImage,
+    simulated_file::SimulatedFile,
 };
 use bulkhead_loadtest::clock;
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -31,7 +31,7 @@ pub struct InodeAttributes {
 pub struct Volume {
     backing_dir: PathBuf,
     tree: DirectoryTree,
-    files: BTreeMap<InodeNumber, FileImage>,
+    files: BTreeMap<InodeNumber, SimulatedFile>,
     modes: BTreeMap<InodeNumber, u16>,
     modified_at: BTreeMap<InodeNumber, SystemTime>,
     open_counts: BTreeMap<InodeNumber, u64>,
@@ -63,8 +63,8 @@ impl Volume {
         self.open_counts.clear();
         let mut losses = self.tree.cut_power(&mut self.rng);
         self.delete_unreachable_files();
-        for image in self.files.values_mut() {
-            losses += image.cut_power(&mut self.rng)?;
+        for file in self.files.values_mut() {
+            losses += file.cut_power(&mut self.rng)?;
         }
         Ok(losses)
     }
@@ -75,13 +75,13 @@ impl Volume {
     }
 
     pub fn lookup(&self, dir: InodeNumber, name: &str) -> Result<InodeAttributes, Errno> {
-        self.status(self.find_inode(dir, name)?)
+        self.attributes(self.find_inode(dir, name)?)
     }
 
-    pub fn status(&self, ino: InodeNumber) -> Result<InodeAttributes, Errno> {
+    pub fn attributes(&self, ino: InodeNumber) -> Result<InodeAttributes, Errno> {
         let is_directory = self.tree.is_directory(ino);
         let len = match self.files.get(&ino) {
-            Some(image) => image.len(),
+            Some(file) => file.len(),
             None if is_directory => 4096,
             None => return Err(Errno::NOENT),
         };
@@ -98,8 +98,8 @@ impl Volume {
 
     pub fn create(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeAttributes, Errno> {
         let ino = self.allocate_ino(dir, name)?;
-        let image = FileImage::create(&self.backing_file(ino)).map_err(to_errno)?;
-        self.files.insert(ino, image);
+        let file = SimulatedFile::create(&self.backing_file(ino)).map_err(to_errno)?;
+        self.files.insert(ino, file);
         self.add_new_entry(dir, name, ino, mode)
     }
 
@@ -115,7 +115,7 @@ impl Volume {
         }
         self.ensure_absent(dir, name)?;
         self.tree.add(dir, name, ino);
-        self.status(ino)
+        self.attributes(ino)
     }
 
     pub fn unlink(&mut self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
@@ -160,7 +160,7 @@ impl Volume {
     }
 
     pub fn open(&mut self, ino: InodeNumber) -> Result<(), Errno> {
-        self.status(ino)?;
+        self.attributes(ino)?;
         *self.open_counts.entry(ino).or_default() += 1;
         Ok(())
     }
@@ -194,9 +194,9 @@ impl Volume {
 
     /// Implements `fallocate`. It only changes the length, because the volume does not limit space.
     pub fn fallocate(&mut self, ino: InodeNumber, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
-        let image = self.file_for_write(ino)?;
+        let file = self.file_for_write(ino)?;
         let end = offset.checked_add(len).ok_or(Errno::FBIG)?;
-        if keep_length || end <= image.len() { Ok(()) } else { image.set_len(end).map_err(to_errno) }
+        if keep_length || end <= file.len() { Ok(()) } else { file.set_len(end).map_err(to_errno) }
     }
 
     pub fn zero_range(&mut self, ino: InodeNumber, offset: u64, len: u64) -> Result<(), Errno> {
@@ -240,11 +240,11 @@ impl Volume {
         self.modes.insert(ino, mode);
         self.modified_at.insert(ino, clock::wall_time().into());
         self.tree.add(dir, name, ino);
-        self.status(ino)
+        self.attributes(ino)
     }
 
     /// Returns a file for modification, and updates its modification time.
-    fn file_for_write(&mut self, ino: InodeNumber) -> Result<&mut FileImage, Errno> {
+    fn file_for_write(&mut self, ino: InodeNumber) -> Result<&mut SimulatedFile, Errno> {
         self.modified_at.insert(ino, clock::wall_time().into());
         self.files.get_mut(&ino).ok_or(Errno::NOENT)
     }

@@ -1,17 +1,17 @@
-//! `bench`: measures the throughput and latency of PUT and GET for several sizes and numbers of clients, through the
-//! router and directly to a node.
+//! `bench`: measures the throughput and latency of PUT and GET for several object sizes and numbers of clients, through
+//! the router and directly to a node.
 //!
-//! The load is closed-loop: use it to compare builds, not to predict latency under an open-loop load. Every GET is
-//! compared byte for byte.
+//! The load is closed-loop: each client waits for a response before it sends its next request. Use it to compare
+//! builds, not to predict the latency of requests that arrive at a fixed rate. Every GET is compared byte for byte.
 
-use crate::settings::{ServiceOptions, ServiceUnderTest};
+use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
-    driver::{LoadWorker, OperationResult, WRONG_BYTES_ERROR},
+    closed_loop::{LoadWorker, OperationResult, WRONG_BYTES_ERROR},
     fleet::{ProcessInfo, ProcessRole},
-    meter::ResourceMeter,
     report::{BenchmarkRow, parse_size},
+    resource_meter::ResourceMeter,
     workload::{ObjectContent, content::ContentMismatch},
 };
 use clap::Args;
@@ -70,7 +70,7 @@ pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
     let bucket = super::create_unique_bucket(&target, &options.bucket_prefix).await?;
     let processes = local_processes(&service).await;
     let request_paths = request_paths(options, &target, &bucket, &processes).await?;
-    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
     println!("{}", BenchmarkRow::header());
 
     let mut rows = Vec::new();
@@ -80,7 +80,8 @@ pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
                 // GET reads the objects that PUT has just written.
                 for operation in [Operation::Put, Operation::Get] {
                     let benchmark_row =
-                        measure(options, &bucket, request_path, operation, object_bytes, client_count, &meter).await?;
+                        measure(options, &bucket, request_path, operation, object_bytes, client_count, &resource_meter)
+                            .await?;
                     println!("{}", benchmark_row.to_table_line());
                     rows.push(benchmark_row);
                 }
@@ -96,7 +97,7 @@ pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
 }
 
 /// Returns the processes of the local cluster. If there is no local cluster, the list is empty and the results omit the
-/// servers' CPU time and flushes.
+/// servers' CPU time and disk flushes.
 pub(super) async fn local_processes(service: &ServiceUnderTest) -> Vec<ProcessInfo> {
     match service.cluster.all_processes().await {
         Ok(processes) => processes,
@@ -139,7 +140,7 @@ pub(super) async fn find_serving_node(
     processes: &[ProcessInfo],
 ) -> Option<Arc<S3Target>> {
     for process in processes.iter().filter(|process| process.role == ProcessRole::Cell && process.alive) {
-        let node = Arc::new(target.with_address(process.address("s3").ok()?).with_tls(process.tls().ok()?));
+        let node = Arc::new(target.with_address(process.address("s3").ok()?).with_tls(process.tls_client().ok()?));
         let mut session = Session::new(node.clone(), PayloadSigning::Unsigned);
         let query = bulkhead_loadtest::client::ListQuery { bucket, ..Default::default() };
         if let Outcome::Ok(_) = session.list_page(&query, None).await {
@@ -157,7 +158,7 @@ async fn measure(
     operation: Operation,
     object_bytes: u64,
     client_count: usize,
-    meter: &ResourceMeter,
+    resource_meter: &ResourceMeter,
 ) -> anyhow::Result<BenchmarkRow> {
     let window_duration = Duration::from_secs(options.seconds.max(1));
     let mut bench_clients: Vec<Client> = (0..client_count)
@@ -169,12 +170,12 @@ async fn measure(
         }
     }
 
-    let (window_stats, cost) = meter.measure(bench_clients, window_duration).await;
+    let (window_stats, resource_usage) = resource_meter.measure(bench_clients, window_duration).await;
     let name = match operation {
         Operation::Put => "PUT",
         Operation::Get => "GET",
     };
-    Ok(BenchmarkRow::new(name, request_path.name, object_bytes, client_count, &window_stats, cost))
+    Ok(BenchmarkRow::new(name, request_path.name, object_bytes, client_count, &window_stats, resource_usage))
 }
 
 /// One client of the benchmark: a connection and a few keys of its own.
@@ -250,7 +251,7 @@ fn report_errors(rows: &[BenchmarkRow]) -> anyhow::Result<()> {
         for (error, count) in &benchmark_row.errors {
             eprintln!(
                 "{} {} {}: {count} times {error}",
-                benchmark_row.operation, benchmark_row.via, benchmark_row.clients
+                benchmark_row.operation, benchmark_row.request_path, benchmark_row.clients
             );
             wrong_reads += if error.starts_with(WRONG_BYTES_ERROR) { *count } else { 0 };
         }

@@ -4,12 +4,12 @@
 use super::peak_memory::{self, PeakMemoryMonitor};
 use crate::{
     limits::{LARGE_OBJECT_RESIDENT_BYTES_MAX, PART_BYTES},
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use bulkhead_loadtest::{
     client::{MultipartUpload, Part, PayloadSigning, S3Target, Session, WriteCondition},
     clock,
-    driver::join_tasks,
+    closed_loop::join_tasks,
     report::{format_size, parse_size},
     workload::ObjectContent,
 };

@@ -1,5 +1,5 @@
-//! `peak_corrupt_chunks`: flips bits in one node's files while another node is down. Every object must read back
-//! correctly, and the cell must find and repair the damage.
+//! `corrupt`: flips bits in the files of one node (the *victim*) while another node is down. Every object must read
+//! back correctly, and the cell must find and repair the damage.
 //!
 //! The test has three parts: it corrupts chunk extents while their node is running, chunk extents while it is stopped,
 //! and the node's index. A node with a damaged index may stop or respond correctly, but must never return a wrong
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     faults::{ClusterOptions, flip_bits},
     limits::{DAMAGED_NODE_WATCH_DURATION, FULL_REDUNDANCY_TIMEOUT, OBJECT_CLIENT_COUNT},
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
@@ -86,7 +86,7 @@ pub async fn run(options: &CorruptOptions) -> anyhow::Result<()> {
     let data_bytes = if options.short { 24 << 20 } else { options.size };
     let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
-    fixture.run(async |fixture| run_parts(fixture, options, data_bytes).await).await?;
+    fixture.run_with_diagnostics(async |fixture| run_parts(fixture, options, data_bytes).await).await?;
     println!("corrupt passed: {} bits in each part, seed {}", options.bits, options.seed);
     Ok(())
 }
@@ -122,7 +122,7 @@ async fn corrupt_extents(
     victim_state: VictimState,
 ) -> anyhow::Result<()> {
     // All three copies must exist, because one becomes unavailable and another is damaged.
-    let required_scans = RequiredScans { scrub: false, ..RequiredScans::all_from_now() };
+    let required_scans = RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() };
     fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
 
     let AffectedNodes { stopped_node, victim } = choose_nodes(fixture).await?;
@@ -136,7 +136,7 @@ async fn corrupt_extents(
     let is_extent = |path: &Path| path.extension().is_some_and(|extension| extension == "extent");
     let flip_summary = flip_bits(&chunks_dir, is_extent, options.bits, &mut fixture.rng)?;
     let required_scans =
-        RequiredScans { scrub: !options.short, census: !options.short, ..RequiredScans::all_from_now() };
+        RequiredScans { scrub: !options.short, census: !options.short, ..RequiredScans::census_and_scrub_from_now() };
     if victim_state == VictimState::Stopped {
         start_node(fixture, &victim, &[&stopped_node.name]).await?;
     }
@@ -145,7 +145,7 @@ async fn corrupt_extents(
     let router_reads =
         objects.read_and_verify(fixture.bucket_location()).await.context("one node down, another damaged")?;
     // The victim reads its own copies first, and therefore encounters the damage.
-    let direct_target = Arc::new(fixture.target.with_address(victim.address("s3")?).with_tls(victim.tls()?));
+    let direct_target = Arc::new(fixture.target.with_address(victim.address("s3")?).with_tls(victim.tls_client()?));
     let victim_reads = objects
         .read_and_verify(BucketLocation { target: &direct_target, bucket: &fixture.bucket })
         .await
@@ -196,7 +196,7 @@ async fn corrupt_index(
     options: &CorruptOptions,
     objects: &ObjectSet,
 ) -> anyhow::Result<()> {
-    let required_scans = RequiredScans { scrub: false, ..RequiredScans::all_from_now() };
+    let required_scans = RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() };
     fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
     let victim = choose_nodes(fixture).await?.victim;
     let node_id = victim.node.context("the victim has no number")?;
@@ -220,7 +220,9 @@ async fn corrupt_index(
     fixture.cluster.replace_node(&fixture.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
 
     let elapsed = clock::now() - started_at;
-    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
+    fixture
+        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
+        .await?;
 
     let final_reads = objects.read_and_verify(fixture.bucket_location()).await.context("after the replacement")?;
     println!(
@@ -261,7 +263,7 @@ async fn observe_damaged_node(
     node: &ProcessInfo,
     objects: &ObjectSet,
 ) -> anyhow::Result<NodeObservations> {
-    let direct_target = Arc::new(fixture.target.with_address(node.address("s3")?).with_tls(node.tls()?));
+    let direct_target = Arc::new(fixture.target.with_address(node.address("s3")?).with_tls(node.tls_client()?));
     let mut observations = NodeObservations::default();
     let deadline = clock::now() + DAMAGED_NODE_WATCH_DURATION;
     let mut session = Session::new(direct_target, PayloadSigning::Unsigned);
@@ -308,10 +310,10 @@ impl NodeObservations {
 
 impl DetectedDamage {
     fn update(&mut self, storage: &CellStorage, victim: NodeId) {
-        if let Some(NodeStorage { corrupt_chunks: corrupt, scrub, repaired_copies, .. }) =
+        if let Some(NodeStorage { corrupt_chunks, scrub, repaired_copies, .. }) =
             node_reports(storage).find(|node| node.node == victim)
         {
-            self.peak_corrupt_chunks = self.peak_corrupt_chunks.max(*corrupt);
+            self.peak_corrupt_chunks = self.peak_corrupt_chunks.max(*corrupt_chunks);
             self.found_by_scrub = self.found_by_scrub.max(scrub.damaged_chunks);
             self.repaired_copy_count = self.repaired_copy_count.max(*repaired_copies);
         }
@@ -334,10 +336,11 @@ impl DetectedDamage {
 
 impl std::fmt::Display for DetectedDamage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { peak_corrupt_chunks: corrupt, found_by_scrub, repaired_copy_count: repaired } = self;
+        let Self { peak_corrupt_chunks: corrupt_chunks, found_by_scrub, repaired_copy_count } = self;
         write!(
             f,
-            "up to {corrupt} damaged chunks known at a time, {found_by_scrub} found by scrub, {repaired} copies made"
+            "up to {corrupt_chunks} damaged chunks known at a time, {found_by_scrub} found by scrub, \
+             {repaired_copy_count} copies made"
         )
     }
 }
@@ -348,10 +351,10 @@ mod tests {
 
     #[test]
     fn undetected_or_unrepaired_damage_fails_the_test() {
-        let detected = |corrupt, found_by_scrub, repaired| DetectedDamage {
-            peak_corrupt_chunks: corrupt,
+        let detected = |corrupt_chunks, found_by_scrub, repaired_copy_count| DetectedDamage {
+            peak_corrupt_chunks: corrupt_chunks,
             found_by_scrub,
-            repaired_copy_count: repaired,
+            repaired_copy_count,
         };
         assert!(detected(0, 0, 0).check_detected_and_repaired(VictimState::Running).is_err());
         assert!(detected(0, 0, 7).check_detected_and_repaired(VictimState::Running).is_err());

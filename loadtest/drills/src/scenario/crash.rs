@@ -1,10 +1,10 @@
 //! `crash`: kills nodes under load, at random times and at fail points in their code, and verifies every key after each
 //! crash.
 
-use super::rounds::{FailureScope, FaultFixture, RoundOptions};
+use super::fault_rounds::{FailureScope, FaultRoundFixture, RoundOptions};
 use crate::{
-    faults::{ClusterOptions, KillError, VictimProcess},
-    limits::{FAIL_POINT_TIMEOUT, WRITES_TO_FORCE_LOG_PURGE},
+    faults::{ClusterOptions, SignalError, VictimProcess},
+    limits::{FAIL_POINT_TIMEOUT, WRITES_TO_FORCE_LOG_TRUNCATION},
 };
 use anyhow::Context;
 use bulkhead_loadtest::{clock, limits::RESTART_TIMEOUT};
@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 /// A fail point: a named place in the server's code at which a node can be made to abort.
 #[derive(Debug, Clone, Copy)]
 struct FailPoint {
-    /// The server's name for the point. Servers reject unknown names.
+    /// The server's name for the fail point. Servers reject unknown names.
     name: &'static str,
     /// The node aborts when it reaches the point for the nth time, where n is random and at most this number.
-    hit_count_max: u64,
+    abort_on_hit_max: u64,
     /// Whether the point is reached only by a node that was down for so long that it must catch up from the leader's
     /// checkpoint.
     requires_checkpoint_catch_up: bool,
@@ -38,20 +38,20 @@ const FAIL_POINTS: [FailPoint; 10] = [
 /// In every third round a node crashes at a fail point instead of at a random moment.
 const FAIL_POINT_ROUND_INTERVAL: u32 = 3;
 
-/// For each point, the number of rounds in which it was reached in time, and the number in which it was not.
+/// For each fail point, the number of rounds in which it was reached in time, and the number in which it was not.
 type FailPointStats = BTreeMap<&'static str, (u32, u32)>;
 
 impl FailPoint {
     const fn frequently_reached(name: &'static str) -> Self {
-        Self { name, hit_count_max: 60, requires_checkpoint_catch_up: false }
+        Self { name, abort_on_hit_max: 60, requires_checkpoint_catch_up: false }
     }
 
     const fn rarely_reached(name: &'static str) -> Self {
-        Self { name, hit_count_max: 1, requires_checkpoint_catch_up: false }
+        Self { name, abort_on_hit_max: 1, requires_checkpoint_catch_up: false }
     }
 
     const fn reached_on_catch_up(name: &'static str) -> Self {
-        Self { name, hit_count_max: 1, requires_checkpoint_catch_up: true }
+        Self { name, abort_on_hit_max: 1, requires_checkpoint_catch_up: true }
     }
 }
 
@@ -71,81 +71,83 @@ pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run_round(fixture: &mut FaultFixture, round: u32, stats: &mut FailPointStats) -> anyhow::Result<()> {
+async fn run_round(fixture: &mut FaultRoundFixture, round: u32, stats: &mut FailPointStats) -> anyhow::Result<()> {
     let result = if round.is_multiple_of(FAIL_POINT_ROUND_INTERVAL) {
-        let point = FAIL_POINTS[(round / FAIL_POINT_ROUND_INTERVAL) as usize % FAIL_POINTS.len()];
-        crash_at_fail_point(fixture, round, point, stats).await
+        let fail_point = FAIL_POINTS[(round / FAIL_POINT_ROUND_INTERVAL) as usize % FAIL_POINTS.len()];
+        crash_at_fail_point(fixture, round, fail_point, stats).await
     } else {
         crash_at_random_time(fixture, round).await
     };
     result.with_context(|| format!("round {round}"))
 }
 
-async fn crash_at_random_time(fixture: &mut FaultFixture, round: u32) -> anyhow::Result<()> {
+async fn crash_at_random_time(fixture: &mut FaultRoundFixture, round: u32) -> anyhow::Result<()> {
     let scope = FailureScope::random(&mut fixture.rng);
     let victim_names = fixture.choose_victims(scope).await?;
     let victim_names: Vec<&str> = victim_names.iter().map(String::as_str).collect();
     let delay = fixture.run_traffic_for_random_time().await?;
     fixture.cluster.kill(&victim_names).await?;
-    let recovery = fixture.restart_and_verify(&victim_names).await?;
-    println!("round {round}: kill -9 {} after {} ms; {recovery}", victim_names.join(", "), delay.as_millis());
+    let restart_stats = fixture.restart_and_verify(&victim_names).await?;
+    println!("round {round}: kill -9 {} after {} ms; {restart_stats}", victim_names.join(", "), delay.as_millis());
     Ok(())
 }
 
 async fn crash_at_fail_point(
-    fixture: &mut FaultFixture,
+    fixture: &mut FaultRoundFixture,
     round: u32,
-    point: FailPoint,
+    fail_point: FailPoint,
     stats: &mut FailPointStats,
 ) -> anyhow::Result<()> {
     let victim_names = fixture.choose_victims(FailureScope::OneNode).await?;
     let name = victim_names.first().context("a node was chosen")?;
     fixture.run_traffic_for_random_time().await?;
     fixture.cluster.kill(&[name]).await?;
-    if point.requires_checkpoint_catch_up {
+    if fail_point.requires_checkpoint_catch_up {
         fixture.traffic.write_acks.reset(clock::now());
         let timeout = FAIL_POINT_TIMEOUT * 3;
-        clock::wait_until(timeout, async || fixture.traffic.write_acks.count_since_reset() > WRITES_TO_FORCE_LOG_PURGE)
-            .await;
+        clock::wait_until(timeout, async || {
+            fixture.traffic.write_acks.count_since_reset() > WRITES_TO_FORCE_LOG_TRUNCATION
+        })
+        .await;
     }
 
-    let hit_count = fixture.rng.random_range(1..=point.hit_count_max);
-    fixture.cluster.start_with_fail_point(name, point.name, hit_count).await?;
+    let abort_on_hit = fixture.rng.random_range(1..=fail_point.abort_on_hit_max);
+    fixture.cluster.start_with_fail_point(name, fail_point.name, abort_on_hit).await?;
     let has_aborted = wait_for_abort(fixture, name).await?;
-    let counts = stats.entry(point.name).or_default();
+    let counts = stats.entry(fail_point.name).or_default();
     if has_aborted {
         counts.0 += 1
     } else {
         counts.1 += 1
     }
 
-    // Use `node kill`, so that the control plane does not restart the node on its own. `restart_and_verify` then starts
-    // it without a fail point.
+    // Use `bulkhead node kill`, so that the control plane does not restart the node on its own. `restart_and_verify`
+    // then starts it without a fail point.
     fixture.cluster.kill(&[name]).await?;
 
-    let recovery = fixture.restart_and_verify(&[name]).await?;
+    let restart_stats = fixture.restart_and_verify(&[name]).await?;
     let verb = if has_aborted { "aborted at" } else { "did not reach" };
-    println!("round {round}: {name} {verb} {} (passing {hit_count}); {recovery}", point.name);
+    println!("round {round}: {name} {verb} {} (passing {abort_on_hit}); {restart_stats}", fail_point.name);
     Ok(())
 }
 
 /// Waits for the node to exit. Returns `false` if it is still running after the timeout.
-async fn wait_for_abort(fixture: &FaultFixture, name: &str) -> anyhow::Result<bool> {
+async fn wait_for_abort(fixture: &FaultRoundFixture, name: &str) -> anyhow::Result<bool> {
     let processes = fixture.cluster.all_processes().await?;
     let process =
         processes.iter().find(|process| process.name == name).with_context(|| format!("{name} is not listed"))?;
     let victim = match VictimProcess::identify(process) {
         Ok(victim) => victim,
-        Err(KillError::NotRunning(_)) => return Ok(true),
-        Err(error @ (KillError::PidReused { .. } | KillError::Kill { .. } | KillError::StillRunning(_))) => {
+        Err(SignalError::NotRunning(_)) => return Ok(true),
+        Err(error @ (SignalError::PidReused { .. } | SignalError::Kill { .. } | SignalError::StillRunning(_))) => {
             return Err(error.into());
         }
     };
 
     match victim.wait_for_exit(FAIL_POINT_TIMEOUT.min(RESTART_TIMEOUT)).await {
         Ok(()) => Ok(true),
-        Err(KillError::StillRunning(_)) => Ok(false),
-        Err(error @ (KillError::PidReused { .. } | KillError::Kill { .. } | KillError::NotRunning(_))) => {
+        Err(SignalError::StillRunning(_)) => Ok(false),
+        Err(error @ (SignalError::PidReused { .. } | SignalError::Kill { .. } | SignalError::NotRunning(_))) => {
             Err(error.into())
         }
     }

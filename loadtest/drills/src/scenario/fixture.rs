@@ -5,7 +5,7 @@ use super::objects::BucketLocation;
 use crate::{
     faults::ClusterOptions,
     limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
-    settings::{NewAccount, ServiceOptions, ServiceUnderTest},
+    service_under_test::{NewAccount, ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
@@ -43,7 +43,7 @@ pub struct RequiredScans {
 
 impl RequiredScans {
     /// Requires a census and a scrub, both of which start now or later.
-    pub fn all_from_now() -> Self {
+    pub fn census_and_scrub_from_now() -> Self {
         Self { since: Timestamp(clock::unix_millis()), census: true, scrub: true }
     }
 }
@@ -84,7 +84,10 @@ impl ScenarioFixture {
     ///
     /// # Errors
     /// Returns the error of `body`.
-    pub async fn run<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub async fn run_with_diagnostics<T>(
+        &mut self,
+        body: impl AsyncFnOnce(&mut Self) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let result = body(self).await;
         if result.is_err() {
             match self.cluster.cell_details(&self.cell).await {
@@ -110,8 +113,8 @@ impl ScenarioFixture {
         self.cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await
     }
 
-    /// Waits until every node has finished `scans` and reports no missing or damaged copy. `on_poll` is called with
-    /// each polled state. Returns the final state and the elapsed time.
+    /// Waits until every node has finished `scans` and reports no missing or damaged chunk copy. `on_poll` is called
+    /// with each storage report of the cell. Returns the final report and the elapsed time.
     ///
     /// # Errors
     /// Fails with the remaining problem after [`FULL_REDUNDANCY_TIMEOUT`].
@@ -201,7 +204,7 @@ mod tests {
 
         NodeStorage {
             node: NodeId(1),
-            az: "az-a".parse().expect("a label"),
+            az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(9),
             machine_time: None,
             disk_totals: disk,

@@ -5,8 +5,8 @@
 //! A paused process keeps its connections open, so its failure can be detected only by timeouts. A process is slowed by
 //! pausing and resuming it repeatedly.
 
-use super::probes::ProbeClients;
-use crate::{faults::VictimProcess, settings::ServiceOptions};
+use super::probe_clients::ProbeClients;
+use crate::{faults::VictimProcess, service_under_test::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
@@ -60,7 +60,7 @@ impl Drop for ResumeGuard<'_> {
 /// Fails if a request fails, or latency does not recover in time.
 pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
-    let (target, cell) = service.create_account_target("graynode").await?;
+    let (target, cell) = service.new_account_target_and_cell("graynode").await?;
     let bucket = super::create_unique_bucket(&target, "graynode").await?;
     let probe_clients = ProbeClients::start(&target, &bucket, options.clients, Duration::from_millis(20));
     let mut violations = Vec::new();
@@ -79,13 +79,13 @@ pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
         let resume_guard = ResumeGuard(&node);
         let paused_at = node.pause()?;
         measure_phase(&probe_clients, "paused", Duration::from_secs(options.pause_seconds)).await;
-        violations.extend(check_recovery_time(&probe_clients, paused_at, options.pause_seconds, &baseline));
+        violations.extend(recovery_time_violation(&probe_clients, paused_at, options.pause_seconds, &baseline));
         drop(resume_guard);
         measure_phase(&probe_clients, "back", Duration::from_secs(8)).await;
 
         let slowed_at = clock::now();
         slow_down(options, &probe_clients, &node).await?;
-        violations.extend(check_recovery_time(&probe_clients, slowed_at, options.slow_seconds, &baseline));
+        violations.extend(recovery_time_violation(&probe_clients, slowed_at, options.slow_seconds, &baseline));
         measure_phase(&probe_clients, "well", Duration::from_secs(6)).await;
 
         let total = probe_clients.stats_between(started_at, clock::now());
@@ -170,7 +170,7 @@ async fn pause_intermittently(node: &VictimProcess, pause_duration: Duration) ->
 }
 
 /// Returns a violation if the p99 latency took too long to return to normal.
-fn check_recovery_time(
+fn recovery_time_violation(
     probe_clients: &ProbeClients,
     started_at: Instant,
     fault_seconds: u64,

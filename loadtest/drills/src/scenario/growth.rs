@@ -2,17 +2,17 @@
 //!
 //! Keys are written and read in random order, so that neither the index nor its cache benefits from locality.
 
-use crate::settings::ServiceOptions;
+use crate::service_under_test::ServiceOptions;
 use anyhow::ensure;
 use bulkhead_loadtest::{
     client::{ListQuery, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
     clock,
-    driver::{LoadWorker, OperationResult},
+    closed_loop::{LoadWorker, OperationResult},
     fleet::{ProcessInfo, ProcessRole},
     machine,
-    meter::ResourceMeter,
     populate::populate,
     report::parse_size,
+    resource_meter::ResourceMeter,
     workload::ObjectContent,
 };
 use clap::{Args, value_parser};
@@ -137,14 +137,14 @@ async fn measure(
     operation: Operation,
     object_count: u64,
 ) -> anyhow::Result<()> {
-    let meter = ResourceMeter::for_pids(
+    let resource_meter = ResourceMeter::for_pids(
         processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect(),
         None,
     );
 
     let clients = if operation == Operation::List { 1 } else { options.clients };
-    // Seed from the clock, so that each window chooses different keys. Keys from an earlier window or run might still
-    // be cached.
+    // Seed from the clock, so that each measurement chooses different keys. Keys from an earlier measurement or run
+    // might still be cached.
     let seed = clock::unix_millis() << 16;
     let new_client = |number: u64| Client {
         bucket: Arc::clone(bucket),
@@ -155,11 +155,11 @@ async fn measure(
         continuation_token: None,
     };
 
-    let (window_stats, cost) =
-        meter.measure((0..clients).map(new_client).collect(), Duration::from_secs(options.seconds)).await;
+    let (window_stats, resource_usage) =
+        resource_meter.measure((0..clients).map(new_client).collect(), Duration::from_secs(options.seconds)).await;
     ensure!(window_stats.errors.is_empty(), "{operation:?} failed: {:?}", window_stats.errors);
 
-    let cpu_ms = cost.server_cpu_ms_per_operation;
+    let cpu_ms = resource_usage.server_cpu_ms_per_operation;
     let nodes = processes.iter().filter(|process| process.role == ProcessRole::Cell);
     let max_resident_bytes = nodes.filter_map(|process| machine::resident_bytes(process.pid?)).max();
     println!(

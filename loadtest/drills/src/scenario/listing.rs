@@ -1,7 +1,7 @@
 //! `listing`: creates many keys, lists them page by page and with a delimiter, and counts the index entries that the
 //! cell read.
 
-use crate::settings::ServiceOptions;
+use crate::service_under_test::ServiceOptions;
 use bulkhead_loadtest::{
     client::{FullListing, ListQuery, PayloadSigning, S3Target, Session},
     clock,
@@ -58,13 +58,13 @@ pub async fn run(options: &ListingOptions) -> anyhow::Result<()> {
     };
 
     let mut session = Session::new(service.target.clone(), PayloadSigning::Unsigned);
-    let flat_query = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
-    let flat_result = measure(&mut session, &flat_query, &service.cluster).await?;
+    let query_without_delimiter = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
+    let result_without_delimiter = measure(&mut session, &query_without_delimiter, &service.cluster).await?;
     let keys: Vec<String> = (0..options.keys).map(|index| key(options.prefixes, index)).collect();
-    check_listed_keys(&flat_result.listing, keys)?;
-    print_measurement("plain", &flat_result, flat_result.listing.objects.len());
+    check_listed_keys(&result_without_delimiter.listing, keys)?;
+    print_measurement("plain", &result_without_delimiter, result_without_delimiter.listing.objects.len());
 
-    let delimiter_query = ListQuery { delimiter: Some("/"), ..flat_query };
+    let delimiter_query = ListQuery { delimiter: Some("/"), ..query_without_delimiter };
     let delimiter_result = measure(&mut session, &delimiter_query, &service.cluster).await?;
     let expected_prefixes = options.prefixes.min(options.keys);
     anyhow::ensure!(

@@ -1,7 +1,7 @@
 //! `load`: runs a workload on accounts that it creates. The load is open-loop: requests are sent on a schedule, without
 //! waiting for earlier responses.
 
-use crate::settings::{ServiceOptions, ServiceUnderTest};
+use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::S3Target,
@@ -107,7 +107,7 @@ pub enum AccountSource {
     NewInOneCell,
 }
 
-/// Creates the accounts of all groups, each with its own bucket.
+/// Creates the accounts of all of the workload's account groups, each with its own bucket.
 ///
 /// # Errors
 /// Fails if an account or a bucket cannot be created.
@@ -123,7 +123,7 @@ pub async fn create_accounts(
         for number in 0..group.account_count {
             let target = match source {
                 AccountSource::Configured => service.target.clone(),
-                AccountSource::New => service.create_account_target(&format!("load-{}", group.name)).await?.0,
+                AccountSource::New => service.new_account_target_and_cell(&format!("load-{}", group.name)).await?.0,
                 AccountSource::NewInOneCell => {
                     create_account_in_cell(service, &mut cell, &format!("load-{}", group.name)).await?
                 }
@@ -146,7 +146,7 @@ async fn create_account_in_cell(
     name: &str,
 ) -> anyhow::Result<Arc<S3Target>> {
     for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-        let (target, assigned_cell) = service.create_account_target(name).await?;
+        let (target, assigned_cell) = service.new_account_target_and_cell(name).await?;
         if *cell.get_or_insert_with(|| assigned_cell.clone()) == assigned_cell {
             return Ok(target);
         }

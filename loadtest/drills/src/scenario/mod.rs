@@ -9,6 +9,7 @@ pub mod corrupt;
 pub mod crash;
 pub mod disks;
 pub mod events;
+pub mod fault_rounds;
 pub mod fill;
 mod fixture;
 pub mod graynode;
@@ -22,22 +23,21 @@ mod objects;
 pub mod overload;
 pub mod partition;
 mod peak_memory;
+mod performance_targets;
 pub mod powercut;
-mod probes;
+mod probe_clients;
 pub mod racers;
 pub mod reclaim;
 pub mod rejection;
 pub mod rewind;
-pub mod rounds;
 pub mod runbooks;
 pub mod sickcell;
 pub mod slowclients;
-mod targets;
 mod traffic;
 pub mod warp;
 pub mod wipe;
 
-use crate::settings::ServiceUnderTest;
+use crate::service_under_test::ServiceUnderTest;
 use bulkhead_loadtest::{
     client::{S3Target, create_first_bucket},
     clock,
@@ -60,7 +60,7 @@ async fn create_neighbour_account(
     cell: &CellId,
 ) -> anyhow::Result<(Arc<S3Target>, String)> {
     for number in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-        let (target, assigned_cell) = service.create_account_target(&format!("quiet-{number}")).await?;
+        let (target, assigned_cell) = service.new_account_target_and_cell(&format!("quiet-{number}")).await?;
         if assigned_cell == *cell {
             let bucket = create_unique_bucket(&target, "quiet").await?;
             return Ok((target, bucket));

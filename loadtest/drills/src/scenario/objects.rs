@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The version number from which the content of every object is generated.
-const VERSION: u64 = 1;
+const CONTENT_VERSION: u64 = 1;
 
 /// The set of objects that a test has written, with the length of each.
 #[derive(Debug, Clone, Default)]
@@ -100,13 +100,13 @@ impl ObjectSet {
     /// Fails if a write is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
     pub async fn write(
         &mut self,
-        location: BucketLocation<'_>,
+        bucket_location: BucketLocation<'_>,
         prefix: &str,
         lengths: &[u64],
     ) -> anyhow::Result<BatchStats> {
         let keys_and_lengths: Vec<_> =
             lengths.iter().enumerate().map(|(index, length)| (format!("{prefix}/{index:06}"), *length)).collect();
-        self.write_keys(location, keys_and_lengths).await
+        self.write_keys(bucket_location, keys_and_lengths).await
     }
 
     /// Writes objects with these keys and lengths.
@@ -115,10 +115,10 @@ impl ObjectSet {
     /// See [`ObjectSet::write`].
     pub async fn write_keys(
         &mut self,
-        location: BucketLocation<'_>,
+        bucket_location: BucketLocation<'_>,
         keys_and_lengths: Vec<(String, u64)>,
     ) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(location, Operation::Write, &keys_and_lengths).await?;
+        let stats = self.run_batch(bucket_location, Operation::Write, &keys_and_lengths).await?;
         self.length_by_key.extend(keys_and_lengths);
         Ok(stats)
     }
@@ -128,9 +128,9 @@ impl ObjectSet {
     /// # Errors
     /// Fails at the first object that has wrong bytes, is missing, or cannot be read within
     /// [`OBJECT_OPERATION_TIMEOUT`].
-    pub async fn read_and_verify(&self, location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
+    pub async fn read_and_verify(&self, bucket_location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
         let keys_and_lengths: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
-        self.run_batch(location, Operation::Read, &keys_and_lengths).await
+        self.run_batch(bucket_location, Operation::Read, &keys_and_lengths).await
     }
 
     /// Deletes objects.
@@ -139,10 +139,10 @@ impl ObjectSet {
     /// Fails if a deletion is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
     pub async fn delete(
         &mut self,
-        location: BucketLocation<'_>,
+        bucket_location: BucketLocation<'_>,
         keys_and_lengths: &[(String, u64)],
     ) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(location, Operation::Delete, keys_and_lengths).await?;
+        let stats = self.run_batch(bucket_location, Operation::Delete, keys_and_lengths).await?;
         for (key, _) in keys_and_lengths {
             self.length_by_key.remove(key);
         }
@@ -157,17 +157,18 @@ impl ObjectSet {
 
     async fn run_batch(
         &self,
-        location: BucketLocation<'_>,
+        bucket_location: BucketLocation<'_>,
         operation: Operation,
         keys_and_lengths: &[(String, u64)],
     ) -> anyhow::Result<BatchStats> {
         let started_at = clock::now();
         let client_count = self.client_count.unwrap_or(OBJECT_CLIENT_COUNT);
         let clients = (0..client_count).map(|number| async move {
-            let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
+            let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
             let mut stats = BatchStats::default();
             for (key, length) in keys_and_lengths.iter().skip(number).step_by(client_count) {
-                stats.retries += run_with_retries(&mut session, location.bucket, operation, key, *length).await?;
+                stats.retries +=
+                    run_with_retries(&mut session, bucket_location.bucket, operation, key, *length).await?;
                 stats.objects += 1;
                 stats.bytes += length;
             }
@@ -222,7 +223,7 @@ async fn run_once(
     key: &str,
     length: u64,
 ) -> Outcome<Result<(), String>> {
-    let content = ObjectContent::new(key, VERSION, length);
+    let content = ObjectContent::new(key, CONTENT_VERSION, length);
     match operation {
         Operation::Write => put(session, bucket, key, length).await.map(Ok),
         Operation::Delete => session.delete(bucket, key).await.map(Ok),
@@ -235,7 +236,7 @@ async fn run_once(
 
 /// Writes one object, without retries.
 pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) -> Outcome<()> {
-    let put = PutRequest::with_generated_content(bucket, key, VERSION, length);
+    let put = PutRequest::with_generated_content(bucket, key, CONTENT_VERSION, length);
     session.put(&put).await.map(|_| ())
 }
 
@@ -258,13 +259,13 @@ mod tests {
 
     async fn write_delete_and_read(defect: Defect) -> anyhow::Result<()> {
         let store = FakeStore::start(defect).await;
-        let location = BucketLocation { target: &store.target, bucket: "bucket" };
+        let bucket_location = BucketLocation { target: &store.target, bucket: "bucket" };
         let mut objects = ObjectSet::default();
-        objects.write(location, "k", &[100; 200]).await?;
+        objects.write(bucket_location, "k", &[100; 200]).await?;
         let deleted_keys = objects.random_subset(50, &mut StdRng::seed_from_u64(1));
-        objects.delete(location, &deleted_keys).await?;
+        objects.delete(bucket_location, &deleted_keys).await?;
         assert_eq!(objects.length_by_key.len(), 200 - deleted_keys.len());
-        objects.read_and_verify(location).await.map(|_| ())
+        objects.read_and_verify(bucket_location).await.map(|_| ())
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use super::{load, peak_memory::PeakMemoryMonitor};
 use crate::{
     cpu_quota::CpuQuota,
     limits::{CONNECTION_WAIT_FRACTION_MAX, OVERLOAD_P99_MS},
-    settings::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::{
@@ -77,7 +77,7 @@ const OVERLOAD_PERCENTS: [f64; 2] = [150.0, 300.0];
 /// `SEARCH_STEPS_MAX` steps.
 const SEARCH_STEP_FACTOR: f64 = 1.2;
 const SEARCH_STEPS_MAX: usize = 32;
-/// The length of the window in which the objective is evaluated.
+/// The length of the time window over which the latency objective is evaluated.
 const EVALUATION_WINDOW_SECONDS: u64 = 5;
 /// If less than this fraction of the load is served, the load exceeds the cell's capacity.
 const SERVED_FRACTION_MIN: f64 = 0.95;
@@ -146,8 +146,8 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
             .with_context(|| format!("writing {}", path.display()))?;
     }
 
-    let mut violations = evaluate(options, max_rate, report);
-    violations.extend(check_memory_growth(&memory_peaks_by_run[0], &memory_peaks_by_run[1]));
+    let mut violations = find_violations(options, max_rate, report);
+    violations.extend(memory_growth_violations(&memory_peaks_by_run[0], &memory_peaks_by_run[1]));
     if options.report_only {
         return Ok(());
     }
@@ -246,7 +246,7 @@ async fn find_max_rate(
 ) -> anyhow::Result<f64> {
     let mut max_rate = 0.0_f64;
     let mut offered_rate = options.from;
-    let mut previous_step_missed = false;
+    let mut previous_step_missed_objective = false;
     for _ in 0..SEARCH_STEPS_MAX {
         let step = LoadPhase::new(
             format!("{offered_rate:.0}/s"),
@@ -261,18 +261,18 @@ async fn find_max_rate(
         println!("  offered {offered_rate:8.0}/s: done {served_rate:8.0}/s, p99 {p99:8.1} ms");
 
         if !meets_objective(options, result) {
-            if previous_step_missed && max_rate > 0.0 {
+            if previous_step_missed_objective && max_rate > 0.0 {
                 break;
             }
-            if previous_step_missed {
+            if previous_step_missed_objective {
                 offered_rate /= 2.0;
             }
-            previous_step_missed = !previous_step_missed;
+            previous_step_missed_objective = !previous_step_missed_objective;
             continue;
         }
 
-        previous_step_missed = false;
-        if let Some(reason) = client_bottleneck(options, &report) {
+        previous_step_missed_objective = false;
+        if let Some(reason) = load_generator_bottleneck(options, &report) {
             anyhow::bail!("the load test was the bottleneck: {reason}");
         }
 
@@ -298,9 +298,10 @@ fn p99_ms(phase: &PhaseResult) -> f64 {
     phase.groups.values().map(|group| group.total.latency.p99_ms).fold(0.0, f64::max)
 }
 
-/// Returns the reason if the load test itself was the bottleneck: requests waited for a connection, or were sent late
-/// by more than 5% of the objective. Latency counts from when a request was due, so it is never underestimated.
-fn client_bottleneck(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
+/// Returns the reason if the load generator itself was the bottleneck: requests waited for a connection, or were sent
+/// late by more than 5% of the latency objective. Latency counts from when a request was due, so it is never
+/// underestimated.
+fn load_generator_bottleneck(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
     let connection_wait_fraction = report.client_stats.connection_wait_share;
     let wait_reason = (connection_wait_fraction > CONNECTION_WAIT_FRACTION_MAX)
         .then(|| format!("{:.1}% of requests waited for a connection", connection_wait_fraction * 100.0));
@@ -314,10 +315,10 @@ fn goodput(report: &LoadReport, phase_index: usize) -> f64 {
 }
 
 /// Returns all violations. The report's phases are those of [`OVERLOAD_PERCENTS`], followed by the recovery phases.
-fn evaluate(options: &OverloadOptions, max_rate: f64, report: &LoadReport) -> Vec<String> {
+fn find_violations(options: &OverloadOptions, max_rate: f64, report: &LoadReport) -> Vec<String> {
     let mut violations: Vec<String> =
         report.wrong_responses.iter().map(|description| format!("wrong: {description}")).collect();
-    violations.extend(client_bottleneck(options, report));
+    violations.extend(load_generator_bottleneck(options, report));
     for (number, phase) in report.phases.iter().enumerate().take(OVERLOAD_PERCENTS.len()) {
         let served_rate = goodput(report, number);
         let min_rate = max_rate * options.goodput_percent / 100.0;
@@ -346,12 +347,12 @@ fn evaluate(options: &OverloadOptions, max_rate: f64, report: &LoadReport) -> Ve
         }
     }
 
-    violations.extend(check_recovery_time(options, report));
+    violations.extend(recovery_time_violation(options, report));
     violations
 }
 
 /// Returns a violation if the objective was met too late after the overload ended.
-fn check_recovery_time(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
+fn recovery_time_violation(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
     let recovery_phases = report.phases.get(OVERLOAD_PERCENTS.len()..)?;
     let first_recovered_index =
         recovery_phases.iter().rposition(|phase| !meets_objective(options, phase)).map_or(0, |last| last + 1);
@@ -365,7 +366,10 @@ fn check_recovery_time(options: &OverloadOptions, report: &LoadReport) -> Option
 }
 
 /// Returns a violation for each process whose memory grew more than full queues can explain.
-fn check_memory_growth(baseline_peaks: &BTreeMap<String, u64>, overload_peaks: &BTreeMap<String, u64>) -> Vec<String> {
+fn memory_growth_violations(
+    baseline_peaks: &BTreeMap<String, u64>,
+    overload_peaks: &BTreeMap<String, u64>,
+) -> Vec<String> {
     let mib = |bytes: u64| bytes >> 20;
     for (name, bytes) in baseline_peaks {
         let peak_bytes = overload_peaks.get(name).copied().unwrap_or_default();
@@ -418,8 +422,8 @@ mod tests {
         }
     }
 
-    /// Builds a report with phases at 150% and 300% that serve `served_rates` requests per second, then 20 s of
-    /// recovery of which the first `slow_seconds` are slow.
+    /// Builds a report with phases at 150% and 300% of the highest load, which serve `served_rates` requests per
+    /// second. They are followed by 20 s of recovery, of which the first `slow_seconds` miss the latency objective.
     fn report(overload_phases: [PhaseResult; 2], served_rates: [u64; 2], slow_seconds: u64) -> LoadReport {
         let tick_at = |second: u32| TickResult {
             tick_number: second,
@@ -449,7 +453,7 @@ mod tests {
     fn low_goodput_high_latency_failures_and_late_recovery_are_violations() {
         let good_phase = || phase_result(20, 950.0, 400.0, &[]);
         let violations = |first, served_rates, slow_seconds| {
-            evaluate(&default_options(), 1_000.0, &report([first, good_phase()], served_rates, slow_seconds))
+            find_violations(&default_options(), 1_000.0, &report([first, good_phase()], served_rates, slow_seconds))
         };
         let sufficient_rates = [950, 950];
         assert_eq!(violations(good_phase(), sufficient_rates, 10), Vec::<String>::new());
@@ -473,17 +477,17 @@ mod tests {
     #[test]
     fn client_side_waiting_invalidates_the_run() {
         let mut report = report([phase_result(20, 1.0, 1.0, &[]), phase_result(20, 1.0, 1.0, &[])], [0; 2], 0);
-        assert_eq!(client_bottleneck(&default_options(), &report), None);
+        assert_eq!(load_generator_bottleneck(&default_options(), &report), None);
         report.client_stats.connection_wait_share = CONNECTION_WAIT_FRACTION_MAX * 2.0;
-        assert!(client_bottleneck(&default_options(), &report).is_some());
+        assert!(load_generator_bottleneck(&default_options(), &report).is_some());
         report.client_stats = ClientStats { scheduling_delay_p99_ms: 50.0, ..ClientStats::default() };
-        assert!(client_bottleneck(&default_options(), &report).is_some());
+        assert!(load_generator_bottleneck(&default_options(), &report).is_some());
     }
 
     #[test]
     fn excessive_memory_growth_is_a_violation() {
         let router_memory = |mib: u64| BTreeMap::from([("router".to_owned(), mib << 20)]);
-        assert!(check_memory_growth(&router_memory(100), &router_memory(214)).is_empty());
-        assert_eq!(check_memory_growth(&router_memory(100), &router_memory(215)).len(), 1);
+        assert!(memory_growth_violations(&router_memory(100), &router_memory(214)).is_empty());
+        assert_eq!(memory_growth_violations(&router_memory(100), &router_memory(215)).len(), 1);
     }
 }

@@ -1,12 +1,12 @@
-//! `partition`: cuts links between nodes of a cell under load, also in one direction, heals them, and verifies every
-//! key after each cut.
+//! `partition`: cuts the network links between nodes of a cell under load, sometimes in only one direction. After each
+//! cut, restores the links and verifies every key.
 //!
 //! Each node runs in its own network namespace (see [`Network`]). A cut drops packets silently. If a majority of the
 //! cell can communicate and clients can reach it, writes must continue.
 
-use super::rounds::{FaultFixture, RoundOptions};
+use super::fault_rounds::{FaultRoundFixture, RoundOptions};
 use crate::{
-    faults::{ClusterOptions, Host, Network},
+    faults::{ClusterOptions, Network, NetworkHost},
     limits::{PARTITION_DURATION, PARTITION_WRITE_PAUSE_MAX},
 };
 use anyhow::Context;
@@ -33,9 +33,9 @@ enum Partition {
     /// The other nodes do not receive a follower's messages.
     FollowerCannotSend,
     FollowerCannotReceive,
-    /// The link between the leader and one follower; the third node reaches both.
+    /// The link between the leader and one follower is cut. The third node can reach both.
     LeaderCutFromOneFollower,
-    /// All links between nodes: no write can succeed.
+    /// All links between nodes are cut, so no write can succeed.
     AllNodeLinksCut,
     /// The leader can reach neither nodes nor clients, and the clients are paused meanwhile.
     LeaderIsolatedWhileIdle,
@@ -57,18 +57,18 @@ impl Partition {
     ];
 
     /// The (sender, receiver) pairs whose packets are dropped, given the leader and another node.
-    fn dropped_directions(self, leader: Host, follower: Host) -> Vec<(Host, Host)> {
-        let others = |host: Host| Host::nodes().filter(move |node| *node != host);
-        let both_directions = |host: Host, other: Host| [(host, other), (other, host)];
-        let links_to_other_nodes = |host: Host| others(host).flat_map(move |other| both_directions(host, other));
+    fn dropped_directions(self, leader: NetworkHost, follower: NetworkHost) -> Vec<(NetworkHost, NetworkHost)> {
+        let others = |host: NetworkHost| NetworkHost::nodes().filter(move |node| *node != host);
+        let both_directions = |host: NetworkHost, other: NetworkHost| [(host, other), (other, host)];
+        let links_to_other_nodes = |host: NetworkHost| others(host).flat_map(move |other| both_directions(host, other));
         match self {
             Self::LeaderCutFromNodes => links_to_other_nodes(leader).collect(),
             Self::LeaderIsolated | Self::LeaderIsolatedWhileIdle => {
-                links_to_other_nodes(leader).chain(both_directions(leader, Host::Clients)).collect()
+                links_to_other_nodes(leader).chain(both_directions(leader, NetworkHost::Clients)).collect()
             }
             Self::FollowerCutFromNodes => links_to_other_nodes(follower).collect(),
             Self::FollowerIsolated => {
-                links_to_other_nodes(follower).chain(both_directions(follower, Host::Clients)).collect()
+                links_to_other_nodes(follower).chain(both_directions(follower, NetworkHost::Clients)).collect()
             }
             Self::LeaderCannotSend => others(leader).map(|other| (leader, other)).collect(),
             Self::LeaderCannotReceive => others(leader).map(|other| (other, leader)).collect(),
@@ -76,7 +76,7 @@ impl Partition {
             Self::FollowerCannotReceive => others(follower).map(|other| (other, follower)).collect(),
             Self::LeaderCutFromOneFollower => both_directions(leader, follower).into(),
             Self::AllNodeLinksCut => {
-                Host::nodes().flat_map(|host| others(host).map(move |other| (host, other))).collect()
+                NetworkHost::nodes().flat_map(|host| others(host).map(move |other| (host, other))).collect()
             }
         }
     }
@@ -141,15 +141,15 @@ pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
         .await
 }
 
-async fn run_round(fixture: &mut FaultFixture, network: Network, round: u32) -> anyhow::Result<()> {
+async fn run_round(fixture: &mut FaultRoundFixture, network: Network, round: u32) -> anyhow::Result<()> {
     let partition = Partition::ALL[(round as usize - 1) % Partition::ALL.len()];
     fixture.run_traffic_for_random_time().await?;
     let leader = find_leader(fixture).await?;
-    let others: Vec<Host> = Host::nodes().filter(|node| *node != leader).collect();
+    let others: Vec<NetworkHost> = NetworkHost::nodes().filter(|node| *node != leader).collect();
     let follower = *others.choose(&mut fixture.rng).context("a cell has more than one node")?;
     let description = format!("round {round}: {partition}");
     let longest_pause = cut_links(fixture, network, &partition.dropped_directions(leader, follower), partition).await;
-    network.heal()?;
+    network.unblock_all_links()?;
 
     let longest_pause = longest_pause.with_context(|| description.clone())?;
     let healed_at = clock::now();
@@ -174,9 +174,9 @@ async fn run_round(fixture: &mut FaultFixture, network: Network, round: u32) -> 
 
 /// Cuts the links for [`PARTITION_DURATION`]. Returns the longest time without an acknowledged write.
 async fn cut_links(
-    fixture: &FaultFixture,
+    fixture: &FaultRoundFixture,
     network: Network,
-    dropped_directions: &[(Host, Host)],
+    dropped_directions: &[(NetworkHost, NetworkHost)],
     partition: Partition,
 ) -> anyhow::Result<Duration> {
     let pause_guard =
@@ -197,10 +197,10 @@ async fn cut_links(
     Ok(longest_pause)
 }
 
-async fn find_leader(fixture: &FaultFixture) -> anyhow::Result<Host> {
+async fn find_leader(fixture: &FaultRoundFixture) -> anyhow::Result<NetworkHost> {
     let leader_id = fixture.cluster.wait_for_leader(&fixture.cell, RESTART_TIMEOUT).await?.node;
     let node = leader_id.with_context(|| format!("cell {} has no leader", fixture.cell))?;
-    Ok(Host::Node(u8::try_from(node.0)?))
+    Ok(NetworkHost::Node(u8::try_from(node.0)?))
 }
 
 #[cfg(test)]
@@ -208,19 +208,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_partition_drops_only_its_own_directions() {
-        let leader = Host::Node(2);
-        let follower = Host::Node(3);
+    fn each_partition_drops_packets_only_in_the_expected_directions() {
+        let leader = NetworkHost::Node(2);
+        let follower = NetworkHost::Node(3);
         let partition = |partition: Partition| partition.dropped_directions(leader, follower);
-        assert_eq!(partition(Partition::LeaderCannotSend), [(leader, Host::Node(1)), (leader, follower)]);
-        assert_eq!(partition(Partition::LeaderCannotReceive), [(Host::Node(1), leader), (follower, leader)]);
+        assert_eq!(partition(Partition::LeaderCannotSend), [(leader, NetworkHost::Node(1)), (leader, follower)]);
+        assert_eq!(partition(Partition::LeaderCannotReceive), [(NetworkHost::Node(1), leader), (follower, leader)]);
         assert_eq!(partition(Partition::LeaderCutFromOneFollower), [(leader, follower), (follower, leader)]);
         assert_eq!(partition(Partition::AllNodeLinksCut).len(), 6);
         assert_eq!(partition(Partition::LeaderIsolated).len(), 6);
         assert!(
             partition(Partition::LeaderCutFromNodes)
                 .iter()
-                .all(|(from, to)| *from != Host::Clients && *to != Host::Clients)
+                .all(|(from, to)| *from != NetworkHost::Clients && *to != NetworkHost::Clients)
         );
     }
 }

@@ -1,10 +1,10 @@
 //! `powercut`: cuts the power of nodes under load, so that unsynced data is lost or torn. Every acknowledged object
 //! must survive.
 //!
-//! Each process has its own volume (see [`crate::powercut`]). One node, two, all nodes of the cell, or every process of
-//! the fleet lose power at the same moment.
+//! Each process has its own simulated file system (see [`crate::powercut`]). One node, two nodes, all nodes of the
+//! cell, or all processes of the fleet lose power at the same moment.
 
-use super::rounds::{self, FailureScope, FaultFixture};
+use super::fault_rounds::{self, FailureScope, FaultRoundFixture};
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
     powercut::{self, PowerCutLosses},
@@ -18,7 +18,7 @@ use std::fs;
 #[group(skip)]
 pub struct Options {
     #[command(flatten)]
-    rounds: rounds::RoundOptions,
+    rounds: fault_rounds::RoundOptions,
     /// Instead of cutting the power of nodes under load, cut that of the router right after each start, and finally
     /// that of the control plane
     #[arg(long)]
@@ -52,7 +52,11 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run_round(fixture: &mut FaultFixture, round: u32, total_losses: &mut PowerCutLosses) -> anyhow::Result<()> {
+async fn run_round(
+    fixture: &mut FaultRoundFixture,
+    round: u32,
+    total_losses: &mut PowerCutLosses,
+) -> anyhow::Result<()> {
     let scope = FailureScope::random(&mut fixture.rng);
     let process_names = fixture.choose_victims(scope).await?;
     let process_names: Vec<&str> = process_names.iter().map(String::as_str).collect();
@@ -62,8 +66,8 @@ async fn run_round(fixture: &mut FaultFixture, round: u32, total_losses: &mut Po
         let losses =
             cut_power(fixture.service().private_cluster().context("there is no private cluster")?, &process_names)
                 .await?;
-        let recovery = fixture.restart_and_verify(&process_names).await?;
-        println!("{description} after {} ms: {}; {recovery}", delay.as_millis(), format_losses(&losses));
+        let restart_stats = fixture.restart_and_verify(&process_names).await?;
+        println!("{description} after {} ms: {}; {restart_stats}", delay.as_millis(), format_losses(&losses));
         anyhow::Ok(losses)
     };
 

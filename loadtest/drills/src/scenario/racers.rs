@@ -4,7 +4,7 @@
 //! an unknown outcome may have taken effect, which reading the key reveals, but a round in which no writer gets a
 //! success response fails. With `--kill-leader`, the cell's leader is killed in the middle of every round.
 
-use crate::{faults::VictimProcess, settings::ServiceOptions};
+use crate::{faults::VictimProcess, service_under_test::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
@@ -66,7 +66,7 @@ enum RaceOutcome {
 pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
     let (target, cell) = if options.kill_leader {
-        let (target, cell) = service.create_account_target("racers").await?;
+        let (target, cell) = service.new_account_target_and_cell("racers").await?;
         (target, Some(cell))
     } else {
         (service.target.clone(), None)
@@ -78,7 +78,7 @@ pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
         writer_count: options.racers,
         target,
         bucket,
-        leader_kill_target: cell.map(|cell| (service.cluster.clone(), cell)),
+        cell_for_leader_kill: cell.map(|cell| (service.cluster.clone(), cell)),
     };
 
     for round in 1..=options.rounds {
@@ -118,7 +118,7 @@ struct Race {
     target: Arc<S3Target>,
     bucket: String,
     /// The cluster and the cell whose leader is killed in every round.
-    leader_kill_target: Option<(LocalCluster, CellId)>,
+    cell_for_leader_kill: Option<(LocalCluster, CellId)>,
 }
 
 impl Race {
@@ -141,7 +141,7 @@ impl Race {
             });
         }
 
-        let killed_leader = self.start(&barrier).await?;
+        let killed_leader = self.start_writers(&barrier).await?;
         let outcomes = tasks.join_all().await;
         let stored_writer = read_stored_writer(&self.target, &self.bucket, key).await?;
         if let Some((cluster, victim)) = killed_leader {
@@ -150,12 +150,12 @@ impl Race {
             cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again after the round").await?;
         }
 
-        evaluate(&outcomes, stored_writer).with_context(|| format!("{key}: held by {stored_writer}"))
+        check_and_count_outcomes(&outcomes, stored_writer).with_context(|| format!("{key}: held by {stored_writer}"))
     }
 
     /// Starts the writers together, and kills the leader if configured.
-    async fn start(&self, barrier: &Barrier) -> anyhow::Result<Option<(&LocalCluster, VictimProcess)>> {
-        let Some((cluster, cell)) = &self.leader_kill_target else {
+    async fn start_writers(&self, barrier: &Barrier) -> anyhow::Result<Option<(&LocalCluster, VictimProcess)>> {
+        let Some((cluster, cell)) = &self.cell_for_leader_kill else {
             barrier.wait().await;
             return Ok(None);
         };
@@ -211,7 +211,7 @@ async fn read_stored_writer(target: &Arc<S3Target>, bucket: &str, key: &str) -> 
     }
 }
 
-fn evaluate(outcomes: &[(u64, RaceOutcome)], stored_writer: u64) -> anyhow::Result<OutcomeCounts> {
+fn check_and_count_outcomes(outcomes: &[(u64, RaceOutcome)], stored_writer: u64) -> anyhow::Result<OutcomeCounts> {
     let mut outcome_counts = OutcomeCounts::default();
     for (writer, outcome) in outcomes {
         match outcome {
@@ -246,14 +246,14 @@ mod tests {
         for (defect, is_valid) in [(Defect::None, true), (Defect::IgnorePreconditions, false)] {
             let store = FakeStore::start(defect).await;
             let race =
-                Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), leader_kill_target: None };
+                Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), cell_for_leader_kill: None };
             let outcome_counts = race.run("key", WriteCondition::IfAbsent).await;
             assert_eq!(outcome_counts.is_ok(), is_valid, "{defect:?}: {outcome_counts:?}");
         }
     }
 
     #[test]
-    fn only_a_single_winner_that_holds_the_key_is_valid() {
+    fn race_is_valid_only_with_at_most_one_winner_whose_data_is_stored() {
         use RaceOutcome::{Lost, Won};
         let unknown = || RaceOutcome::Unknown("timed out".to_owned());
         let cases: [(&[RaceOutcome], u64, bool); 8] = [
@@ -269,7 +269,11 @@ mod tests {
 
         for (outcomes, stored_writer, is_valid) in cases {
             let numbered: Vec<(u64, RaceOutcome)> = (1..).zip(outcomes.iter().cloned()).collect();
-            assert_eq!(evaluate(&numbered, stored_writer).is_ok(), is_valid, "{outcomes:?}, held by {stored_writer}");
+            assert_eq!(
+                check_and_count_outcomes(&numbered, stored_writer).is_ok(),
+                is_valid,
+                "{outcomes:?}, held by {stored_writer}"
+            );
         }
     }
 }

@@ -1,5 +1,6 @@
-//! `reclaim`: deletes most of the written objects. The space must be freed, the remaining objects must be intact, and
-//! the counts of freed chunks and removed records must agree.
+//! `reclaim`: deletes most of the written objects. The space must be freed, and the remaining objects must be intact.
+//! Each chunk is a *record* in an extent, which is *dead* once the chunk is freed. The count of freed chunks must agree
+//! with the count of dead records that compaction removed.
 
 use super::{
     fixture::{RequiredScans, ScenarioFixture, node_reports},
@@ -8,7 +9,7 @@ use super::{
 use crate::{
     faults::ClusterOptions,
     limits::{PROGRESS_INTERVAL, SMALL_EXTENT_BYTES, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
@@ -23,8 +24,9 @@ const DELETED_PERCENT: u32 = 90;
 const FULL_SCALE_BYTES: u64 = 50 << 30;
 /// An extent is compacted if less than this percentage of its bytes is live.
 const COMPACTION_LIVE_PERCENT_THRESHOLD: u64 = 70;
-/// An open extent is sealed and compacted when its dead bytes reach the extent size divided by this number.
-const OPEN_EXTENT_DEAD_DIVISOR: u64 = 8;
+/// An extent that is still open for writing is closed and compacted when its dead bytes reach the extent size divided
+/// by this number.
+const OPEN_EXTENT_DEAD_BYTES_DIVISOR: u64 = 8;
 const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
@@ -59,7 +61,7 @@ pub async fn run(options: &ReclaimOptions) -> anyhow::Result<()> {
         ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "reclaim", options.seed, options.size * 5).await?;
-    fixture.run(async |fixture| run_scenario(fixture, options).await).await
+    fixture.run_with_diagnostics(async |fixture| run_scenario(fixture, options).await).await
 }
 
 async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -> anyhow::Result<()> {
@@ -70,7 +72,9 @@ async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -
     let write_stats = objects.write(fixture.bucket_location(), "object", &lengths).await?;
     let scale = FULL_SCALE_BYTES as f64 / options.size as f64;
     println!("written: {write_stats}; this is 1/{scale:.0} of 50 GiB");
-    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
+    fixture
+        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
+        .await?;
 
     let before = sample_nodes(fixture).await?;
     let written_chunks = count_chunks(&objects, &blueprint);
@@ -212,7 +216,7 @@ fn pending_reclaim_reason(storage: &CellStorage, remaining_chunks: u64) -> Optio
 
 fn needs_compaction(state: &str, live_bytes: u64, dead_bytes: u64) -> bool {
     let is_below_live_threshold = live_bytes * 100 < (live_bytes + dead_bytes) * COMPACTION_LIVE_PERCENT_THRESHOLD;
-    is_below_live_threshold && (state != "open" || dead_bytes >= SMALL_EXTENT_BYTES / OPEN_EXTENT_DEAD_DIVISOR)
+    is_below_live_threshold && (state != "open" || dead_bytes >= SMALL_EXTENT_BYTES / OPEN_EXTENT_DEAD_BYTES_DIVISOR)
 }
 
 /// Checks the counts of a node. The bytes of the freed chunks must exactly equal the bytes of the dead records that

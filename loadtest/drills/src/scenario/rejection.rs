@@ -6,15 +6,15 @@
 //! The run fails if either costs more than a tenth of serving the PUT.
 
 use super::bench::{find_serving_node, local_processes};
-use crate::settings::{NewAccount, ServiceOptions};
+use crate::service_under_test::{NewAccount, ServiceOptions};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{Outcome, Payload, PayloadSigning, RawRequest, S3Target, Session},
     clock,
-    driver::{LoadWorker, OperationResult},
+    closed_loop::{LoadWorker, OperationResult},
     limits::AVAILABILITY_TIMEOUT,
-    meter::ResourceMeter,
     report::parse_size,
+    resource_meter::ResourceMeter,
     workload::ObjectContent,
 };
 use bulkhead_model::headers;
@@ -87,25 +87,25 @@ pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
     let processes = local_processes(&service).await;
     let node =
         find_serving_node(&target, &bucket, &processes).await.context("no node of the cell is on this machine")?;
-    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
     let mut cpu_ms_per_put = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
         service.cluster.set_account_limits(id, &["--write-requests", expected.write_rate_limit()]).await?;
         let new_client = |index| Client::new(&node, &bucket, options.size, index, expected);
         let mut first_client = new_client(0);
-        let limit_applied =
+        let is_limit_applied =
             clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.run_operation().await.error.is_none()).await;
-        anyhow::ensure!(limit_applied, "no PUT was {}", expected.name());
+        anyhow::ensure!(is_limit_applied, "no PUT was {}", expected.name());
 
         let workers = (0..options.clients).map(new_client).collect();
         let window = Duration::from_secs(options.seconds.max(1));
-        let (window_stats, cost) = meter.measure(workers, window).await;
+        let (window_stats, resource_usage) = resource_meter.measure(workers, window).await;
         window_stats.errors.iter().for_each(|(error, count)| eprintln!("{count} times {error}"));
 
-        let cost = cost.server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
-        println!("{:20} {:>9.0} a second {cost:>8.3} ms of CPU each", expected.name(), window_stats.per_second());
-        cpu_ms_per_put.push(cost);
+        let cpu_ms = resource_usage.server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
+        println!("{:20} {:>9.0} a second {cpu_ms:>8.3} ms of CPU each", expected.name(), window_stats.per_second());
+        cpu_ms_per_put.push(cpu_ms);
     }
 
     let cost_ratios = [

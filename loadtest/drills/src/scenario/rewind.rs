@@ -5,7 +5,7 @@ use super::{
     fixture::ScenarioFixture,
     objects::{BucketLocation, ObjectSet},
 };
-use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, settings::ServiceOptions};
+use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, service_under_test::ServiceOptions};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::clock;
 use bulkhead_model::api::cell::{RewindStatus, UndoLogStatus};
@@ -42,7 +42,7 @@ pub async fn run(options: &RewindOptions) -> anyhow::Result<()> {
     let mut fixture =
         ScenarioFixture::start(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes)
             .await?;
-    fixture.run(async |fixture| run_scenario(fixture, options.objects).await).await
+    fixture.run_with_diagnostics(async |fixture| run_scenario(fixture, options.objects).await).await
 }
 
 async fn run_scenario(fixture: &mut ScenarioFixture, object_count: usize) -> anyhow::Result<()> {
@@ -63,8 +63,8 @@ async fn run_scenario(fixture: &mut ScenarioFixture, object_count: usize) -> any
     let overwritten: Vec<_> = overwritten.iter().map(|(key, length)| (key.clone(), length + 1)).collect();
     println!("overwritten: {}", changed_objects.write_keys(fixture.bucket_location(), overwritten).await?);
     println!("deleted: {}", changed_objects.delete(fixture.bucket_location(), deleted).await?);
-    let log = undo_log_status(fixture).await?;
-    println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
+    let undo_log = undo_log_status(fixture).await?;
+    println!("the undo log keeps {} bytes in {} records", undo_log.bytes, undo_log.records);
 
     let baseline = measure_write_and_read_time(neighbour).await?;
     let mut slowest_neighbour_round = Duration::ZERO;
@@ -104,10 +104,10 @@ async fn undo_log_status(fixture: &ScenarioFixture) -> anyhow::Result<UndoLogSta
     Ok(serde_json::from_str(&output)?)
 }
 
-async fn measure_write_and_read_time(location: BucketLocation<'_>) -> anyhow::Result<Duration> {
+async fn measure_write_and_read_time(bucket_location: BucketLocation<'_>) -> anyhow::Result<Duration> {
     let started_at = clock::now();
     let mut objects = ObjectSet::default();
-    objects.write(location, "object", &[SMALL_AND_LARGE_BYTES[0]; NEIGHBOUR_OBJECTS_PER_ROUND]).await?;
-    objects.read_and_verify(location).await?;
+    objects.write(bucket_location, "object", &[SMALL_AND_LARGE_BYTES[0]; NEIGHBOUR_OBJECTS_PER_ROUND]).await?;
+    objects.read_and_verify(bucket_location).await?;
     Ok(clock::now() - started_at)
 }

@@ -3,8 +3,8 @@
 
 use crate::{
     faults::{ClusterOptions, check_disks_supported},
-    limits::{FULL_REDUNDANCY_TIMEOUT, SCENARIO_DISK_BYTES, STATUS_POLL_INTERVAL},
-    settings::{ServiceOptions, ServiceUnderTest},
+    limits::{FULL_DISK_TEST_DISK_BYTES, FULL_REDUNDANCY_TIMEOUT, STATUS_POLL_INTERVAL},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context, ensure};
 use bulkhead_api::health::{HealthReport, ProblemKind};
@@ -17,7 +17,7 @@ use bulkhead_loadtest::{
 };
 use bulkhead_model::{
     CellId, NodeId,
-    api::faults::{Fault, FaultPermit, FaultPurpose},
+    api::faults::{Fault, FaultPermit, FaultPermitPurpose},
 };
 use clap::{Args, ValueEnum};
 use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
@@ -90,16 +90,16 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
         small_logs_and_extents: true,
         s3_tls: true,
         three_control_plane_nodes: true,
-        disk_bytes: disk_support.is_ok().then_some(SCENARIO_DISK_BYTES),
+        disk_bytes: disk_support.is_ok().then_some(FULL_DISK_TEST_DISK_BYTES),
         ..ClusterOptions::default()
     };
 
     let service = options.service.connect_or_start_with(cluster_options).await?;
     let has_loop_disks = service.cluster.data_dir().join("disks").is_dir();
-    let (target, cell) = service.create_account_target("runbooks").await?;
+    let (target, cell) = service.new_account_target_and_cell("runbooks").await?;
     create_first_bucket(&target, "runbooks").await?;
 
-    let runner = RunbookTester { service: &service, cell, report_timeout: Duration::from_secs(options.within) };
+    let tester = RunbookTester { service: &service, cell, report_timeout: Duration::from_secs(options.within) };
     let faults = if options.only.is_empty() { OperationalFault::value_variants() } else { &options.only };
     let test_runbooks = async {
         for fault in faults {
@@ -112,7 +112,7 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
                 continue;
             }
 
-            runner.test_runbook(*fault).await.with_context(|| format!("{fault:?}"))?;
+            tester.test_runbook(*fault).await.with_context(|| format!("{fault:?}"))?;
         }
 
         anyhow::Ok(())
@@ -185,11 +185,11 @@ impl RunbookTester<'_> {
             self.wait_for_health("other problems are still reported", self.report_timeout, is_only_problem).await?;
         }
 
-        let repair_started_at = clock::now();
+        let runbook_started_at = clock::now();
         self.follow_runbook(fault).await.context("what its runbook says")?;
         self.wait_for_health("it is not over", FULL_REDUNDANCY_TIMEOUT, |health| health.problems.is_empty()).await?;
 
-        let resolution_time = clock::now() - repair_started_at;
+        let resolution_time = clock::now() - runbook_started_at;
         println!(
             "{:<20} named after {:>4.1} s, over {:>5.1} s after it was mended",
             kind.name(),
@@ -246,13 +246,16 @@ impl RunbookTester<'_> {
             OperationalFault::Certificate => {
                 let tls_dir = cluster.data_dir().join("tls");
                 let short_lived_dir = tls_dir.join("short");
-                let out = short_lived_dir.to_string_lossy();
+                let output_dir = short_lived_dir.to_string_lossy();
                 let days = "5";
-                cluster.run_cli(&["tls", "authority", "--out", &out, "--days", days]).await?;
+                cluster.run_cli(&["tls", "authority", "--out", &output_dir, "--days", days]).await?;
 
                 let issue_args = ["--name", "s3", "--address", "127.0.0.1", "--days", days];
                 cluster
-                    .run_cli(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &issue_args].concat())
+                    .run_cli(
+                        &[&["tls", "issue", "--authority", &output_dir, "--out", &output_dir][..], &issue_args]
+                            .concat(),
+                    )
                     .await?;
 
                 for name in S3_CERTIFICATE_FILES {
@@ -295,7 +298,7 @@ impl RunbookTester<'_> {
     async fn inject_node_fault(&self, fault: &Fault) -> anyhow::Result<()> {
         let cell = CellUnderTest::connect_local(&self.service.cluster, &self.cell).await?;
         let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin_client;
-        admin.allow_faults(&FaultPermit { purpose: FaultPurpose::Test, seconds: 600 }).await?;
+        admin.allow_faults(&FaultPermit { purpose: FaultPermitPurpose::Test, seconds: 600 }).await?;
         Ok(admin.inject_fault(fault).await?)
     }
 }

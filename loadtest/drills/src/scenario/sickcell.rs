@@ -2,10 +2,10 @@
 //! requests. Prints the tenants' latencies and errors before, during and after each fault, and the request rate at the
 //! faulty cell when it recovers.
 
-use super::probes::ProbeClients;
+use super::probe_clients::ProbeClients;
 use crate::{
     faults::VictimProcess,
-    settings::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context;
 use bulkhead_loadtest::{
@@ -75,7 +75,7 @@ impl fmt::Display for FaultKind {
 /// The clients of one cell.
 struct CellClients {
     cell: CellId,
-    probes: ProbeClients,
+    probe_clients: ProbeClients,
 }
 
 /// Runs all faults.
@@ -96,8 +96,8 @@ pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
         violations.extend(run_round(options, &service.cluster, &healthy, &faulty, fault_kind).await?);
     }
 
-    healthy.probes.stop().await?;
-    faulty.probes.stop().await?;
+    healthy.probe_clients.stop().await?;
+    faulty.probe_clients.stop().await?;
     anyhow::ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("sickcell passed");
     Ok(())
@@ -107,9 +107,9 @@ pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
 async fn create_accounts_in_two_cells(
     service: &ServiceUnderTest,
 ) -> anyhow::Result<((Arc<S3Target>, CellId), (Arc<S3Target>, CellId))> {
-    let first = service.create_account_target("well").await?;
+    let first = service.new_account_target_and_cell("well").await?;
     for number in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-        let second = service.create_account_target(&format!("sick-{number}")).await?;
+        let second = service.new_account_target_and_cell(&format!("sick-{number}")).await?;
         if second.1 != first.1 {
             return Ok((first, second));
         }
@@ -124,8 +124,8 @@ async fn start_clients(
 ) -> anyhow::Result<CellClients> {
     let bucket = format!("sickcell-{cell}-{}", clock::unix_millis());
     super::create_first_bucket(&target, &bucket).await?;
-    let probes = ProbeClients::start(&target, &bucket, clients, interval);
-    Ok(CellClients { cell, probes })
+    let probe_clients = ProbeClients::start(&target, &bucket, clients, interval);
+    Ok(CellClients { cell, probe_clients })
 }
 
 async fn run_round(
@@ -140,13 +140,13 @@ async fn run_round(
     let nodes: Vec<ProcessInfo> = cluster.processes_with_role(ProcessRole::Cell, Some(&faulty.cell)).await?;
     let mut counter = RequestCounter::new(&nodes).await?;
     let baseline_rate = counter.measure_rate(Duration::from_secs(1)).await;
-    let fault = CellFault::inject(cluster, &nodes, fault_kind).await?;
+    let cell_fault = CellFault::inject(cluster, &nodes, fault_kind).await?;
     let during =
         measure_phase(healthy, faulty, &fault_kind.to_string(), Duration::from_secs(options.sick_seconds)).await;
     let name = format!("after {fault_kind}");
     let mut peak_rate = 0.0;
     let recovery = async {
-        fault.clear(cluster).await?;
+        cell_fault.clear(cluster).await?;
         anyhow::Ok(measure_phase(healthy, faulty, &name, phase_duration).await)
     };
 
@@ -163,7 +163,7 @@ async fn run_round(
     let has_recovered = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
         let from = clock::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let stats = faulty.probes.stats_between(from, clock::now());
+        let stats = faulty.probe_clients.stats_between(from, clock::now());
         stats.requests > 0 && stats.failed_count() == 0
     })
     .await;
@@ -206,31 +206,31 @@ async fn measure_phase(
 ) -> RequestLatencySummary {
     let started_at = clock::now();
     tokio::time::sleep(duration).await;
-    let healthy_stats = healthy.probes.stats_between(started_at, clock::now());
-    let faulty_stats = faulty.probes.stats_between(started_at, clock::now());
+    let healthy_stats = healthy.probe_clients.stats_between(started_at, clock::now());
+    let faulty_stats = faulty.probe_clients.stats_between(started_at, clock::now());
     println!("  {name:16} well: {healthy_stats}\n  {:16} sick: {faulty_stats}", "");
     healthy_stats
 }
 
 /// Counts the S3 requests that a cell's nodes have served.
 struct RequestCounter {
-    admin_listeners: Vec<Listener>,
+    admin_apis: Vec<Listener>,
     /// The last known count of each node.
     last_counts: Vec<f64>,
 }
 
 impl RequestCounter {
     async fn new(nodes: &[ProcessInfo]) -> anyhow::Result<Self> {
-        let admin_listeners =
+        let admin_apis =
             nodes.iter().map(|process| process.listener("admin")).collect::<anyhow::Result<Vec<Listener>>>()?;
-        let mut counter = Self { last_counts: vec![0.0; admin_listeners.len()], admin_listeners };
+        let mut counter = Self { last_counts: vec![0.0; admin_apis.len()], admin_apis };
         counter.poll().await;
         Ok(counter)
     }
 
-    /// Returns the number of requests served since each node last reported its count.
+    /// Returns the number of requests that the nodes have served since the last poll that reached them.
     async fn poll(&mut self) -> f64 {
-        let counts = join_all(self.admin_listeners.iter().map(fetch_request_count)).await;
+        let counts = join_all(self.admin_apis.iter().map(fetch_request_count)).await;
         let mut new_requests = 0.0;
         for (last_count, count) in self.last_counts.iter_mut().zip(counts) {
             // The requests of an unreachable node are counted when it responds again.
@@ -260,8 +260,8 @@ impl RequestCounter {
 }
 
 /// Returns the request count of one node, or `None` if the node does not respond.
-async fn fetch_request_count(admin: &Listener) -> Option<f64> {
-    let text = timeout(RATE_SAMPLE_INTERVAL / 2, admin.get("/metrics")).await.ok()??;
+async fn fetch_request_count(admin_api: &Listener) -> Option<f64> {
+    let text = timeout(RATE_SAMPLE_INTERVAL / 2, admin_api.get("/metrics")).await.ok()??;
     let counts = text.lines().filter(|line| line.starts_with("s3_requests_total"));
     Some(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
@@ -276,7 +276,7 @@ struct CellFault {
 
 impl CellFault {
     async fn inject(cluster: &LocalCluster, nodes: &[ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
-        let mut fault = Self {
+        let mut cell_fault = Self {
             fault_kind,
             paused_nodes: Vec::new(),
             killed_nodes: Vec::new(),
@@ -288,11 +288,11 @@ impl CellFault {
                 for process in nodes {
                     let victim = VictimProcess::identify(process)?;
                     victim.pause()?;
-                    fault.paused_nodes.push(victim);
+                    cell_fault.paused_nodes.push(victim);
                 }
             }
             FaultKind::Stopped | FaultKind::InvalidResponses => {
-                fault.killed_nodes = names.iter().map(|name| (*name).to_owned()).collect();
+                cell_fault.killed_nodes = names.iter().map(|name| (*name).to_owned()).collect();
                 cluster.kill(&names).await?;
             }
         }
@@ -302,13 +302,13 @@ impl CellFault {
                 let address = process.address("s3")?;
                 // A killed process releases its port only after its memory is freed.
                 let listener = clock::retry(RESTART_TIMEOUT, async || TcpListener::bind(address).await).await.ok();
-                fault
+                cell_fault
                     .invalid_response_servers
                     .spawn(serve_invalid_responses(listener.with_context(|| format!("{address} stays in use"))?));
             }
         }
 
-        Ok(fault)
+        Ok(cell_fault)
     }
 
     async fn clear(mut self, cluster: &LocalCluster) -> anyhow::Result<()> {

@@ -5,12 +5,14 @@
 //! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source.
 //! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
 
-use super::{create_neighbour_account, peak_memory::PeakMemoryMonitor, probes::ProbeClients};
-use crate::{idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX, settings::ServiceOptions};
+use super::{create_neighbour_account, peak_memory::PeakMemoryMonitor, probe_clients::ProbeClients};
+use crate::{
+    idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX, service_under_test::ServiceOptions,
+};
 use bulkhead_loadtest::{
     client::{PayloadSigning, RawRequest, S3Target, Session},
     clock,
-    driver::join_tasks,
+    closed_loop::join_tasks,
     machine,
     workload::ObjectContent,
 };
@@ -37,7 +39,7 @@ const LARGE_OBJECT_KEY: &str = "large";
 const LARGE_OBJECT_BYTES: u64 = 32 << 20;
 /// The declared length of a body that is sent byte by byte.
 const SLOW_BODY_BYTES: u64 = 1 << 20;
-/// Pause between two bytes.
+/// The pause between two bytes that a slow client sends.
 const BYTE_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a disconnected client connects again.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
@@ -97,9 +99,10 @@ struct ConnectionCounts {
 pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     machine::raise_open_file_limit(options.loris + options.deaf + 256)?;
     let service = options.service.connect_or_start().await?;
-    let (target, cell) = service.create_account_target("slowclients").await?;
+    let (target, cell) = service.new_account_target_and_cell("slowclients").await?;
 
-    // Create the neighbouring account before the cell has any load, because placement avoids busy cells.
+    // Create the neighbouring account before the cell has any load, because the control plane avoids placing new
+    // accounts in busy cells.
     let (neighbour_target, neighbour_bucket) = create_neighbour_account(&service, &cell).await?;
     let bucket = super::create_unique_bucket(&target, "slowclients").await?;
     let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
@@ -109,12 +112,12 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
         .require_ok("writing the object that nobody reads")?;
 
     let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await?;
-    let probes = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
+    let probe_clients = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
     sleep(Duration::from_secs(2)).await;
 
     let started_at = clock::now();
     sleep(Duration::from_secs(options.seconds)).await;
-    let before = probes.stats_between(started_at, clock::now());
+    let before = probe_clients.stats_between(started_at, clock::now());
     println!("cell {cell}\n  before    {before}\n  memory    {}", memory_monitor.format_peaks());
 
     let connection_counts = Arc::<ConnectionCounts>::default();
@@ -134,7 +137,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     let mut p99s = Vec::new();
     for window_number in 1..=5 {
         tokio::time::sleep_until((started_at + slow_duration * window_number / 5).into()).await;
-        let stats = probes.stats_between(started_at + slow_duration * (window_number - 1) / 5, clock::now());
+        let stats = probe_clients.stats_between(started_at + slow_duration * (window_number - 1) / 5, clock::now());
         println!(
             "  slow {window_number}/5  {stats}; {} slow connections",
             connection_counts.open.load(Ordering::Relaxed)
@@ -143,7 +146,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     }
 
     p99s.sort_unstable();
-    let during = probes.stats_between(started_at, clock::now());
+    let during = probe_clients.stats_between(started_at, clock::now());
     let ConnectionCounts { max_open, closed, rejected, .. } = &*connection_counts;
     let [max_open, closed, rejected] = [max_open, closed, rejected].map(|count| count.load(Ordering::Relaxed));
     println!("  with them {during}\n  memory    {}", memory_monitor.format_peaks());
@@ -154,9 +157,9 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
 
     let started_at = clock::now();
     sleep(Duration::from_secs(options.seconds)).await;
-    let after = probes.stats_between(started_at, clock::now());
+    let after = probe_clients.stats_between(started_at, clock::now());
     println!("  after     {after}");
-    probes.stop().await?;
+    probe_clients.stop().await?;
 
     anyhow::ensure!(during.failed_count() == 0, "{} requests of well-behaved clients failed", during.failed_count());
     let factor = 1.0 + f64::from(options.tolerance_percent) / 100.0;
@@ -167,13 +170,13 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
 
     // Disconnected clients reconnect, so all five windows have the same load. Take their median, so that a brief stall
     // of the machine does not fail the test.
-    let loaded_p99 = p99s[p99s.len() / 2];
+    let p99_with_slow_clients = p99s[p99s.len() / 2];
     println!(
-        "  p99 without them {baseline_p99:.1?}, with them {loaded_p99:.1?} in the median of five windows; \
+        "  p99 without them {baseline_p99:.1?}, with them {p99_with_slow_clients:.1?} in the median of five windows; \
          {max_p99:.1?} are allowed"
     );
 
-    anyhow::ensure!(loaded_p99 <= max_p99, "p99 grew from {baseline_p99:?} to {loaded_p99:?}");
+    anyhow::ensure!(p99_with_slow_clients <= max_p99, "p99 grew from {baseline_p99:?} to {p99_with_slow_clients:?}");
     memory_monitor.check_limit(SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
     println!("slowclients passed");
     Ok(())
@@ -198,14 +201,14 @@ async fn run_slow_clients(
             _ => SlowBehaviour::SlowBody,
         };
 
-        let source = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / CONNECTIONS_PER_SOURCE).unwrap_or(255));
+        let source_ip = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / CONNECTIONS_PER_SOURCE).unwrap_or(255));
         let target = target.clone();
         let bucket = bucket.clone();
         let connection_counts = connection_counts.clone();
         let starts_at = started_at + ramp_up.mul_f64(number as f64 / count as f64);
         tasks.spawn(async move {
             tokio::time::sleep_until(starts_at.into()).await;
-            run_slow_client(behaviour, source.into(), target, bucket, connection_counts).await;
+            run_slow_client(behaviour, source_ip.into(), target, bucket, connection_counts).await;
         });
     }
 
@@ -215,7 +218,7 @@ async fn run_slow_clients(
 
 async fn run_slow_client(
     behaviour: SlowBehaviour,
-    source: IpAddr,
+    source_ip: IpAddr,
     target: Arc<S3Target>,
     bucket: String,
     connection_counts: Arc<ConnectionCounts>,
@@ -231,7 +234,7 @@ async fn run_slow_client(
             }
         };
 
-        match connect(source, target.address()).await {
+        match connect(source_ip, target.address()).await {
             Ok(stream) => {
                 let open = connection_counts.open.fetch_add(1, Ordering::Relaxed) + 1;
                 connection_counts.max_open.fetch_max(open, Ordering::Relaxed);
@@ -247,11 +250,11 @@ async fn run_slow_client(
     }
 }
 
-async fn connect(source: IpAddr, to: SocketAddr) -> std::io::Result<TcpStream> {
+async fn connect(source_ip: IpAddr, to: SocketAddr) -> std::io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     // A small buffer, so that unread data soon blocks the server.
     socket.set_recv_buffer_size(4096)?;
-    socket.bind(SocketAddr::new(source, 0))?;
+    socket.bind(SocketAddr::new(source_ip, 0))?;
     socket.connect(to).await
 }
 

@@ -5,12 +5,12 @@
 //! client sent its request. Use `load` for the latency that users would see. Unlike in warp, every byte read is
 //! verified.
 
-use crate::settings::ServiceOptions;
+use crate::service_under_test::ServiceOptions;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{PayloadSigning, PutRequest, S3Target, Session},
     clock,
-    driver::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
+    closed_loop::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
     limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
     report::{RequestLatencySummary, milliseconds, parse_size},
@@ -98,7 +98,7 @@ struct CompletedRequest {
     first_byte_at: Option<Instant>,
 }
 
-/// A line of warp's benchmark data.
+/// A request with its start and end times. Each becomes one line of warp's benchmark data file.
 type RequestRecord = TimedResult<CompletedRequest>;
 
 /// Runs the test.
@@ -191,9 +191,9 @@ impl Client {
     fn choose_op(&mut self) -> Op {
         let mut remaining = self.rng.random_range(0..self.operation_weights.iter().sum::<u32>().max(1));
         let choice = Op::ALL.into_iter().zip(self.operation_weights).find(|(_, weight)| {
-            let is_match = remaining < *weight;
+            let is_chosen = remaining < *weight;
             remaining = remaining.saturating_sub(*weight);
-            is_match
+            is_chosen
         });
 
         let op = choice.map_or(Op::Get, |(op, _)| op);

@@ -1,5 +1,5 @@
-//! `wipe_and_replace`: stops a node under load, removes its data and replaces the node with one command. Prints the
-//! time until the cell has all copies again, and the clients' latencies before, during and after the replacement.
+//! `wipe`: stops a node under load, removes its data and replaces the node with one command. Prints the time until the
+//! cell has all chunk copies again, and the clients' latencies before, during and after the replacement.
 
 use super::{
     fixture::{RequiredScans, ScenarioFixture, node_reports},
@@ -9,7 +9,7 @@ use super::{
 use crate::{
     faults::ClusterOptions,
     limits::{FULL_REDUNDANCY_TIMEOUT, STATUS_POLL_INTERVAL},
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::ReplaceStep;
@@ -94,7 +94,7 @@ pub async fn run(options: &WipeOptions) -> anyhow::Result<()> {
     let required_bytes = options.size * 8 + (6 << 30);
     let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "wipe", options.seed, required_bytes).await?;
-    fixture.run(async |fixture| run_scenario(fixture, options).await).await
+    fixture.run_with_diagnostics(async |fixture| run_scenario(fixture, options).await).await
 }
 
 async fn run_scenario(fixture: &mut ScenarioFixture, options: &WipeOptions) -> anyhow::Result<()> {
@@ -102,10 +102,17 @@ async fn run_scenario(fixture: &mut ScenarioFixture, options: &WipeOptions) -> a
     let mut initial_objects = ObjectSet::default();
     let write_stats = initial_objects.write(fixture.bucket_location(), "still", &lengths).await?;
     println!("written: {write_stats}");
-    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
+    fixture
+        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
+        .await?;
 
-    let traffic =
-        TrafficClients::start(&fixture.target, &fixture.bucket, options.clients, options.seed, TrafficProfile::Paced);
+    let traffic = TrafficClients::start(
+        &fixture.target,
+        &fixture.bucket,
+        options.clients,
+        options.seed,
+        TrafficProfile::WithPauses,
+    );
     let phase_duration = Duration::from_secs(options.seconds);
     traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
     traffic.latencies.finish_phase();
@@ -142,7 +149,7 @@ async fn run_scenario(fixture: &mut ScenarioFixture, options: &WipeOptions) -> a
         "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}; {} reads and {} listings checked",
         operation_counts.puts_acknowledged,
         operation_counts.deletes_acknowledged,
-        operation_counts.writes_unknown,
+        operation_counts.writes_with_unknown_outcome,
         operation_counts.writes_rejected,
         operation_counts.reads_checked,
         operation_counts.listings_checked
@@ -181,7 +188,7 @@ async fn wipe_and_replace(fixture: &ScenarioFixture, victim: &ProcessInfo) -> an
 
     let (replaced, voters_restored) = try_join(replace, wait_for_new_voter(fixture, node_id, started_at)).await?;
     let (storage, _) = fixture
-        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {})
+        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
         .await?;
     let fully_redundant = elapsed_since(started_at);
     let copies: u64 = node_reports(&storage).map(|node| node.repaired_copies).sum();

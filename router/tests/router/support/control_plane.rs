@@ -24,7 +24,8 @@ use tokio::sync::watch;
 struct PublishedState {
     table: RoutingTable,
     changes: Vec<VersionedChange>,
-    /// Whether to behave like a build that predates digests and the binary format, and sends the table only as JSON.
+    /// Whether to behave like an older build, which cannot return a digest of the routing table and sends the table
+    /// only as JSON.
     is_old_build: bool,
     /// Whether the routing change feed tells routers to fetch the whole table. That fetch then never gets a response.
     requires_full_fetch: bool,

@@ -30,7 +30,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// An index with one account, its key [`ACCESS_KEY_ID`] and its bucket `bucket`.
+/// A fake of the cell's index. It contains one account, with the key [`ACCESS_KEY_ID`] and a bucket named `bucket`.
 #[derive(Default)]
 pub struct FakeIndex {
     pub has_standby: AtomicBool,
@@ -50,7 +50,7 @@ impl LocalAccountLookup for FakeIndex {
         None
     }
 
-    fn epoch(&self, id: AccountId) -> Option<Epoch> {
+    fn epoch_if_served_directly(&self, id: AccountId) -> Option<Epoch> {
         (id == test_account_id() && !self.has_standby.load(Ordering::SeqCst)).then_some(Epoch(1))
     }
 
@@ -59,8 +59,8 @@ impl LocalAccountLookup for FakeIndex {
     }
 }
 
-/// The endpoint of cell c1, with its surrounding fakes. Cell c2 serves a second account, whose bucket is named
-/// `foreign`.
+/// The real endpoint of cell c1 and a real router, with fake nodes and a fake control plane. Cell c2 serves a second
+/// account, whose bucket is named `foreign`.
 pub struct EndpointFixture {
     /// The node in which the endpoint runs. It receives the endpoint's in-process calls.
     pub local_node: Arc<FakeNode>,
@@ -91,13 +91,13 @@ impl EndpointFixture {
         let dir = tempfile::tempdir().expect("a directory");
         let router = start_router(dir.path(), control_plane.address()).await;
 
-        // The endpoint's own node gets the address of `c1_node` instead of that of `local_node`. If the endpoint
-        // wrongly called itself over the network, the request would show up at `c1_node`.
+        // In the endpoint's list of nodes, the local node has the address of `c1_node` instead of that of `local_node`.
+        // If the endpoint wrongly called its own node over the network, the request would show up at `c1_node`.
         let nodes = node_routes([c1_node.address, peer_node.address].into_iter());
         let index = Arc::new(FakeIndex::default());
         let hosting_node = HostingNode {
             env: Env::for_tests(5),
-            cell: "c1".parse().expect("a label"),
+            cell: "c1".parse().expect("a valid name"),
             node: nodes[0].clone(),
             domains: vec!["localhost".into()],
             settings: LiveSettings::default(),
@@ -115,7 +115,7 @@ impl EndpointFixture {
 
         let config = EndpointConfig::new(any_port());
         let endpoint = Endpoint::new(hosting_node, &config, service);
-        endpoint.set_nodes(&nodes);
+        endpoint.set_cell_nodes(&nodes);
         endpoint.set_routers(&[router.admin_address()]);
 
         let endpoint_listeners = endpoint.listen(&config).await.expect("a free port");
@@ -143,7 +143,7 @@ impl EndpointFixture {
 
     /// Moves the account to c2 in the router's table, but not in the node's index.
     pub async fn route_account_to_c2(&self) {
-        let route = AccountRoute { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
+        let route = AccountRoute { cell: "c2".parse().expect("a valid name"), epoch: Epoch(2) };
         self.control_plane.publish_change(RoutingChange::Account { account: test_account_id(), route });
         self.router
             .routing_table

@@ -48,25 +48,26 @@ pub fn test_account_id() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-/// Builds a table with the given cells and one account, which has one access key and a bucket named `bucket`. The
-/// account is routed to `cell_and_epoch`.
+/// Builds a routing table with the given cells and one account, which has one access key and a bucket named `bucket`.
+/// The account is routed to `cell_and_epoch`.
 pub fn build_routing_table(version: u64, cell_and_epoch: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
     let mut table = RoutingTable { version, ..RoutingTable::default() };
     let (cell, epoch) = cell_and_epoch;
     table
         .accounts
-        .insert(test_account_id(), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
+        .insert(test_account_id(), AccountRoute { cell: cell.parse().expect("a valid name"), epoch: Epoch(epoch) });
     table.keys.insert(ACCESS_KEY_ID.parse().expect("a key id"), test_account_id());
     table.buckets.insert("bucket".into(), test_account_id());
     for (cell, nodes) in cells {
-        table.cells.insert(cell.parse().expect("a label"), node_routes(nodes.iter().map(|node| node.address)));
+        table.cells.insert(cell.parse().expect("a valid name"), node_routes(nodes.iter().map(|node| node.address)));
     }
     table
 }
 
-/// Adds a second account with [`OTHER_ACCESS_KEY_ID`], at a cell whose nodes are at `nodes`.
+/// Adds a cell whose nodes have the addresses `nodes`. It serves a second account, whose key is
+/// [`OTHER_ACCESS_KEY_ID`].
 pub fn add_cell_with_other_account(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
-    let id = cell.parse::<CellId>().expect("a label");
+    let id = cell.parse::<CellId>().expect("a valid name");
     let account = AccountId::new(AccountId::FIRST + 1).expect("in range");
     table.accounts.insert(account, AccountRoute { cell: id.clone(), epoch: Epoch(1) });
     table.keys.insert(OTHER_ACCESS_KEY_ID.parse().expect("a key id"), account);
@@ -75,7 +76,7 @@ pub fn add_cell_with_other_account(table: &mut RoutingTable, cell: &str, nodes: 
 
 fn node_routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
     let route =
-        |(s3_address, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3_address };
+        |(s3_address, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a valid name"), s3_address };
     addresses.zip(1..).map(route).collect()
 }
 
@@ -117,7 +118,7 @@ impl RouterFixture {
     }
 }
 
-/// Starts a router on `dir` and waits until it has a table, saved or fetched.
+/// Starts a router that keeps its files in `dir`, and waits until it has loaded or fetched a routing table.
 pub async fn start_router(dir: &Path, control_plane: SocketAddr) -> RunningRouter {
     start_router_with(dir, control_plane, None, TrustedProxies::default()).await
 }
@@ -177,7 +178,7 @@ pub async fn connect(to: SocketAddr) -> TcpStream {
     TcpStream::connect(to).await.expect("a connection")
 }
 
-/// A raw connection from another address of this machine.
+/// Opens a raw connection from `source`, which must be a loopback address.
 pub async fn connect_from(source: [u8; 4], to: SocketAddr) -> TcpStream {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind((source, 0).into()).expect("all of 127.0.0.0/8 is this machine");

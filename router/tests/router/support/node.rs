@@ -1,4 +1,4 @@
-//! A scripted cell node that records its requests.
+//! A fake cell node that responds as the test specifies and records the requests that it receives.
 
 use super::any_port;
 use bulkhead_model::headers;
@@ -52,7 +52,7 @@ pub struct ReceivedRequest {
     pub method: Method,
     pub target: String,
     pub headers: HeaderMap,
-    /// Bytes of the body that were read.
+    /// The number of body bytes that the node read.
     pub body_bytes: usize,
 }
 
@@ -75,7 +75,7 @@ pub struct FakeNode {
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
     server: ServerHandle,
-    /// Bound but not listening. Reserves the address after the node has stopped.
+    /// A socket that is bound but not listening. It keeps the address reserved after the node has stopped.
     reserved_port: TcpSocket,
 }
 
@@ -98,7 +98,8 @@ impl FakeNode {
         Self { address, state, server, reserved_port }
     }
 
-    /// Handles a request without a connection. Like a cell, responds with 400 if the body fails.
+    /// Handles a request in process, without a connection. Like a real node, it responds with 400 if the body cannot be
+    /// read.
     pub async fn call(&self, request: Request<RequestBody>) -> Response<Full<Bytes>> {
         let result = handle(Arc::clone(&self.state), request).await;
         result.unwrap_or_else(|_| build_response(StatusCode::BAD_REQUEST, Bytes::new()))

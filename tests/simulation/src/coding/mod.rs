@@ -1,10 +1,10 @@
 //! Erasure coding in the cell simulation: the checks at the end of a random run, and scripted [`scenarios`].
 
-pub mod audit;
 mod object;
+pub mod raw_space;
 mod replacement;
 pub mod scenarios;
-pub mod space;
+pub mod shard_audit;
 
 use crate::{
     disk_slots::DiskDefect,
@@ -14,11 +14,12 @@ use crate::{
     workload,
     world::{CellSimulation, TIMEOUT_MS},
 };
-use audit::RunningNode;
+use shard_audit::RunningNode;
 use std::time::Duration;
 
-/// The interval between rotations of the upload epoch. They make the index's clock advance while the cell is idle.
-const ROTATION_INTERVAL_MS: u64 = 1_000;
+/// How often the nodes start a new upload epoch while the cell is idle. Each such rotation is an index command, and so
+/// advances the index's clock.
+const UPLOAD_EPOCH_ROTATION_INTERVAL_MS: u64 = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl CellSimulation {
@@ -36,7 +37,7 @@ impl CellSimulation {
     /// only with commands, and grace periods would otherwise not expire.
     fn step_idle(&mut self) {
         self.step();
-        for host in self.hosts.iter().filter(|_| self.now_ms.is_multiple_of(ROTATION_INTERVAL_MS)) {
+        for host in self.hosts.iter().filter(|_| self.now_ms.is_multiple_of(UPLOAD_EPOCH_ROTATION_INTERVAL_MS)) {
             let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { continue };
             let context = handles.context.clone();
             // A rotation fails while the cell has no leader. The failure is ignored, because the next rotation retries.
@@ -61,18 +62,17 @@ impl CellSimulation {
 
     /// Returns the number of referenced blobs that have shards, according to the node that knows of the most.
     pub fn coded_blob_count(&self) -> u64 {
-        let nodes =
-            self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.node_handles());
+        let nodes = self.hosts.iter().filter(|_| self.layout.erasure.is_some()).filter_map(|host| host.node_handles());
         let counts = nodes.map(|handles| {
             let blobs = referenced_blobs(&handles.replica).into_iter();
-            blobs.filter_map(|(blob, ..)| audit::coded_blob_row(&handles.replica, blob)).count()
+            blobs.filter_map(|(blob, ..)| shard_audit::coded_blob_row(&handles.replica, blob)).count()
         });
         counts.max().unwrap_or(0) as u64
     }
 
-    /// Waits until every large blob has all its shards and no copies.
+    /// Waits until every large blob has all its shards and no full copies.
     pub fn await_coding_finished(&mut self) -> Result<(), String> {
-        let Some(erasure) = self.hardware.erasure else { return Ok(()) };
+        let Some(erasure) = self.layout.erasure else { return Ok(()) };
         for cell in CELL_NAMES.into_iter().take(self.fault_profile.total_azs() / AZ_COUNT) {
             self.eventually(200, |simulation| {
                 let nodes = simulation.running_nodes(cell);
@@ -81,7 +81,7 @@ impl CellSimulation {
                 {
                     return Err(format!("a node of {cell} is not ready"));
                 }
-                audit::check_coding_finished(&nodes, erasure)
+                shard_audit::check_coding_finished(&nodes, erasure)
             })?;
         }
 
@@ -89,17 +89,17 @@ impl CellSimulation {
         Ok(())
     }
 
-    /// Stops one AZ, fails one more disk if the scheme allows it, and reads everything. The faults stay in place
-    /// afterwards.
+    /// Stops one AZ, fails one more disk if the erasure scheme tolerates it, and reads all objects. The faults stay in
+    /// place afterwards.
     pub fn read_everything_with_az_down(&mut self) -> Result<(), String> {
-        let Some(erasure) = self.hardware.erasure else { return Ok(()) };
+        let Some(erasure) = self.layout.erasure else { return Ok(()) };
         let ids = self.nodes_in_cell(self.account_route.cell.as_str());
         let lost_az = self.hosts[self.pick(&ids) - 1].az;
         let (lost_nodes, other_nodes): (Vec<_>, Vec<_>) =
             ids.into_iter().partition(|id| self.hosts[id - 1].az == lost_az);
         lost_nodes.into_iter().for_each(|id| self.crash_host(id, CrashKind::Kill));
         if erasure.scheme.parity_shards() > erasure.scheme.shards_per_az() {
-            let disk_slot = self.pick(&Vec::from_iter(0..self.hardware.data_disk_count));
+            let disk_slot = self.pick(&Vec::from_iter(0..self.layout.data_disk_count));
             self.set_defect(self.pick(&other_nodes), disk_slot, Some(DiskDefect::Failed));
         }
 

@@ -1,8 +1,9 @@
-//! Helpers that follow one object through the stages of erasure coding, in a simulated cell with scheme 5+4.
+//! Helpers that follow one object through the stages of erasure coding, in a simulated cell that uses 5 data shards and
+//! 4 parity shards.
 
 use super::{
     CALL_TIMEOUT,
-    audit::{self, DiskLocation},
+    shard_audit::{self, DiskLocation},
 };
 use crate::{
     client::{BUCKET, Reply, RequestOutcome},
@@ -141,7 +142,7 @@ impl CellSimulation {
     /// Returns the location of every disk on which a running node stores one of these chunk copies or shards.
     pub(super) fn stored_locations(&self, ids: &[ChunkId]) -> Vec<DiskLocation> {
         let nodes = self.running_nodes(CELL_NAMES[0]);
-        ids.iter().flat_map(|id| audit::locations(&nodes, *id)).collect()
+        ids.iter().flat_map(|id| shard_audit::locations(&nodes, *id)).collect()
     }
 
     /// Returns the node that stores a shard.
@@ -156,7 +157,7 @@ impl CellSimulation {
     /// The most advanced stage that the object has reached on any node.
     pub(super) fn stage(&self, object: &TrackedObject) -> Stage {
         let nodes = self.running_nodes(CELL_NAMES[0]);
-        let rows = nodes.iter().filter_map(|node| audit::coded_blob_row(&node.replica, object.blob));
+        let rows = nodes.iter().filter_map(|node| shard_audit::coded_blob_row(&node.replica, object.blob));
         let recorded_stages = rows.map(|row| match row.phase {
             CodingPhase::CopiesAndShards => Stage::Coded,
             CodingPhase::ShardsOnly
@@ -187,7 +188,7 @@ impl CellSimulation {
     /// Checks the locations of all shards, and verifies each one by reading it from disk.
     pub(super) fn verify_shards(&mut self, object: &TrackedObject) -> Result<(), String> {
         let nodes = self.running_nodes(CELL_NAMES[0]);
-        object.chunks.iter().try_for_each(|chunk| audit::check_shard_placement(&nodes, *chunk, SCHEME))?;
+        object.chunks.iter().try_for_each(|chunk| shard_audit::check_shard_placement(&nodes, *chunk, SCHEME))?;
         for shard in object.shards() {
             let verify = |chunk_store: ChunkStore, deadline| async move {
                 chunk_store.local_store().verify(shard, deadline).await

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{faults::AZ_COUNT, host::CELL_NAMES, world::CellSimulation};
 
-/// Replaces a healthy node, and then a wiped one in another AZ.
+/// Replaces a healthy node, and then a node in another AZ that has lost all its data.
 pub fn replace_nodes(simulation: &mut CellSimulation) -> Result<(), String> {
     // A read would queue missing shards for repair. Leave one object unread, so that only the census (the job that
     // compares a node's chunks with the index) can find its missing shards.

@@ -95,7 +95,7 @@ impl CodingScenario {
             Self::CorruptedWrites => run_corrupted_writes(simulation),
             Self::DiskAndAzLosses => run_disk_and_az_losses(simulation),
             Self::WrongShard => run_wrong_shard(simulation),
-            Self::CodingFallsBehind => super::space::run_coding_falls_behind(simulation),
+            Self::CodingFallsBehind => super::raw_space::run_coding_falls_behind(simulation),
             Self::LifecycleTransition => run_lifecycle_transition(simulation),
             Self::ReplacementsInThreeNodeCell | Self::ReplacementsInNineNodeCell => {
                 super::replacement::replace_nodes(simulation)
@@ -153,7 +153,7 @@ fn crash_and_restart(
 }
 
 /// Deletes the object while the data disks hang, so that the erasure-coding job continues only after the index has
-/// released the blob.
+/// stopped referencing the object's blob.
 fn delete_during_coding(simulation: &mut CellSimulation, object: &TrackedObject) -> Result<(), String> {
     let stage = simulation.stage(object);
     let disks = all_disks();
@@ -171,15 +171,15 @@ fn delete_during_coding(simulation: &mut CellSimulation, object: &TrackedObject)
     require(stage >= Stage::AllShards || simulation.stage(object) < Stage::Coded, "a deleted blob was marked as coded")
 }
 
-/// Loses a disk after one object has been coded but before its full copies are freed, and before another object is
-/// written. Both objects must keep their copies.
+/// Loses a disk after one object has been coded but before its full copies are freed. A second object is written after
+/// the loss. Both objects must keep their full copies.
 fn run_missing_disk(simulation: &mut CellSimulation) -> Result<(), String> {
     let coded_object = simulation.put_object()?;
     let node = simulation.data_loss_az;
     simulation.run_until_stage(&coded_object, Stage::Coded)?;
 
-    // Restart the node so that it notices the loss at once. A running node would take longer than the short grace
-    // period.
+    // Restart the node so that it notices the loss at once. A running node would notice it only after the simulation's
+    // short grace period has ended.
     simulation.crash_host(node, CrashKind::Power);
     simulation.set_defect(node, 1, Some(DiskDefect::Emptied));
     simulation.start_host(node);
@@ -201,7 +201,7 @@ fn run_missing_disk(simulation: &mut CellSimulation) -> Result<(), String> {
     [coded_object, uncoded_object].iter().try_for_each(|object| simulation.read_object(object))
 }
 
-/// Every disk acknowledges a write of a shard, but stores one wrong bit.
+/// Makes every disk acknowledge the write of a shard but store one bit of it wrongly.
 fn run_corrupted_writes(simulation: &mut CellSimulation) -> Result<(), String> {
     // Write a first object to open an extent on every disk, so that the fault hits a shard and not an extent header.
     let first_object = simulation.put_object()?;
@@ -219,8 +219,8 @@ fn run_corrupted_writes(simulation: &mut CellSimulation) -> Result<(), String> {
     simulation.verify_shards(&object)
 }
 
-/// Loses an AZ and a disk, and then four and five disks. Each loss is repaired before the next, so later reads depend
-/// on rebuilt shards.
+/// Loses an AZ together with one other disk, then four disks, and then a fifth, which makes the object unreadable. Each
+/// loss is repaired before the next, so later reads depend on rebuilt shards.
 fn run_disk_and_az_losses(simulation: &mut CellSimulation) -> Result<(), String> {
     let object = put_fully_coded_object(simulation)?;
     for node in 1..=AZ_COUNT {
@@ -251,9 +251,10 @@ fn run_disk_and_az_losses(simulation: &mut CellSimulation) -> Result<(), String>
     simulation.read_object(&object)
 }
 
-/// Writes a shard that does not match its trailer, which must be rejected. Then replaces one shard with a shard that
-/// was encoded from different bytes, and removes others until the chunk cannot be decoded without it. The chunk is read
-/// directly from the chunk store, because in a GET decryption would reject a wrong chunk and hide the bug.
+/// Writes a shard whose bytes do not match its trailer, which must be rejected. Then replaces one shard with a shard
+/// that was encoded from different bytes, and removes others until the chunk cannot be decoded without it. The chunk is
+/// read directly from the chunk store, because a GET would detect a wrong chunk when decrypting it, and so hide the
+/// bug.
 fn run_wrong_shard(simulation: &mut CellSimulation) -> Result<(), String> {
     let object = put_fully_coded_object(simulation)?;
     let chunk = object.chunks[0];

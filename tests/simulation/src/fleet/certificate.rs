@@ -30,9 +30,9 @@ pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
 
-    let attempt_dir = format!("cells/{id}/certification/{}", cell.state_entered_at.0);
+    let certification_dir = format!("cells/{id}/certification/{}", cell.state_entered_at.0);
     write_file(
-        &format!("{attempt_dir}/certificate.json"),
+        &format!("{certification_dir}/certificate.json"),
         &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json(),
     );
 
@@ -40,5 +40,5 @@ pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
         "name": "certification", "role": "certification", "node": 0, "argv": [], "addresses": {}, "log": "log",
         "held": false, "pid": 2147483647, "start_ticks": 0, "boot": "simulated"
     }"#;
-    write_file(&format!("{attempt_dir}/certification.json"), exited_process_record);
+    write_file(&format!("{certification_dir}/certification.json"), exited_process_record);
 }

@@ -6,7 +6,8 @@ use std::{collections::BTreeSet, ffi::c_int, fs, path::PathBuf};
 
 static SYNCED_ENTRIES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// Records the entries of a directory. The simulation's files are temporary, so nothing is written to disk.
+/// If `descriptor` refers to a directory, records that directory's entries as durable. The simulation's files are
+/// temporary, so nothing is really synced.
 #[unsafe(no_mangle)]
 pub extern "C" fn fsync(descriptor: c_int) -> c_int {
     if let Ok(entries) = fs::read_link(format!("/proc/self/fd/{descriptor}")).and_then(fs::read_dir) {

@@ -1,7 +1,7 @@
 //! The history of a fleet simulation run: the requests of tenants and the operator with their results, and the cells
 //! that faults have destroyed.
 
-use super::{oracle::copies::Inventory, programs::CellNumber, provisioner::CellLosses};
+use super::{oracle::inventory::Inventory, programs::CellNumber, provisioner::CellLosses};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +114,7 @@ pub struct History {
     pub cell_losses: CellLosses,
     /// For each directory recovery, its time and the contents of the cells at that time.
     pub inventories_at_recovery: Vec<(u64, Inventory)>,
-    /// The accounts that the fleet did not list at the last audit.
+    /// The accounts that the fleet did not list when all objects were last verified.
     pub missing_accounts: BTreeSet<usize>,
     /// The event kinds of the operator commands that may change which version of a key is current.
     pub version_changing_event_kinds: Vec<&'static str>,

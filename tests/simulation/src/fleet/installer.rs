@@ -28,15 +28,15 @@ pub const NEW_BUILD: &str = "2.0.0+new";
 
 struct Installation {
     process: Process,
-    /// The build for the next start.
+    /// The build that the node runs when it next starts.
     build: String,
 }
 
 pub struct BuildInstaller {
     world: WorldHandle,
     control_plane_host: HostId,
-    /// The newest format that the old build reads.
-    old_format: u8,
+    /// The newest index format that the old build reads.
+    old_build_index_format: u8,
     installations: Mutex<BTreeMap<HostId, Installation>>,
     is_on_trial: Arc<AtomicBool>,
     is_rollout_finished: AtomicBool,
@@ -51,16 +51,9 @@ fn with_running_build(process: Process, build: &str) -> Process {
 }
 
 impl BuildInstaller {
-    pub fn new(world: WorldHandle, control_plane: HostId, old_format: u8) -> Self {
-        let (nodes, is_on_trial, is_rollout_finished) = Default::default();
-        Self {
-            world,
-            control_plane_host: control_plane,
-            old_format,
-            installations: nodes,
-            is_on_trial,
-            is_rollout_finished,
-        }
+    pub fn new(world: WorldHandle, control_plane_host: HostId, old_build_index_format: u8) -> Self {
+        let (installations, is_on_trial, is_rollout_finished) = Default::default();
+        Self { world, control_plane_host, old_build_index_format, installations, is_on_trial, is_rollout_finished }
     }
 
     pub fn install(&self, host: HostId, process: Process) {
@@ -74,9 +67,9 @@ impl BuildInstaller {
         let Installation { process, build } = installations.get_mut(&host).expect("every node is installed");
         *process = with_running_build(process.clone(), build);
 
-        let newest_format = if build == NEW_BUILD { format::NEWEST_FORMAT } else { self.old_format };
+        let newest_format = if build == NEW_BUILD { format::NEWEST_FORMAT } else { self.old_build_index_format };
         SimulatedBuild {
-            index: IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
+            index: IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure_config()),
             newest_format,
             is_on_trial: Arc::clone(&self.is_on_trial),
         }
@@ -109,7 +102,7 @@ impl RolloutProvisioner for BuildInstaller {
             .installations
             .lock()
             .values()
-            .map(|node| node.process.clone())
+            .map(|installation| installation.process.clone())
             .chain([with_running_build(control_plane_process, NEW_BUILD)])
             .collect())
     }

@@ -1,9 +1,9 @@
-//! The number and kind of machines in a fleet simulation run. Larger layouts are opt-in through special steps, so that
-//! saved simulation runs without those steps replay unchanged.
+//! The number and kind of machines in a fleet simulation run. A run gets a larger layout only if its steps include one
+//! of the special steps below, so that the recorded regression runs without those steps replay unchanged.
 
 use super::{
-    plan::Step,
     programs::{CellNumber, admin_address},
+    steps::Step,
 };
 use crate::{disk_slots, net::HostId};
 use bulkhead_model::{
@@ -19,16 +19,16 @@ pub const ERASURE_CODING_STEP: &str = "erasure-coding";
 /// Each of these two steps gives the first cell nine nodes, of which three or five vote.
 pub const THREE_VOTERS_STEP: &str = "three-voters";
 pub const FIVE_VOTERS_STEP: &str = "five-voters";
-/// Limits each cell's index to only a few inline bodies.
+/// Limits the space for inline bodies in each cell's index, so that only a few fit.
 pub const INLINE_CAP_STEP: &str = "inline-cap";
-/// Two scenarios with a single cell of nine nodes, which must be certified. In the second, the cell has an old index
-/// format.
+/// Each of these two steps selects a scenario with a single cell of nine nodes, which must be certified. With the
+/// second, the cell has an old index format.
 pub const NEW_LARGE_CELL_STEP: &str = "new-large-cell";
 pub const OLD_LARGE_CELL_STEP: &str = "old-large-cell";
-/// The disaster scenario, in which the fleet has a single cell that need not be certified.
+/// Selects the disaster scenario, in which the fleet has a single cell that need not be certified.
 pub const DISASTER_STEP: &str = "disaster";
-/// The scenario for bucket replication on isolated workers. It needs replication to stall, so it disables the control
-/// plane's built-in worker.
+/// Selects the scenario for bucket replication on isolated workers. That scenario needs replication to stall, so it
+/// disables the control plane's built-in worker.
 pub const WORKERS_REPLICATION_STEP: &str = "workers-replicas";
 
 pub const LARGE_CELL_NODES: usize = 9;
@@ -44,7 +44,7 @@ pub struct FleetLayout {
     has_dedicated_index_disk: bool,
     pub voter_count: Option<u32>,
     pub inline_bytes_cap: Option<u64>,
-    /// The cell was formed by a build with index format 13, in which all nodes vote.
+    /// Whether the cell was formed by a build with index format 13, in which all nodes vote.
     pub has_old_index_format: bool,
     /// Whether the control plane is in the first region, so that its built-in worker may transfer data. Otherwise it is
     /// outside both regions.

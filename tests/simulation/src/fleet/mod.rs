@@ -2,20 +2,20 @@
 //! simulated tenants, a simulated operator and injected faults. `docs/internals/simulation.md` describes the
 //! invariants, and how to add a feature.
 
-mod audit;
 mod certificate;
 mod features;
 mod fsync;
 mod history;
 mod installer;
 mod layout;
+mod object_audit;
 mod operator;
 pub mod oracle;
-mod plan;
 mod programs;
 mod provisioner;
+mod run;
 pub mod runner;
-mod scenario;
+mod steps;
 mod tenant;
-mod traffic;
+mod transfer_observer;
 mod world;

@@ -3,9 +3,9 @@
 use super::{
     features::Invariant,
     history::Outcome,
-    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, cell_number},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
 };
 use bulkhead_api::Account;
 use bulkhead_cli::{Arguments, CliError, Output};
@@ -100,8 +100,8 @@ impl Fleet {
         self.run_cli(command_line).await.json()
     }
 
-    /// Like [`Self::query_cli`], but retries, and panics if the command keeps failing. Use it only after the fleet has
-    /// recovered from its faults.
+    /// Like [`Self::query_cli`], but retries, and panics if the command keeps failing. Use it only after the injected
+    /// faults have ended.
     pub async fn query_cli_with_retries<T: DeserializeOwned>(&self, command_line: &str) -> T {
         self.eventually(async || self.query_cli(command_line).await)
             .await
@@ -157,7 +157,7 @@ impl Fleet {
     pub async fn pick_affected_cell(&self, step: Step) -> CellNumber {
         let current_cell = self.current_cell(step.account).await;
         step.try_pick("cell", &self.provisioner.cells())
-            .filter(|_| !step.is_scripted() && step.one_in("any cell", 3))
+            .filter(|_| !step.is_scripted() && step.with_chance_one_in("any cell", 3))
             .unwrap_or(current_cell)
     }
 

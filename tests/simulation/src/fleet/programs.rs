@@ -23,7 +23,7 @@ pub const FLEET_KEY: [u8; 32] = [0x77; 32];
 /// One router in each region.
 pub const ROUTER_HOSTS: [HostId; 2] = [801, 802];
 pub const WORKER_HOSTS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
-/// The run's temporary directory, under a name that is the same in every run.
+/// The run's temporary directory, which is the current directory of its process. This path is the same in every run.
 pub const RUN_DIR: &str = "/proc/self/cwd";
 
 /// The number of a cell: `c1` is 1. Odd cells are in the first region.
@@ -72,7 +72,7 @@ pub struct NodeProgram {
     pub host: HostId,
     pub config: bulkhead_cell::config::Config,
     pub index_disk: MemoryDisk,
-    /// The simulated chunk directory that shares a disk with the index.
+    /// The simulated storage of the chunk directory that, on a real node, is on the same disk as the index.
     pub chunk_disk: FaultyDisk,
     pub disk_slots: DiskSlots,
     pub installer: Arc<BuildInstaller>,

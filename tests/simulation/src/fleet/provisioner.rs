@@ -5,7 +5,7 @@ use super::{
     features::disasters::faults::reassign_disks,
     installer::BuildInstaller,
     layout::{self, FleetLayout, LARGE_CELL_NODES},
-    oracle::copies::CellLoss,
+    oracle::inventory::CellLoss,
     programs::{
         CellNumber, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin_address, cell_number, data_dir, parse_config,
         region_index, write_file,
@@ -49,7 +49,7 @@ fn replacement_host(node: usize) -> HostId {
 }
 
 fn cell_id(cell: CellNumber) -> CellId {
-    format!("c{cell}").parse().expect("a label")
+    format!("c{cell}").parse().expect("a valid name")
 }
 
 pub struct SimulatedProvisioner {
@@ -240,7 +240,7 @@ impl NodeProvisioner for SimulatedProvisioner {
         Ok(Progress::Done(self.start_node(cell_number(cell_ref.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
-    fn prepare(&self, cell_ref: CellRef<'_>, _: &[CellNode]) -> ProvisionResult<()> {
+    fn prepare_node_files(&self, cell_ref: CellRef<'_>, _: &[CellNode]) -> ProvisionResult<()> {
         if self.layout.is_single_large_cell() && cell_ref.record.state == CellState::Certifying {
             certificate::issue(cell_ref);
         }

@@ -1,14 +1,14 @@
-//! Runs each seed of the fleet simulation in its own process, shrinks a failing run, and reports what the runs have
-//! covered.
+//! Runs each seed of the fleet simulation in its own process, reduces a failing run to the steps that it needs, and
+//! reports what the runs have covered.
 
 use super::{
     features::{self, Actor, disasters},
-    plan::{self, Step},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{self, Step},
     world::{CURRENT_HOST, SimulatedWorld, elapsed_ms},
 };
 use crate::{
-    cases::{is_long_run, with_long_run_extras},
+    cases::{is_extended_test_run, with_extended_extras},
     entropy, numeric_option,
 };
 use parking_lot::Mutex;
@@ -21,16 +21,16 @@ use std::{
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer};
 
-/// Runs that failed in the past, one per line, each as a seed followed by its steps.
+/// The regression runs: runs that failed in the past, one per line, each as a seed followed by its steps.
 const REGRESSION_RUNS: &str = include_str!("found.txt");
 /// Short runs, in the same format, that increment the required coverage counters which few random seeds reach.
 const COVERAGE_RUNS: &str = include_str!("rare.txt");
-const COUNTS_PREFIX: &str = "COUNTS ";
+const COVERAGE_COUNTS_PREFIX: &str = "COUNTS ";
 /// The only environment variables that a run sees. The second selects a deliberate bug in the build that `make mutants`
 /// tests.
 const INHERITED_ENV_VARS: [&str; 2] = ["SIM_LOG", "BULKHEAD_MUTANT"];
 
-type Counts = BTreeMap<String, u64>;
+type CoverageCounts = BTreeMap<String, u64>;
 
 pub fn main(args: &[&str]) -> Result<(), String> {
     match args {
@@ -63,7 +63,7 @@ impl fmt::Display for Run {
 
 impl Run {
     fn for_seed(seed: u64) -> Self {
-        Self { seed, steps: plan::steps_for_seed(seed) }
+        Self { seed, steps: steps::steps_for_seed(seed) }
     }
 
     fn parse(args: &[&str]) -> Result<Self, String> {
@@ -80,8 +80,8 @@ impl Run {
             std::process::exit(1);
         }));
 
-        let log = std::env::var("SIM_LOG").ok();
-        if let Some(filter) = &log {
+        let log_filter = std::env::var("SIM_LOG").ok();
+        if let Some(filter) = &log_filter {
             let write_timestamp: fn(&mut Writer<'_>) -> fmt::Result =
                 |line| write!(line, "{:8.3}  host {}", elapsed_ms() as f64 / 1e3, CURRENT_HOST.load(Ordering::Relaxed));
             let logger = || tracing_subscriber::fmt().with_env_filter(EnvFilter::new(filter)).with_ansi(false);
@@ -91,13 +91,16 @@ impl Run {
         }
 
         entropy::seed(self.seed);
-        let mut world = SimulatedWorld::new(self.seed, log.is_some_and(|filter| filter == "network"));
+        let mut world = SimulatedWorld::new(self.seed, log_filter.is_some_and(|filter| filter == "network"));
         let fleet = Fleet::new(self.seed, &self.steps, &mut world);
         world.run(fleet.run(&self.steps));
 
         let (messages, hash) = world.network.0.lock().trace.event_count_and_hash();
         fleet.log(format!("# {messages} messages with hash {hash:016x}"));
-        println!("{COUNTS_PREFIX}{}", serde_json::to_string(&*fleet.counters.borrow()).expect("plain values"));
+        println!(
+            "{COVERAGE_COUNTS_PREFIX}{}",
+            serde_json::to_string(&*fleet.coverage_counters.borrow()).expect("plain values")
+        );
         std::process::exit(fleet.has_violation.get().into())
     }
 
@@ -142,7 +145,7 @@ impl Run {
 
             if batch_size == 1 && self.steps.len() == steps_before {
                 let log = output.split_once("# the fleet is set up\n").map_or(output.as_str(), |(_, log)| log);
-                let log = log.split(COUNTS_PREFIX).next().unwrap_or(log);
+                let log = log.split(COVERAGE_COUNTS_PREFIX).next().unwrap_or(log);
                 return Ok(format!("{log}\nTo repeat this run: make sim-fleet RUN='{self}'"));
             }
 
@@ -151,10 +154,10 @@ impl Run {
     }
 }
 
-/// Performs the runs on all cores until one fails, and adds up their counts.
-fn run_all(runs: &[Run]) -> Result<Counts, String> {
+/// Performs the runs on all cores until one fails, and adds up their coverage counters.
+fn run_all(runs: &[Run]) -> Result<CoverageCounts, String> {
     let next_run_index = AtomicUsize::new(0);
-    let sums = Mutex::new(Counts::new());
+    let sums = Mutex::new(CoverageCounts::new());
     let failed_run = Mutex::new(None);
     let work = || {
         while let Some(run) =
@@ -167,8 +170,9 @@ fn run_all(runs: &[Run]) -> Result<Counts, String> {
                 break;
             }
 
-            let counts =
-                output.lines().find_map(|line| serde_json::from_str::<Counts>(line.strip_prefix(COUNTS_PREFIX)?).ok());
+            let counts = output.lines().find_map(|line| {
+                serde_json::from_str::<CoverageCounts>(line.strip_prefix(COVERAGE_COUNTS_PREFIX)?).ok()
+            });
             for (name, count) in counts.ok_or_else(|| format!("seed {} printed no counts", run.seed))? {
                 *sums.lock().entry(name).or_default() += count;
             }
@@ -196,7 +200,7 @@ fn run_all(runs: &[Run]) -> Result<Counts, String> {
 /// commands, every pair must have run concurrently. If it includes every scripted scenario, [`COVERAGE_RUNS`] are
 /// added, and every required coverage counter must end up above zero.
 pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
-    let has_all_scenarios = first_seed < disasters::FIRST_SEED && count >= plan::seed_count_for_all_scenarios();
+    let has_all_scenarios = first_seed < disasters::FIRST_SEED && count >= steps::seed_count_for_all_scenarios();
     let mut runs: Vec<_> = (first_seed..first_seed + count).map(Run::for_seed).collect();
     if has_all_scenarios {
         runs.extend(parse_runs(COVERAGE_RUNS.lines())?);
@@ -224,7 +228,7 @@ pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
 
     let other_counts = counts.iter().filter(|(name, _)| !name.contains('+') && !names.contains(&name.as_str()));
     println!("{}", other_counts.map(|(name, count)| format!("{name}: {count}")).collect::<Vec<_>>().join(", "));
-    if count >= plan::seed_count_for_all_command_pairs() && !missing_pairs.is_empty() {
+    if count >= steps::seed_count_for_all_command_pairs() && !missing_pairs.is_empty() {
         return Err(format!("these commands never overlapped: {}", missing_pairs.join(", ")));
     }
 
@@ -241,7 +245,11 @@ pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
 pub fn fleet_invariants_hold_under_operator_commands() -> Result<(), String> {
     run_seeds(
         1,
-        if is_long_run() { plan::seed_count_for_all_command_pairs() } else { plan::seed_count_for_all_scenarios() },
+        if is_extended_test_run() {
+            steps::seed_count_for_all_command_pairs()
+        } else {
+            steps::seed_count_for_all_scenarios()
+        },
     )
 }
 
@@ -262,11 +270,11 @@ fn parse_runs(lines: impl IntoIterator<Item = &'static str>) -> Result<Vec<Run>,
     lines.map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect()
 }
 
-/// Runs each scenario by itself, with cells of three nodes. A long run repeats it with single-node cells.
+/// Runs each scenario by itself, with cells of three nodes. The extended tests repeat it with single-node cells.
 pub fn run_scenarios(scenarios: &[&str]) -> Result<(), String> {
     let mut runs = Vec::new();
     for name in scenarios {
-        for seed in with_long_run_extras(&["12"], &["1"]) {
+        for seed in with_extended_extras(&["12"], &["1"]) {
             runs.push(Run::parse(&[seed, &format!("0:{name}:0:0")])?);
         }
     }

@@ -1,11 +1,11 @@
-//! The simulated tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal
-//! listener.
+//! The simulated tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal S3
+//! listener, which only routers normally use.
 
 use super::{
     features::endpoints,
     history::{ObjectWrite, Outcome},
     programs::{CellNumber, ENDPOINT_PORT, REGIONS, ROUTER_HOSTS, cell_number},
-    scenario::Fleet,
+    run::Fleet,
 };
 use crate::net::{HostId, S3_PORT, host_address};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -37,23 +37,23 @@ impl From<CreatedAccount> for Tenant {
 /// The listener to which a request is sent.
 #[derive(Debug, Clone, Copy)]
 pub enum EntryPoint {
-    /// A router, or the internal listener of a node.
-    Host(HostId),
+    /// The S3 listener of a router, or the internal S3 listener of a node.
+    RouterOrNode(HostId),
     /// The cell endpoint of a node.
-    Endpoint(HostId),
+    CellEndpoint(HostId),
 }
 
 impl From<HostId> for EntryPoint {
     fn from(host: HostId) -> Self {
-        Self::Host(host)
+        Self::RouterOrNode(host)
     }
 }
 
 impl EntryPoint {
     fn address(self) -> SocketAddr {
         match self {
-            Self::Host(host) => host_address(S3_PORT, host),
-            Self::Endpoint(node) => host_address(ENDPOINT_PORT, node),
+            Self::RouterOrNode(host) => host_address(S3_PORT, host),
+            Self::CellEndpoint(node) => host_address(ENDPOINT_PORT, node),
         }
     }
 }
@@ -97,11 +97,11 @@ impl Request {
     }
 
     /// A request for an action of a query API such as IAM, STS or SNS.
-    pub fn for_query_action(service: &'static str, for_query_action: &str, parameters: &[(&str, &str)]) -> Self {
+    pub fn query_action(service: &'static str, query_action: &str, parameters: &[(&str, &str)]) -> Self {
         let encode = |value: &str| value.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let fields: String = parameters.iter().map(|(name, value)| format!("&{name}={}", encode(value))).collect();
         let request = Self::new("POST", "").header("content-type", "application/x-www-form-urlencoded");
-        Self { service, ..request.body(format!("Action={for_query_action}{fields}")) }
+        Self { service, ..request.body(format!("Action={query_action}{fields}")) }
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
@@ -201,7 +201,7 @@ impl Fleet {
         headers.extend([("host", destination.to_string()), ("content-length", body.len().to_string())]);
 
         let invocation_id =
-            matches!(entry_point, EntryPoint::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
+            matches!(entry_point, EntryPoint::CellEndpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
         headers.extend(invocation_id.clone().map(|invocation_id| ("amz-sdk-invocation-id", invocation_id)));
         let override_signer = credentials.map(|(access_key_id, secret_access_key)| Signer {
             region: REGIONS[0].into(),
@@ -213,7 +213,7 @@ impl Fleet {
         let now = self.env.clock.wall_time();
         let signature_headers =
             signer.sign_for_service(service, (&method, path, query), &headers, &body, now).expect("valid headers");
-        let client = self.client.get_or_init(|| Client::new(None, None));
+        let client = self.http_client.get_or_init(|| Client::new(None, None));
         let mut request =
             client.build_request(method, destination, &target, delayed_body(body, body_delay)).expect("a valid path");
         request.headers_mut().extend(signature_headers);

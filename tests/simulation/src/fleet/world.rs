@@ -15,7 +15,7 @@ use bulkhead_raft_store::Replica;
 use bulkhead_service::{
     client::{DialedStream, Dialer},
     env::{Clock, Rng},
-    simulated::{self, Acceptor, Machine},
+    simulated_machine::{self, Acceptor, Machine},
 };
 use futures::future::BoxFuture;
 use http::Uri;
@@ -37,11 +37,11 @@ use tokio::sync::{Notify, oneshot};
 /// `IDLE_INTERVAL_MS`, which speeds up the simulation.
 const BUSY_PERIOD_MS: u64 = 6;
 const IDLE_INTERVAL_MS: u64 = 16;
-/// The maximum duration of a run, not counting time jumps.
+/// The maximum duration of a run, not counting clock jumps.
 const RUN_MS_MAX: u64 = 30 * 60_000;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The host that is currently executing, for log lines. `ELAPSED_MS`, below, is the simulated time excluding time
+/// The host that is currently executing, for log lines. `ELAPSED_MS`, below, is the simulated time excluding clock
 /// jumps.
 pub static CURRENT_HOST: AtomicUsize = AtomicUsize::new(CLIENT_HOST);
 static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
@@ -87,8 +87,8 @@ pub struct Process {
 }
 
 impl Process {
-    fn new(host: HostId, now: u64, seed: u64, network: &Network) -> Self {
-        let machine = RunningMachine::new(now, seed);
+    fn new(host: HostId, now_ms: u64, seed: u64, network: &Network) -> Self {
+        let machine = RunningMachine::new(now_ms, seed);
         machine.disk_latency.set_max_delay(Duration::from_millis(1));
         let sockets =
             Sockets { host, network: network.clone(), clock: machine.clock.clone(), listeners: Mutex::default() };
@@ -98,8 +98,8 @@ impl Process {
             sockets: Arc::new(sockets),
             replica_and_chunk_store,
             restart_signal,
-            ran_until_ms: now,
-            busy_until_ms: now + 50,
+            ran_until_ms: now_ms,
+            busy_until_ms: now_ms + 50,
         }
     }
 
@@ -114,7 +114,7 @@ impl Process {
 
     fn with_machine<T>(&self, work: impl FnOnce(&RunningMachine) -> T) -> T {
         CURRENT_HOST.store(self.sockets.host, Ordering::Relaxed);
-        simulated::run_on_machine(self.sockets.clone(), || work(&self.machine))
+        simulated_machine::run_on_machine(self.sockets.clone(), || work(&self.machine))
     }
 
     fn run_until(&mut self, until_ms: u64) {
@@ -124,8 +124,8 @@ impl Process {
         }
     }
 
-    fn is_due(&self, now: u64) -> bool {
-        now <= self.busy_until_ms || now >= self.ran_until_ms + IDLE_INTERVAL_MS
+    fn is_due(&self, now_ms: u64) -> bool {
+        now_ms <= self.busy_until_ms || now_ms >= self.ran_until_ms + IDLE_INTERVAL_MS
     }
 }
 
@@ -139,7 +139,7 @@ impl Drop for Process {
 pub struct Host {
     pub program: Program,
     process: Option<Process>,
-    /// The number of faults that keep the host down.
+    /// The number of faults that currently keep the host down.
     active_outages: u32,
 }
 
@@ -169,14 +169,14 @@ pub struct SimulatedWorld {
     pub network: Network,
     pub handle: WorldHandle,
     pub hosts: BTreeMap<HostId, Host>,
-    /// Runs the tenants, the operator, the backup store and the key service.
+    /// Runs the tenants, the operator, the backup store and the fake Vault service.
     pub client_process: Process,
     /// Groups of hosts that reach only each other and the clients.
     partitions: Vec<Vec<HostId>>,
     /// Sets of links on which nothing passes in either direction.
     cut_links: Vec<Vec<(HostId, HostId)>>,
     rng: Rng,
-    now: u64,
+    now_ms: u64,
 }
 
 impl SimulatedWorld {
@@ -186,7 +186,7 @@ impl SimulatedWorld {
         let client_process = Process::new(CLIENT_HOST, 0, rng.u64(), &network);
         drop(client_process.machine.connection_handler.set(client_process.connection_handler()));
         let (handle, hosts, partitions, cut_links) = Default::default();
-        Self { network, handle, hosts, client_process, partitions, cut_links, rng, now: 0 }
+        Self { network, handle, hosts, client_process, partitions, cut_links, rng, now_ms: 0 }
     }
 
     /// Simulates until `scenario` has finished on the clients' machine.
@@ -195,19 +195,19 @@ impl SimulatedWorld {
         while ELAPSED_MS.fetch_add(1, Ordering::Relaxed) < RUN_MS_MAX {
             let actions = std::mem::take(&mut *self.handle.0.lock());
             actions.into_iter().for_each(|action| action(self));
-            self.now += 1;
+            self.now_ms += 1;
             self.deliver_due_messages();
 
-            let now = self.now;
+            let now_ms = self.now_ms;
             for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()) {
-                if process.is_due(now) {
-                    process.run_until(now);
+                if process.is_due(now_ms) {
+                    process.run_until(now_ms);
                 }
             }
 
-            if self.client_process.is_due(now) {
-                self.client_process.ran_until_ms = now;
-                if self.client_process.with_machine(|machine| machine.poll_until(now, scenario.as_mut())) {
+            if self.client_process.is_due(now_ms) {
+                self.client_process.ran_until_ms = now_ms;
+                if self.client_process.with_machine(|machine| machine.poll_until(now_ms, scenario.as_mut())) {
                     return;
                 }
             }
@@ -217,8 +217,8 @@ impl SimulatedWorld {
     }
 
     fn deliver_due_messages(&mut self) {
-        let now = self.now;
-        self.network.0.lock().now_ms = now;
+        let now_ms = self.now_ms;
+        self.network.0.lock().now_ms = now_ms;
         while let Some(message) = self.network.pop_due() {
             let mut process = match message.to {
                 CLIENT_HOST => Some(&mut self.client_process),
@@ -226,8 +226,8 @@ impl SimulatedWorld {
             };
 
             if let Some(process) = &mut process {
-                process.run_until(now - 1);
-                process.busy_until_ms = now + BUSY_PERIOD_MS;
+                process.run_until(now_ms - 1);
+                process.busy_until_ms = now_ms + BUSY_PERIOD_MS;
             }
 
             match (message.action, process) {
@@ -263,10 +263,10 @@ impl SimulatedWorld {
         }
 
         self.network.power_on(id);
-        let process = Process::new(id, self.now, self.rng.u64(), &self.network);
+        let process = Process::new(id, self.now_ms, self.rng.u64(), &self.network);
         let startup = host.program.start(process.machine.env.clone());
         let connection_handler = process.connection_handler();
-        let handler_slot = Arc::clone(&process.machine.connection_handler);
+        let machine_connection_handler = Arc::clone(&process.machine.connection_handler);
         let replica_and_chunk_store = Arc::clone(&process.replica_and_chunk_store);
         let restart_signal = Arc::clone(&process.restart_signal);
         let handle = self.handle.clone();
@@ -277,7 +277,7 @@ impl SimulatedWorld {
                 drop(replica_and_chunk_store.set((node.replica().clone(), node.chunks().clone())));
             }
 
-            drop(handler_slot.set(connection_handler));
+            drop(machine_connection_handler.set(connection_handler));
             let node = match program.downcast::<Node>() {
                 Ok(node) => node,
                 Err(_other_program) => return std::future::pending().await,
@@ -373,14 +373,14 @@ impl SimulatedWorld {
 
     /// Moves all clocks forward at once, as if every machine had been paused.
     pub fn jump_clocks(&mut self, duration_ms: u64) {
-        let previous_now = self.now;
-        self.now += duration_ms;
-        self.network.0.lock().now_ms = self.now;
+        let previous_ms = self.now_ms;
+        self.now_ms += duration_ms;
+        self.network.0.lock().now_ms = self.now_ms;
         for process in
             self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.client_process])
         {
-            process.run_until(previous_now);
-            process.machine.clock.set_manual_time(Timestamp(START_WALL_TIME_MS + self.now));
+            process.run_until(previous_ms);
+            process.machine.clock.set_manual_time(Timestamp(START_WALL_TIME_MS + self.now_ms));
             process.with_machine(|machine| {
                 machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms)))
             });

@@ -1,12 +1,12 @@
 //! Rebuilds a lost chunk of a rewritten pack (a blob of deduplicated pieces). The bytes come from the pack's ancestors:
 //! the earlier packs from which it was rewritten, and which a backup still has.
 //!
-//! The transfer worker sends each ancestor chunk, and this node extracts the bytes that belong to the lost chunk. The
-//! worker keeps these extracts between calls, but they are encrypted and authenticated together with their offset, so
-//! it cannot alter or reorder them. The rebuilt chunk therefore has exactly its old contents, and encrypting it again
-//! does not reuse a nonce for different data.
+//! The transfer worker sends each ancestor chunk, and this node returns an *extract*: the bytes of that chunk that
+//! belong to the lost chunk. The worker keeps the extracts between calls, but they are encrypted and authenticated
+//! together with their offset, so it cannot alter or reorder them. The rebuilt chunk therefore has exactly its old
+//! contents, and encrypting it again does not reuse a nonce for different data.
 
-use super::names;
+use super::chunk_names;
 use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{command::Rejection, keys, manifest::SourceBlob, sharing, view::IndexView};
@@ -58,10 +58,11 @@ impl TransferService {
         account: AccountId,
         id: (u128, u32),
     ) -> Result<Vec<Vec<PortableChunkName>>, TransferError> {
-        let (chunk_ancestry, _) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let (chunk_ancestry, _) =
+            self.run_linearizable_read(move |view| load_chunk_ancestry(view, account, id)).await?;
         let chunk_names = |(source, mut slices): (SourceBlob, Vec<ChunkSlice>)| {
             slices.dedup_by_key(|slice| slice.chunk.index);
-            slices.iter().map(|slice| names::encrypted_chunk_name(source, slice.chunk)).collect()
+            slices.iter().map(|slice| chunk_names::encrypted_chunk_name(source, slice.chunk)).collect()
         };
         Ok(chunk_ancestry.into_iter().flat_map(|chunk_ancestry| chunk_ancestry.ancestors).map(chunk_names).collect())
     }
@@ -73,10 +74,11 @@ impl TransferService {
         name: &PortableChunkName,
         stored_chunk: Chunk,
     ) -> Result<Chunk, TransferError> {
-        let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let (chunk_ancestry, view) =
+            self.run_linearizable_read(move |view| load_chunk_ancestry(view, account, id)).await?;
         for (source, slices) in chunk_ancestry.ok_or(OBJECT_DELETED_ERROR)?.ancestors {
             let Some(first_slice_index) =
-                slices.iter().position(|slice| names::encrypted_chunk_name(source, slice.chunk) == *name)
+                slices.iter().position(|slice| chunk_names::encrypted_chunk_name(source, slice.chunk) == *name)
             else {
                 continue;
             };
@@ -105,7 +107,8 @@ impl TransferService {
         id: (u128, u32),
         extracts: &[Chunk],
     ) -> Result<(), TransferError> {
-        let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let (chunk_ancestry, view) =
+            self.run_linearizable_read(move |view| load_chunk_ancestry(view, account, id)).await?;
         let ChunkAncestry { blob, chunk, .. } = chunk_ancestry.ok_or(OBJECT_DELETED_ERROR)?;
         let mut plaintext = Vec::new();
         for extract in extracts {

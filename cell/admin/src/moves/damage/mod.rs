@@ -2,7 +2,7 @@
 //! [`bulkhead_transfer::damage`].
 
 mod ancestors;
-pub mod names;
+pub mod chunk_names;
 pub mod referencing_objects;
 
 use super::{TransferService, encode_response, error::TransferError, export::TransferPage};
@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 
 impl TransferService {
     /// Reads a chunk in order to transfer or verify it. If the chunk is missing, waits a limited time for repair.
-    /// Returns [`Chunk::unrecoverable_placeholder`] if the chunk is unrecoverable.
+    /// Returns [`Chunk::unrecoverable_placeholder`] if the chunk is unrecoverable, which means that no node, other cell
+    /// or backup has it.
     pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, TransferError> {
         let id = ChunkId { blob, index };
         let deadline = self.node.env.clock.now() + LOST_CHUNK_WAIT_MAX;
@@ -51,7 +52,7 @@ impl TransferService {
                 encode_response(self.read_chunk_by_name(account, name).await.map(|chunk| chunk.is_some()))
             }
             DamageCall::CheckReadable { from } => encode_response(self.check_readable(account, from).await),
-            DamageCall::Verify { from } => encode_response(self.verify(account, from).await),
+            DamageCall::Verify { from } => encode_response(self.verify_next_versions(account, from).await),
             DamageCall::ListAncestorChunks { id } => encode_response(self.ancestor_chunk_names(account, id).await),
             DamageCall::ExtractFromAncestor { id, name, chunk } => {
                 encode_response(self.extract_from_ancestor(account, id, &name, chunk).await)
@@ -81,17 +82,17 @@ impl TransferService {
     ) -> Result<Option<Chunk>, TransferError> {
         let len = name.len;
         let find_chunk = move |view: &IndexView| {
-            let id_via_object_key = names::find_chunk_id(view.reader(), account, &name)?;
+            let id_via_object_key = chunk_names::find_chunk_id(view.reader(), account, &name)?;
             let ids: BTreeSet<_> = id_via_object_key
                 .into_iter()
-                .chain(names::find_chunk_ids_by_origin(view.reader(), account, &name)?)
+                .chain(chunk_names::find_chunk_ids_by_origin(view.reader(), account, &name)?)
                 .collect();
             let read_inline_body =
                 |id: &ChunkId| view.reader().get(keys::inline::FAMILY, &keys::inline::key(id.blob.into()));
             Ok((ids.iter().find_map(|id| read_inline_body(id).transpose()).transpose()?, ids))
         };
 
-        let ((inline_body, ids), _) = self.query(find_chunk).await?;
+        let ((inline_body, ids), _) = self.run_linearizable_read(find_chunk).await?;
         if let Some(body) = inline_body {
             return Ok(Some(Chunk::new(format::decode_inline_body(&body)?)));
         }
@@ -119,7 +120,8 @@ impl TransferService {
         if !chunk.is_intact() || chunk.bytes.len() != name.len as usize {
             return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }
-        let (owner, _) = self.query(move |view| Ok(names::find_owner(view.reader(), id)?)).await?;
+        let (owner, _) =
+            self.run_linearizable_read(move |view| Ok(chunk_names::find_owner(view.reader(), id)?)).await?;
         if owner.is_none_or(|owner| owner.account != account || owner.chunk_name != Some(name)) {
             return Err(TransferError::InvalidChunk("the object that the chunk belongs to was deleted or replaced"));
         }
@@ -128,11 +130,11 @@ impl TransferService {
 }
 
 fn find_inline_body_ids(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
-    let blobs = names::blobs_in_page(&format::decode(page)?, chunk_names)?;
+    let blobs = chunk_names::blobs_in_page(&format::decode(page)?, chunk_names)?;
     Ok(blobs.into_iter().map(|blob| blob.map(u128::from)).collect())
 }
 
 fn find_source_blob_ids(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
     let transfer_page: TransferPage = format::decode(page)?;
-    Ok(names::find_source_blob_ids(&transfer_page, chunk_names)?)
+    Ok(chunk_names::find_source_blob_ids(&transfer_page, chunk_names)?)
 }

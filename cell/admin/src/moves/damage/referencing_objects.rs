@@ -1,11 +1,11 @@
 //! Finds the object versions and upload parts that reference the shared blob to which a lost chunk belongs.
 //!
-//! The index records only which buckets reference a blob, so those buckets are scanned, a few pages per call. The
-//! result is used only for reporting, and repair does not depend on it.
+//! The index records only which buckets reference a blob, so those buckets are scanned, a few batches of rows per call.
+//! The result is used only for reporting, and repair does not depend on it.
 
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
-    copy,
+    account_scan,
     feed::RowChange,
     format,
     keys::{self, parts, uploads},
@@ -102,7 +102,8 @@ impl ScanState {
             };
 
             let after = after.as_ref().filter(|_| id == from_bucket_id).map(|(family, key)| (*family, &key[..]));
-            let (rows, is_end) = copy::bucket_content_page(view, BucketId(id), after, (PAGE_ROWS_MAX, PAGE_BYTES_MAX))?;
+            let (rows, is_end) =
+                account_scan::bucket_content_page(view, BucketId(id), after, (PAGE_ROWS_MAX, PAGE_BYTES_MAX))?;
             rows.iter().try_for_each(|row| self.record_references_in_row(name, row, lost_chunks))?;
 
             let last_row = rows.last().map(|row| (row.family_index, row.key.clone()));
@@ -123,7 +124,7 @@ impl ScanState {
             let Part { len, segments, manifest, origin_blob_ids, .. } = format::decode(value)?;
             let runs = manifest::runs(&segments, manifest.as_deref(), &origin_blob_ids, 0..len);
             (uploads::parse_key(parts::upload_key(&row.key))?.0, None, runs)
-        } else if copy::is_object_row(family, &row.key)? {
+        } else if account_scan::is_object_row(family, &row.key)? {
             let object: Object = format::decode(value)?;
             (
                 keys::parse_version_row(family, &row.key)?.1,

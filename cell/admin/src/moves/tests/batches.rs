@@ -1,5 +1,6 @@
-//! Tests of batch imports of pages, of staging (storing a page's chunks before the page is imported), and of imports
-//! that require the copy to be at an exact position. A page is a group of an account's index rows.
+//! Tests of importing several pages in one call, of staging (storing a page's chunks before the page is imported), and
+//! of imports that require the account's copy to be at an exact position in the source's change feed. A page is a group
+//! of an account's index rows.
 
 use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
 use bulkhead_cell_index::{keys, testing::account};
@@ -9,9 +10,9 @@ use bulkhead_model::{
     error_text::{COPY_CHANGED_MESSAGE, TransferErrorCode},
 };
 use bulkhead_transfer::{
-    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
     call::{AccountStatus, Blob, Call, ImportReceipt, TransferFailure},
-    discard::DiscardProof,
+    copy_deletion::DiscardProof,
+    page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
 };
 use bytes::Bytes;
 use futures::future::join_all;

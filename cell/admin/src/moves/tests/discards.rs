@@ -1,12 +1,12 @@
 //! Tests that a cell deletes its copy of an account only if it is given a proof that no data would be lost.
 
-use super::{FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, random_body};
+use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, random_body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder,
-    call::{AccountStatus, Call, PresenceOrderParams},
-    discard::{DiscardProof, RESTORE_FEED_CONSUMER},
+    AccountPresence, PresenceCommand,
+    call::{AccountStatus, Call, PresenceCommandParams},
+    copy_deletion::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
 
 fn verified_proof(epoch: u64) -> DiscardProof {
@@ -15,87 +15,88 @@ fn verified_proof(epoch: u64) -> DiscardProof {
 
 fn discard_call(proof: DiscardProof) -> Call {
     Call::ChangePresenceWithProof {
-        order: PresenceOrder::Discard { start_epoch: Epoch(9) },
-        params: PresenceOrderParams::default(),
+        presence_command: PresenceCommand::Discard { start_epoch: Epoch(9) },
+        params: PresenceCommandParams::default(),
         proof,
     }
 }
 
 #[tokio::test]
 async fn complete_copy_is_not_deleted_without_valid_proof() {
-    let (source, copy) = TestCell::start_pair().await;
-    copy.catch_up(&source).await;
-    assert!(!copy.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
+    let (source, copy_cell) = TestCell::start_pair().await;
+    copy_cell.catch_up(&source).await;
+    assert!(!copy_cell.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
 
-    let step = copy.status().await.import_step;
+    let step = copy_cell.status().await.import_step;
     for call in [
-        Call::ChangePresence(PresenceOrder::Discard { start_epoch: Epoch(1) }, PresenceOrderParams::default()),
+        Call::ChangePresence(PresenceCommand::Discard { start_epoch: Epoch(1) }, PresenceCommandParams::default()),
         Call::ChangePresence(
-            PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None },
-            PresenceOrderParams::default(),
+            PresenceCommand::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None },
+            PresenceCommandParams::default(),
         ),
         Call::DeleteCopy { step },
         Call::DeleteCopyWithProof { step, proof: DiscardProof::IncompleteOrRestored },
         discard_call(verified_proof(0)),
         discard_call(DiscardProof::Tombstone { epoch: Epoch(0) }),
     ] {
-        let response = copy.call::<AccountStatus>(call.clone()).await;
+        let response = copy_cell.call::<AccountStatus>(call.clone()).await;
         assert!(response.as_ref().is_err_and(|error| error.to_string().contains("no proof")), "{call:?}: {response:?}");
     }
 
-    copy.activate(2).await;
-    assert!(copy.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
+    copy_cell.activate(2).await;
+    assert!(copy_cell.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
 async fn each_valid_proof_allows_deleting_complete_copy() {
-    let (source, copy) = TestCell::start_pair().await;
+    let (source, copy_cell) = TestCell::start_pair().await;
     for proof in [verified_proof(1), DiscardProof::Tombstone { epoch: Epoch(1) }, DiscardProof::ReleasedByAdmin] {
-        copy.catch_up(&source).await;
+        copy_cell.catch_up(&source).await;
         let status_after: AccountStatus =
-            copy.call_ok(Call::DeleteCopyWithProof { step: copy.status().await.import_step, proof }).await;
+            copy_cell.call_ok(Call::DeleteCopyWithProof { step: copy_cell.status().await.import_step, proof }).await;
         assert_eq!(
             (status_after.presence, status_after.objects),
             (AccountPresence::Absent { last_epoch: Epoch(0) }, 0)
         );
-        copy.start_copy(&source).await;
+        copy_cell.start_copy(&source).await;
     }
 }
 
 #[tokio::test]
 async fn incomplete_or_restored_copy_needs_no_external_proof() {
     let source = TestCell::start_source().await;
-    let copy = TestCell::start(2, FLEET_TOKEN).await;
-    copy.start_copy(&source).await;
+    let copy_cell = TestCell::start(2, MACHINE_TOKEN).await;
+    copy_cell.start_copy(&source).await;
     assert!(matches!(
-        copy.call_ok::<AccountStatus>(Call::DeleteCopy { step: 0 }).await.presence,
+        copy_cell.call_ok::<AccountStatus>(Call::DeleteCopy { step: 0 }).await.presence,
         AccountPresence::Absent { .. }
     ));
 
     let parameters =
-        PresenceOrderParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
-    copy.call_ok::<AccountStatus>(Call::ChangePresence(
-        PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None },
-        parameters,
-    ))
-    .await;
-    copy.catch_up(&source).await;
-    assert!(copy.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
-    assert_eq!(copy.call_ok::<AccountStatus>(discard_call(DiscardProof::IncompleteOrRestored)).await.objects, 0);
+        PresenceCommandParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..PresenceCommandParams::default() };
+    copy_cell
+        .call_ok::<AccountStatus>(Call::ChangePresence(
+            PresenceCommand::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None },
+            parameters,
+        ))
+        .await;
+    copy_cell.catch_up(&source).await;
+    assert!(copy_cell.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
+    assert_eq!(copy_cell.call_ok::<AccountStatus>(discard_call(DiscardProof::IncompleteOrRestored)).await.objects, 0);
 }
 
 #[tokio::test]
 async fn served_or_fenced_account_is_never_deleted() {
     let cell = TestCell::start_source().await;
     assert_eq!(cell.call_ok::<AccountStatus>(discard_call(DiscardProof::ReleasedByAdmin)).await.objects, 2);
-    cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    cell.change_presence(PresenceCommand::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
     assert_eq!(cell.call_ok::<AccountStatus>(discard_call(DiscardProof::ReleasedByAdmin)).await.objects, 2);
 
-    let order = PresenceOrder::Prepare { start_epoch: Epoch(5), kept_copy_epoch: None };
-    let parameters = PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
+    let presence_command = PresenceCommand::Prepare { start_epoch: Epoch(5), kept_copy_epoch: None };
+    let parameters = PresenceCommandParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceCommandParams::default() };
     assert!(
         cell.call::<AccountStatus>(Call::ChangePresenceWithProof {
-            order,
+            presence_command,
             params: parameters,
             proof: verified_proof(5)
         })

@@ -6,9 +6,9 @@ use super::{TestCell, account, random_body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{
-    PresenceOrder,
+    PresenceCommand,
     call::{AccountStatus, Call},
-    series::ImportSeries,
+    import_session::ImportSession,
     undo::{ExportedUndoPage, UndoCall, UndoStatus},
 };
 
@@ -28,17 +28,17 @@ async fn new_import_series_discards_page_in_transit() {
 
     target.complete_move_from(&source).await;
     assert_eq!(
-        ImportSeries::from_status(Epoch(1), &target.status().await),
-        ImportSeries::from_status(Epoch(1), &series_status)
+        ImportSession::from_status(Epoch(1), &target.status().await),
+        ImportSession::from_status(Epoch(1), &series_status)
     );
 }
 
 #[test]
 fn series_is_not_reused_in_same_millisecond_or_by_rebuilt_copy() {
-    let first_step = ImportSeries::first_step_of_next(0, Timestamp(5));
+    let first_step = ImportSession::first_step_of_next_session(0, Timestamp(5));
     let later_steps = [
-        ImportSeries::first_step_of_next(first_step + 1, Timestamp(5)),
-        ImportSeries::first_step_of_next(0, Timestamp(9)),
+        ImportSession::first_step_of_next_session(first_step + 1, Timestamp(5)),
+        ImportSession::first_step_of_next_session(0, Timestamp(9)),
     ];
     assert_eq!((first_step, later_steps), (5 << 21, [6 << 21, 9 << 21]));
 }
@@ -49,7 +49,7 @@ async fn undo_log_is_complete_only_after_last_page() {
     let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
     source.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
     source.put("small", random_body(3, 100)).await;
-    source.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+    source.change_presence(PresenceCommand::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
 
     let is_complete = |position| source.call_ok::<bool>(Call::Undo(UndoCall::IsComplete { position }));
     let UndoStatus { position, .. } = target.call_ok(Call::Undo(UndoCall::Status)).await;

@@ -21,9 +21,9 @@ use bulkhead_cell_ops::{body::Body, put_object};
 use bulkhead_model::{Blueprint, Epoch};
 use bulkhead_service::{Env, auth::Token, env::Rng};
 use bulkhead_transfer::{
-    PresenceOrder,
+    PresenceCommand,
     call::{
-        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, PresenceOrderParams,
+        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, PresenceCommandParams,
         TransferFailure,
     },
 };
@@ -31,7 +31,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-const FLEET_TOKEN: &str = "a-token-of-more-than-32-characters";
+const MACHINE_TOKEN: &str = "a-token-of-more-than-32-characters";
 const FEED_CONSUMER: &str = "copy";
 const CHUNK_BYTES: u32 = 64 << 10;
 /// The size of an object with three chunks.
@@ -50,17 +50,17 @@ fn random_body(seed: u64, len: usize) -> Bytes {
 }
 
 impl TestCell {
-    async fn start(cell_key_byte: u8, fleet_token: &str) -> Self {
-        Self::start_with_inline_limit(cell_key_byte, fleet_token, None).await
+    async fn start(cell_key_byte: u8, machine_token: &str) -> Self {
+        Self::start_with_inline_limit(cell_key_byte, machine_token, None).await
     }
 
-    async fn start_with_inline_limit(cell_key_byte: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
+    async fn start_with_inline_limit(cell_key_byte: u8, machine_token: &str, inline_bytes: Option<u64>) -> Self {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = inline_bytes;
-        Self::start_with_blueprint(cell_key_byte, fleet_token, blueprint).await
+        Self::start_with_blueprint(cell_key_byte, machine_token, blueprint).await
     }
 
-    async fn start_with_blueprint(cell_key_byte: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
+    async fn start_with_blueprint(cell_key_byte: u8, machine_token: &str, mut blueprint: Blueprint) -> Self {
         let env = Env::system();
         let dir = TempDir::new().expect("a temporary directory");
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
@@ -75,14 +75,14 @@ impl TestCell {
 
         let transfer_service = TransferService::new(
             node.with_cell_key(&[cell_key_byte; 32]),
-            &Token::new(fleet_token).expect("long enough"),
+            &Token::new(machine_token).expect("long enough"),
         );
         Self { transfer_service, disks, _dir: dir }
     }
 
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
     async fn start_source() -> Self {
-        Self::start(1, FLEET_TOKEN).await.with_account_and_objects().await
+        Self::start(1, MACHINE_TOKEN).await.with_account_and_objects().await
     }
 
     async fn with_account_and_objects(self) -> Self {
@@ -93,10 +93,10 @@ impl TestCell {
         self
     }
 
-    /// Returns a source, and a target with a newly started, empty copy.
+    /// Returns a source cell, and a target cell with a newly started, empty copy of the source's account.
     async fn start_pair() -> (Self, Self) {
         let source = Self::start_source().await;
-        let target = Self::start(2, FLEET_TOKEN).await;
+        let target = Self::start(2, MACHINE_TOKEN).await;
         target.start_copy(&source).await;
         (source, target)
     }
@@ -114,22 +114,22 @@ impl TestCell {
         self.call_ok(Call::Status).await
     }
 
-    async fn change_presence(&self, order: PresenceOrder) -> Result<AccountStatus, TransferFailure> {
+    async fn change_presence(&self, presence_command: PresenceCommand) -> Result<AccountStatus, TransferFailure> {
         self.call(Call::ChangePresence(
-            order,
-            PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() },
+            presence_command,
+            PresenceCommandParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceCommandParams::default() },
         ))
         .await
     }
 
     async fn start_copy(&self, source: &Self) {
-        self.change_presence(PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None })
+        self.change_presence(PresenceCommand::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None })
             .await
             .expect("the cell has no copy");
         source.call_ok::<()>(Call::AddFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await;
     }
 
-    /// Exports from `source` the page that this cell's copy needs next.
+    /// Exports from `source` the page (a batch of index rows) that this cell's copy needs next.
     async fn next_page(&self, source: &Self) -> Option<Bytes> {
         let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: self.status().await.position };
         source.call_ok::<ExportedPage>(export).await.page
@@ -139,7 +139,8 @@ impl TestCell {
         self.call(Call::Import { start_epoch: Epoch(1), step, page }).await
     }
 
-    /// Transfers the chunks that a receipt requests, and commits the import. Returns the number of chunks.
+    /// Transfers the chunks that the result of an import call requests, and commits the import. Returns the number of
+    /// chunks.
     async fn complete_import(&self, source: &Self, receipt: ImportReceipt) -> usize {
         let ImportReceipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
         let chunks = source.read_chunks(&blobs).await.expect("the source reads its chunks");
@@ -179,21 +180,24 @@ impl TestCell {
 
     /// Completes a move to this cell. The source keeps its copy.
     async fn complete_move_from(&self, source: &Self) {
-        source.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+        source
+            .change_presence(PresenceCommand::Fence { epoch: Epoch(1) })
+            .await
+            .expect("the source serves the account");
         self.catch_up(source).await;
         assert_eq!(source.digests().await.first_difference(&self.digests().await), None);
         let first_served_feed_entry = self.activate(2).await.first_feed_entry_as_owner;
-        let parameters = PresenceOrderParams {
+        let parameters = PresenceCommandParams {
             first_feed_entry_as_owner: first_served_feed_entry,
-            ..PresenceOrderParams::default()
+            ..PresenceCommandParams::default()
         };
         source
-            .call_ok::<AccountStatus>(Call::ChangePresence(PresenceOrder::KeepAsCopy { epoch: Epoch(1) }, parameters))
+            .call_ok::<AccountStatus>(Call::ChangePresence(PresenceCommand::KeepAsCopy { epoch: Epoch(1) }, parameters))
             .await;
     }
 
     async fn activate(&self, epoch: u64) -> AccountStatus {
-        self.change_presence(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
+        self.change_presence(PresenceCommand::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
             .await
             .expect("the cell has a copy of the account")
     }

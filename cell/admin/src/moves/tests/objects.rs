@@ -11,7 +11,7 @@ use bulkhead_transfer::call::ImportReceipt;
 
 /// Imports the cell's own object `large` under another key, supplying the source ids of its first `blob_count` blobs.
 async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<ImportReceipt, TransferError> {
-    let view = cell.transfer_service.serving_view(account(1)).await?;
+    let view = cell.transfer_service.view_if_account_is_served(account(1)).await?;
     let bucket = view.bucket(BUCKET)?.expect("created").id;
     let object: Object = view.object(bucket, "large")?.expect("stored");
     let Layout::Segments(segments) = &object.layout else { panic!("the object is too large to be inline") };

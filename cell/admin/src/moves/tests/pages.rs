@@ -3,7 +3,7 @@
 use super::{BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    PresenceOrder,
+    PresenceCommand,
     call::{AccountInventory, AccountStatus, Blob, Call, Chunk, CopyLag, ImportReceipt, TransferFailure},
 };
 use bytes::Bytes;
@@ -108,7 +108,7 @@ async fn duplicate_out_of_order_and_stale_pages_change_nothing() {
     let truncated = first_page.slice(..first_page.len() / 2);
     assert!(matches!(target.import(step + 1, truncated).await, Err(TransferFailure::Permanent(_))));
     target
-        .change_presence(PresenceOrder::Prepare { start_epoch: Epoch(3), kept_copy_epoch: Some(Epoch(1)) })
+        .change_presence(PresenceCommand::Prepare { start_epoch: Epoch(3), kept_copy_epoch: Some(Epoch(1)) })
         .await
         .expect("a later move starts");
 
@@ -132,7 +132,7 @@ async fn damaged_chunk_fails_read_check_and_is_not_copied() {
 }
 
 #[tokio::test]
-async fn cell_of_another_fleet_cannot_decrypt_page() {
+async fn cell_of_another_fleet_cannot_decrypt_secrets_in_page() {
     let source = TestCell::start_source().await;
     let foreign_cell = TestCell::start(2, "the-token-of-another-fleet-of-cells").await;
     foreign_cell.start_copy(&source).await;
@@ -169,11 +169,11 @@ async fn activated_kept_copy_serves_the_changes_it_imported() {
 }
 
 #[tokio::test]
-async fn standby_reads_back_canary_and_keeps_position_when_deleting_bucket() {
+async fn standby_reads_back_test_chunk_and_keeps_position_on_bucket_deletion() {
     let (source, standby) = TestCell::start_pair().await;
     standby.catch_up(&source).await;
-    let canary = Chunk::new(random_body(8, 1_024));
-    assert_eq!(standby.call_ok::<Chunk>(Call::WriteAndReadCanary(canary.clone())).await, canary);
+    let test_chunk = Chunk::new(random_body(8, 1_024));
+    assert_eq!(standby.call_ok::<Chunk>(Call::WriteAndReadCanary(test_chunk.clone())).await, test_chunk);
 
     let delete_call = || Call::DeleteFromCopy { buckets: vec![BUCKET.into()], keys: Vec::new() };
     let position = standby.status().await.position;

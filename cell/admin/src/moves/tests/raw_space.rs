@@ -1,6 +1,6 @@
 //! Tests of writes and moves into an erasure-coded cell whose erasure-coding job has a backlog.
 
-use super::{FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, random_body};
+use super::{LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, random_body};
 use crate::testing::{BUCKET, blueprint, root_caller};
 use bulkhead_cell_index::{
     coding::{CodingCommand, CodingQueue},
@@ -17,13 +17,13 @@ async fn erasure_coded_cell(blob_bytes_min: u64) -> TestCell {
     blueprint.redundancy = Redundancy::Erasure(ErasureConfig { blob_bytes_min, ..ErasureConfig::default() });
     blueprint.capacity.bytes = 10 * LARGE_OBJECT_BYTES as u64;
     let budget = blueprint.raw_space_budget().map(|budget| budget.with_blob_bytes_max(LARGE_OBJECT_BYTES as u64));
-    let mut cell = TestCell::start_with_blueprint(2, FLEET_TOKEN, blueprint).await;
+    let mut cell = TestCell::start_with_blueprint(2, MACHINE_TOKEN, blueprint).await;
     cell.transfer_service.node.raw_space_budget = budget;
     cell
 }
 
 /// Updates the index as the erasure-coding job would, but stores no shards.
-async fn finish_coding(cell: &TestCell) {
+async fn mark_all_blobs_erasure_coded(cell: &TestCell) {
     let waiting_blobs = CodingQueue::Waiting
         .list_page(cell.transfer_service.node.index.local_view().reader(), CodingQueue::start_position(), 100)
         .expect("readable");
@@ -52,7 +52,7 @@ async fn write_is_throttled_until_coding_frees_raw_space() {
     let cell = with_seven_large_objects(erasure_coded_cell(1).await).await;
     assert!(matches!(put_eighth_object(&cell).await, Err(OpError::Overloaded(Reason::CodingBehind))));
     cell.put("inline", random_body(9, 16 << 10)).await;
-    finish_coding(&cell).await;
+    mark_all_blobs_erasure_coded(&cell).await;
     put_eighth_object(&cell).await.expect("erasure coding has freed the space of the full copies");
 }
 
@@ -64,7 +64,7 @@ async fn cell_with_blobs_too_small_to_code_reports_full() {
 
 #[tokio::test]
 async fn move_from_replicated_cell_waits_for_erasure_coding() {
-    let source = with_seven_large_objects(TestCell::start(1, FLEET_TOKEN).await).await;
+    let source = with_seven_large_objects(TestCell::start(1, MACHINE_TOKEN).await).await;
     let target = erasure_coded_cell(1).await;
     for object_count in [9, 11] {
         let result = target
@@ -86,7 +86,7 @@ async fn move_from_replicated_cell_waits_for_erasure_coding() {
     assert!(
         matches!(result, Err(TransferFailure::Transient(message)) if message.contains("waiting for erasure coding"))
     );
-    finish_coding(&target).await;
+    mark_all_blobs_erasure_coded(&target).await;
     target.complete_move_from(&source).await;
     assert!(target.has_object_with_body("eighth", &random_body(8, LARGE_OBJECT_BYTES)).await);
 }

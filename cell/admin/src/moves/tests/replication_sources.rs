@@ -12,7 +12,7 @@ use bulkhead_transfer::{
     replication::{self, ReplicationSources},
 };
 
-async fn list_sources(cell: &TestCell) -> ReplicationSources {
+async fn list_replicating_accounts(cell: &TestCell) -> ReplicationSources {
     let listed_sources = cell.call_ok(Call::ReplicationSources { after: None }).await;
     assert_eq!(
         replication_sources::sources_digest(&cell.transfer_service.node.index.local_view()).expect("readable"),
@@ -28,14 +28,14 @@ async fn account_is_listed_while_it_has_rules_or_queued_versions() {
     let change_bucket =
         async |change| cell.transfer_service.execute(Command::ChangeBucket { bucket, change }).await.expect("accepted");
     change_bucket(BucketChange::Versioning { enabled: true }).await;
-    assert_eq!(list_sources(&cell).await, ReplicationSources::new());
+    assert_eq!(list_replicating_accounts(&cell).await, ReplicationSources::new());
     change_bucket(BucketChange::Replication(Some(replication_config()))).await;
-    assert_eq!(list_sources(&cell).await, [(account(1), ["two".to_owned()].into())].into());
+    assert_eq!(list_replicating_accounts(&cell).await, [(account(1), ["two".to_owned()].into())].into());
     assert!(cell.call_ok::<ReplicationSources>(Call::ReplicationSources { after: Some(account(1)) }).await.is_empty());
 
     cell.put("a", random_body(1, 10)).await;
     change_bucket(BucketChange::Replication(None)).await;
-    assert_eq!(list_sources(&cell).await, [(account(1), [].into())].into());
+    assert_eq!(list_replicating_accounts(&cell).await, [(account(1), [].into())].into());
     for (account, expected_queues) in [(account(1), 1), (account(2), 0), (AccountId::PROBE, 1)] {
         assert_eq!(
             cell.transfer_service.list_replication_queues(account).await.expect("readable").len(),

@@ -17,12 +17,13 @@ use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    PresenceOrder,
+    PresenceCommand,
     call::{AccountStatus, Call, TransferFailure},
-    discard::DiscardProof,
+    copy_deletion::DiscardProof,
 };
 
-/// The name of a bucket that sorts after [`BUCKET`], so that its rows come later in a page.
+/// The name of a bucket that sorts after [`BUCKET`], so that its rows come later in a transfer page (a batch of index
+/// rows).
 const LAST_SORTED_BUCKET: &str = "zzz";
 
 impl TestCell {
@@ -110,7 +111,7 @@ async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
 
         assert_eq!(old_cell.catch_up(&new_cell).await, 0);
         old_cell
-            .change_presence(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: Some(Epoch(1)) })
+            .change_presence(PresenceCommand::Prepare { start_epoch: Epoch(2), kept_copy_epoch: Some(Epoch(1)) })
             .await
             .expect("the move back starts");
 
@@ -138,8 +139,8 @@ async fn damaged_blob_is_not_reused() {
 #[tokio::test]
 async fn blobs_of_discarded_copy_are_not_reused() {
     let (source, target) = TestCell::start_pair().await;
-    // Add many rows that sort before the large object, so that the discard has not yet deleted that object when the
-    // next copy starts.
+    // Add many rows that sort before the large object, so that the background deletion of the discarded copy has not
+    // yet reached that object when the next copy starts.
     for n in 0..3 * DELETED_BUCKET_ROWS_PER_COMMAND {
         source.put_shared_object(BUCKET, &n.to_string(), source.object_record("small")).await;
     }

@@ -1,7 +1,7 @@
-//! Tests that small object bodies are stored as chunks instead of in the index once the limit on inline bytes is
-//! reached, for uploads and for every kind of import.
+//! Tests that small object bodies are stored as chunks instead of in the index ("spilled") once the limit on inline
+//! bytes is reached, for uploads and for every kind of import.
 
-use super::{BUCKET, FLEET_TOKEN, TestCell, account, random_body};
+use super::{BUCKET, MACHINE_TOKEN, TestCell, account, random_body};
 use crate::moves::objects::IncomingObject;
 use bulkhead_cell_index::{
     format,
@@ -20,7 +20,7 @@ use bytes::Bytes;
 impl TestCell {
     /// Returns a source cell whose object `small` has used up the limit on inline bytes.
     async fn start_at_inline_limit() -> Self {
-        Self::start_with_inline_limit(1, FLEET_TOKEN, Some(100)).await.with_account_and_objects().await
+        Self::start_with_inline_limit(1, MACHINE_TOKEN, Some(100)).await.with_account_and_objects().await
     }
 
     fn is_inline(&self, key: &str) -> bool {
@@ -52,15 +52,15 @@ async fn small_bodies_become_chunks_at_limit_until_deletes_free_space() {
 #[tokio::test]
 async fn account_moves_to_cell_without_inline_space_and_back() {
     let old_cell = TestCell::start_source().await;
-    let new_cell = TestCell::start_with_inline_limit(2, FLEET_TOKEN, Some(0)).await;
+    let new_cell = TestCell::start_with_inline_limit(2, MACHINE_TOKEN, Some(0)).await;
     new_cell.start_copy(&old_cell).await;
     old_cell.put("empty", Bytes::new()).await;
     old_cell.put("largest", random_body(3, 16 << 10)).await;
     old_cell.put_shared_object(BUCKET, "copy", old_cell.object_record("small")).await;
     new_cell.catch_up(&old_cell).await;
 
-    // Rewrite `small` in the source. The target then receives an inline row that replaces one in which it has stored
-    // the same body as a chunk.
+    // Rewrite `small` in the old cell. The new cell then receives a row with an inline body, and that row replaces one
+    // whose identical body it has stored as a chunk.
     old_cell.put_shared_object(BUCKET, "small", old_cell.object_record("small")).await;
     new_cell.complete_move_from(&old_cell).await;
     for (key, expected) in

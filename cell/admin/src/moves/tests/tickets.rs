@@ -2,7 +2,8 @@
 //! the real route and [`CellClient`].
 
 use super::{
-    BUCKET, FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, create_bucket, put_account, random_body,
+    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, create_bucket, put_account,
+    random_body,
 };
 use crate::moves::{
     TransferService,
@@ -28,11 +29,11 @@ use bulkhead_service::{
     http::{self as server, ListenerOptions},
 };
 use bulkhead_transfer::{
-    CellClient, PresenceOrder,
+    CellClient, PresenceCommand,
     backup::{BackupKey, BackupPage},
-    call::{self, Call, ExportedPage, ImportReceipt, PresenceOrderParams, TransferFailure},
+    call::{self, Call, ExportedPage, ImportReceipt, PresenceCommandParams, TransferFailure},
+    copy_deletion::{DiscardProof, RESTORE_FEED_CONSUMER},
     damage::DamageCall,
-    discard::{DiscardProof, RESTORE_FEED_CONSUMER},
     replication::ReplicationQueue,
     ticket::{PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey},
     undo::UndoCall,
@@ -75,7 +76,7 @@ impl TestCell {
     }
 
     async fn public_key(&self) -> PublicKey {
-        self.transfer_service.public_key().await.expect("the cell has the newest format")
+        self.transfer_service.public_key().await.expect("the cell has the newest storage format")
     }
 
     async fn worker_client(&self, account_number: u64, grant: TicketGrant, peer_key: Option<PublicKey>) -> CellClient {
@@ -107,7 +108,7 @@ impl TestCell {
     }
 
     async fn large_object(&self) -> (BucketId, Object, BlobId) {
-        let view = self.transfer_service.serving_view(account(1)).await.expect("served");
+        let view = self.transfer_service.view_if_account_is_served(account(1)).await.expect("served");
         let bucket = view.bucket(BUCKET).expect("readable").expect("created").id;
         let object: Object = view.object(bucket, "large").expect("readable").expect("stored");
         let Layout::Segments(segments) = object.layout.clone() else { panic!("the object is inline") };
@@ -129,7 +130,7 @@ async fn first_page(source: &CellClient) -> Bytes {
 }
 
 #[tokio::test]
-async fn foreign_expired_or_altered_ticket_is_rejected() {
+async fn expired_altered_or_other_cell_or_account_ticket_is_rejected() {
     let cell = TestCell::start_source().await;
     let valid_claims = ticket_claims(1, export_grant());
     let client = cell.worker_client(1, export_grant(), None).await;
@@ -147,7 +148,7 @@ async fn foreign_expired_or_altered_ticket_is_rejected() {
             TicketError::Invalid,
         ),
         (
-            TicketKey::new(&cell_id(), &Token::new(FLEET_TOKEN).expect("long enough")).issue(&valid_claims),
+            TicketKey::new(&cell_id(), &Token::new(MACHINE_TOKEN).expect("long enough")).issue(&valid_claims),
             TicketError::Invalid,
         ),
         (expired_ticket, TicketError::Expired),
@@ -167,15 +168,15 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
     let feed_consumer = || FEED_CONSUMER.to_owned();
     let epoch = COPY_START_EPOCH;
     let start_epoch = COPY_START_EPOCH;
-    let parameters = PresenceOrderParams::default;
+    let parameters = PresenceCommandParams::default;
     let empty_bytes = Bytes::new;
 
     let forbidden_calls = [
-        Call::ChangePresence(PresenceOrder::Fence { epoch }, parameters()),
-        Call::ChangePresence(PresenceOrder::Activate { start_epoch, epoch }, parameters()),
-        Call::ChangePresence(PresenceOrder::Discard { start_epoch }, parameters()),
+        Call::ChangePresence(PresenceCommand::Fence { epoch }, parameters()),
+        Call::ChangePresence(PresenceCommand::Activate { start_epoch, epoch }, parameters()),
+        Call::ChangePresence(PresenceCommand::Discard { start_epoch }, parameters()),
         Call::ChangePresenceWithProof {
-            order: PresenceOrder::Discard { start_epoch },
+            presence_command: PresenceCommand::Discard { start_epoch },
             params: parameters(),
             proof: DiscardProof::ReleasedByAdmin,
         },
@@ -246,8 +247,8 @@ async fn ticket_reads_only_its_accounts_chunks_even_after_overwrite() {
 
     first_page(&own_client).await;
     source.put("large", random_body(3, 1)).await;
-    let state =
-        keys::blobs::row(blob).get(source.transfer_service.serving_view(account(1)).await.expect("served").reader());
+    let state = keys::blobs::row(blob)
+        .get(source.transfer_service.view_if_account_is_served(account(1)).await.expect("served").reader());
     assert!(matches!(state, Ok(Some(BlobState::Released { .. }))));
     assert_eq!(own_client.call(&read_call).await, Ok(chunk));
     assert_rejected(&other_account_client, &read_call, TicketError::NotOwned).await;
@@ -321,10 +322,10 @@ async fn new_replication_job_revokes_earlier_tickets_of_account() {
 }
 
 #[tokio::test]
-async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
+async fn exported_keys_cannot_be_decrypted_by_machine_token_or_third_cell() {
     // Give the third cell the same cell key as the target, to show that the cell key is not enough to decrypt the page.
     let (source, target) = TestCell::start_pair().await;
-    let third_cell = TestCell::start(2, FLEET_TOKEN).await;
+    let third_cell = TestCell::start(2, MACHINE_TOKEN).await;
     let peer_key = Some(target.public_key().await);
     let signed_page = first_page(&source.worker_client(1, export_grant(), peer_key).await).await;
     let page = &signed_page[..signed_page.len() - 32];
@@ -346,7 +347,7 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
         CellClient::new(cell_id(), account(1), Client::new(Some(&admin_token()), None), &source.listen().await);
     assert!(
         target.can_decrypt(target.transfer_service.transfer_key.clone(), &first_page(&admin_client).await).await,
-        "older cells need pages that are encrypted with the fleet token"
+        "older cells need pages that are encrypted with the machine token"
     );
 
     let sample: Bytes =
@@ -355,7 +356,7 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
 
     target
         .transfer_service
-        .execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(vec![1]))))
+        .execute(Command::Move(MoveCommand::CreateTransferPrivateKey(TransferPrivateKey(vec![1]))))
         .await
         .expect("a second private key is accepted but ignored");
     assert_eq!(Some(target.public_key().await), peer_key, "the cell keeps its first key pair");
@@ -375,7 +376,7 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
         (
             1,
             IMPORT_GRANT,
-            import(target.next_page(&source).await.expect("a page that is encrypted with the fleet token")),
+            import(target.next_page(&source).await.expect("a page that is encrypted with the machine token")),
         ),
         (2, IMPORT_GRANT, import(page.clone())),
         (1, IMPORT_GRANT, Call::Undo(UndoCall::Import { start_epoch: COPY_START_EPOCH, page: page.clone() })),
@@ -393,9 +394,9 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
 }
 
 #[tokio::test]
-async fn restore_ticket_needs_sealed_key_and_cannot_alter_other_accounts() {
+async fn restore_ticket_needs_encrypted_key_and_cannot_alter_other_accounts() {
     let (source, target) = TestCell::start_pair().await;
-    let sealed_key = |account_number| {
+    let encrypted_backup_key = |account_number| {
         ticket_key().seal_backup_key(&Rng::from_seed(account_number), account(account_number), &BackupKey([9; 32]))
     };
     let backup_call = |key| Call::ExportBackupSealed {
@@ -407,9 +408,9 @@ async fn restore_ticket_needs_sealed_key_and_cannot_alter_other_accounts() {
 
     let backup_client =
         source.worker_client(1, TicketGrant::Backup { feed_consumer: FEED_CONSUMER.into() }, None).await;
-    assert_rejected(&backup_client, &backup_call(sealed_key(2)), TicketError::NotAuthentic).await;
+    assert_rejected(&backup_client, &backup_call(encrypted_backup_key(2)), TicketError::NotAuthentic).await;
     let BackupPage { exported, inline_bodies: bodies, .. } =
-        backup_client.call(&backup_call(sealed_key(1))).await.expect("granted");
+        backup_client.call(&backup_call(encrypted_backup_key(1))).await.expect("granted");
     let page = exported.page.expect("a first page");
     assert!(target.can_decrypt(TransferKey::from_bytes([9; 32]), &page).await, "the format of backups is unchanged");
 
@@ -419,7 +420,7 @@ async fn restore_ticket_needs_sealed_key_and_cannot_alter_other_accounts() {
         page,
         bodies: bodies.clone(),
         lost_blobs: Vec::new(),
-        key: sealed_key(1),
+        key: encrypted_backup_key(1),
     };
 
     let restore_client = target.worker_client(1, TicketGrant::Restore { start_epoch: COPY_START_EPOCH }, None).await;
@@ -428,12 +429,12 @@ async fn restore_ticket_needs_sealed_key_and_cannot_alter_other_accounts() {
 
     target.transfer_service.execute(put_account(2, 1)).await.expect("a new account");
     target.transfer_service.execute(create_bucket("other", 2, 2)).await.expect("a new bucket");
-    for order in
-        [PresenceOrder::Fence { epoch: COPY_START_EPOCH }, PresenceOrder::KeepAsCopy { epoch: COPY_START_EPOCH }]
+    for presence_command in
+        [PresenceCommand::Fence { epoch: COPY_START_EPOCH }, PresenceCommand::KeepAsCopy { epoch: COPY_START_EPOCH }]
     {
         target
             .transfer_service
-            .change_presence(account(2), (order, PresenceOrderParams::default()), None)
+            .change_presence(account(2), (presence_command, PresenceCommandParams::default()), None)
             .await
             .expect("the account becomes a copy");
     }

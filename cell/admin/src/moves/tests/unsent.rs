@@ -1,10 +1,10 @@
 //! Tests of the calls that preserve writes that a cell had not sent to the standby before a failover.
 
-use super::{FLEET_TOKEN, TestCell, random_body};
+use super::{MACHINE_TOKEN, TestCell, random_body};
 use crate::moves::{replicas::OutgoingObject, secrets::MessageKind};
 use bulkhead_cell_index::{
     command::Command,
-    identity::IdentityChange,
+    identity::AccountConfigChange,
     queue::{
         MessageDestination, MessageId, Queue, QueueId,
         command::{NewMessage, QueueCommand},
@@ -14,19 +14,22 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    PresenceOrder,
+    PresenceCommand,
     call::{self, ImportReceipt},
     unsent_writes::{CandidatePage, SearchCursor, UnsentCandidate, UnsentWriteCall},
 };
 use bytes::Bytes;
 
 #[tokio::test]
-async fn version_with_destroyed_key_cannot_mark_another_as_received() {
+async fn version_with_destroyed_kms_key_cannot_mark_other_version_as_received() {
     let deposed_cell = TestCell::start_source().await;
-    let new_cell = TestCell::start(2, FLEET_TOKEN).await.with_account_and_objects().await;
+    let new_cell = TestCell::start(2, MACHINE_TOKEN).await.with_account_and_objects().await;
     deposed_cell.put("unsent-destroyed", random_body(3, 100)).await;
     deposed_cell.put("unsent-readable", random_body(4, 100)).await;
-    deposed_cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    deposed_cell
+        .change_presence(PresenceCommand::Fence { epoch: Epoch(1) })
+        .await
+        .expect("the cell serves the account");
 
     let CandidatePage { mut candidates, .. } = deposed_cell
         .call_ok(UnsentWriteCall::ListCandidates { from: SearchCursor::FULL_SCAN, failed_over_at: None }.into())
@@ -49,7 +52,7 @@ async fn version_with_destroyed_key_cannot_mark_another_as_received() {
         );
     }
 
-    // Simulate a destroyed KMS key. Such a version is sent without a secret.
+    // Simulate a destroyed KMS key. A version that uses such a key is sent without the secret that decrypts it.
     payloads[0].1.wrapped_secret = None;
     let (version_with_destroyed_key, outgoing_object, account_key) = &payloads[0];
     for (unsent_version, expected_missing) in
@@ -82,13 +85,13 @@ async fn worker_cannot_rename_version_or_message_queue() {
         .linearizable_view(deposed_cell.transfer_service.deadline())
         .await
         .expect("readable");
-    let revision = view.identities_revision(account).expect("readable");
+    let revision = view.account_config_revision(account).expect("readable");
     let account_key_id = view.account_key(account).expect("readable").expect("created by the PUT").id;
     let queue = Some(Queue::new(NAME.into(), QueueId(0), START_TIME));
-    let changes = vec![IdentityChange::Queue { name: NAME.into(), queue }];
+    let changes = vec![AccountConfigChange::Queue { name: NAME.into(), queue }];
     deposed_cell
         .transfer_service
-        .execute(Command::ChangeIdentities { account, revision, changes })
+        .execute(Command::ChangeAccountConfig { account, revision, changes })
         .await
         .expect("a new queue");
 
@@ -101,7 +104,10 @@ async fn worker_cannot_rename_version_or_message_queue() {
         messages,
     };
     deposed_cell.transfer_service.execute(Command::Queue(account, send)).await.expect("sent");
-    deposed_cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    deposed_cell
+        .change_presence(PresenceCommand::Fence { epoch: Epoch(1) })
+        .await
+        .expect("the cell serves the account");
 
     let last_offset_of_name = |bytes: &[u8]| bytes.windows(NAME.len()).rposition(|window| window == NAME.as_bytes());
     for from in [SearchCursor::FULL_SCAN, SearchCursor::Messages { from: 0 }] {

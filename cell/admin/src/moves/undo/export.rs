@@ -1,9 +1,8 @@
-//! Exports the next page of an account's undo log from one consistent view of the index, for the account's copy in
-//! another cell. Exporting has no side effects.
+//! Exports the next page (batch of records) of an account's undo log from one consistent view of the index, for the
+//! account's copy in another cell. Exporting has no side effects.
 //!
-//! Undo records share a column family with the recorded outcomes. They are ordered by time, then by item (the object,
-//! setting or identity that changed). Records of the current millisecond are left for a later page, because new ones
-//! could still sort before the last one read.
+//! Undo records are ordered by time, then by item (the object, setting or identity that changed). Records of the
+//! current millisecond are left for a later page, because new ones could still sort before the last one read.
 
 use crate::moves::{error::TransferError, export::counted_blob_bytes};
 use bulkhead_cell_index::{
@@ -50,8 +49,8 @@ impl Record for UndoTransferPage {
 pub struct ExportedUndoPage {
     /// `None` if there is nothing to send, because the page would not advance the copy's position in the log.
     pub transfer_page: Option<UndoTransferPage>,
-    /// Whether the copy has all records once it has imported this page. While the account is still being served, this
-    /// ignores the records of the current millisecond.
+    /// Whether the copy has all records once it has imported this page. While the source cell still serves the account,
+    /// records of the current millisecond are not counted.
     pub is_last: bool,
     /// Whether the export is blocked by records of the current millisecond. If so, the caller must advance the index's
     /// clock and export again.
@@ -82,7 +81,7 @@ pub fn export_page(
     let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest_time(now);
     let time_prefix = keys::undo::time_prefix(account);
     let mut last_key = from.as_ref().map(|from| from.last_record_key.clone()).unwrap_or_default();
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
 
     // Skip the records up to `window_start`, because no rewind can go back that far.
     let start_key = [&last_key[..], &[0]].concat().max((window_start.0 + 1).to_be_bytes().to_vec());
@@ -91,7 +90,7 @@ pub fn export_page(
     let mut records = Vec::new();
     let mut page_bytes = 0;
     let mut blob_bytes = 0;
-    let mut is_full = false;
+    let mut is_page_full = false;
     let mut reached_current_millisecond = false;
 
     while let Some((time_and_item, _)) = entry_with_prefix(&*cursor, &time_prefix) {
@@ -100,9 +99,9 @@ pub fn export_page(
             [&record.previous_value, &record.inline_body].map(|part| part.as_ref().map_or(0, Bytes::len));
         page_bytes += time_and_item.len() + 2 * value_bytes + body_bytes;
         reached_current_millisecond = record.time >= now;
-        is_full = records.len() == PAGE_ROWS_MAX
+        is_page_full = records.len() == PAGE_ROWS_MAX
             || !records.is_empty() && (page_bytes > UNDO_LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
-        if reached_current_millisecond || is_full {
+        if reached_current_millisecond || is_page_full {
             break;
         }
 
@@ -112,8 +111,9 @@ pub fn export_page(
         cursor.advance()?;
     }
 
-    let is_last = !(is_full || reached_current_millisecond && fenced_epoch.is_some());
-    let must_advance_time = reached_current_millisecond && !is_full && (fenced_epoch.is_some() || records.is_empty());
+    let is_last = !(is_page_full || reached_current_millisecond && fenced_epoch.is_some());
+    let must_advance_time =
+        reached_current_millisecond && !is_page_full && (fenced_epoch.is_some() || records.is_empty());
     let feed_end = keys::feeds::feed(account).get(view)?.ok_or(TransferError::TooFarBehindFeed)?.next_entry;
     let to = UndoLogPosition {
         last_record_key: last_key,

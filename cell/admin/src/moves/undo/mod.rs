@@ -9,7 +9,6 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    epochs::BlobLease,
     format::{self, V14},
     keys,
     record::{Layout, Object},
@@ -17,6 +16,7 @@ use bulkhead_cell_index::{
         self, UndoCommand,
         transfer::{UndoLogPosition, UndoLogTransfer},
     },
+    upload_epochs::BlobLease,
     view::IndexView,
 };
 use bulkhead_cell_limits::undo::CLEAR_COMMANDS_PER_CALL;
@@ -63,10 +63,13 @@ impl TransferService {
         let from: Option<UndoLogPosition> = call::decode(position)?;
         let read_page = || {
             let from = from.clone();
-            self.query(move |view| match keys::undo::running_rewind_marker(account).get(view.reader())? {
-                // Make the move wait until the rewind has finished. A cutover attempt would fail and delay the rewind.
-                Some(()) => Err(TransferError::RewindInProgress),
-                None => export::export_page(view.reader(), account, from),
+            self.run_linearizable_read(move |view| {
+                match keys::undo::running_rewind_marker(account).get(view.reader())? {
+                    // Make the move wait until the rewind has finished. A cutover attempt would fail and delay the
+                    // rewind.
+                    Some(()) => Err(TransferError::RewindInProgress),
+                    None => export::export_page(view.reader(), account, from),
+                }
             })
         };
 
@@ -103,7 +106,7 @@ impl TransferService {
     ) -> Result<ImportReceipt, TransferError> {
         let transfer_page: UndoTransferPage = format::decode(self.transfer_key.verify(MessageKind::UndoPage, page)?)?;
         if self.node.chunks.is_space_scarce() {
-            return Err(TransferError::DiskFull);
+            return Err(TransferError::DisksNearlyFull);
         }
         if self.clear_undo_log_if_needed(account, copy_start_epoch, &transfer_page).await? {
             return Ok(ImportReceipt::Imported(self.status(account).await?));
@@ -119,7 +122,7 @@ impl TransferService {
         let translate = move |view: &IndexView| {
             Ok(translate::translate_page(view.reader(), transfer_page.page, new_blob_ids, reusable_blobs)?)
         };
-        let ((mut page, needed_blobs), view) = self.query(translate).await?;
+        let ((mut page, needed_blobs), view) = self.run_linearizable_read(translate).await?;
         self.wait_for_clock_to_reach(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
         self.spill_undo_inline_bodies(account, &mut page).await?;
@@ -136,8 +139,9 @@ impl TransferService {
         .await
     }
 
-    /// Deletes the undo records of a copy whose log must be imported again from the start. Returns whether any were
-    /// deleted. If so, the page is not imported and the sender must send a page again.
+    /// Deletes the undo records of the account's copy if its undo log must be imported again from the start. Returns
+    /// whether any were deleted. If so, `transfer_page` is not imported, and the transfer worker must export a new
+    /// page.
     async fn clear_undo_log_if_needed(
         &self,
         account: AccountId,

@@ -1,9 +1,10 @@
-//! Assigns local blob ids to the objects in an incoming page of an undo log. The page is imported into this cell's copy
-//! of an account that another cell serves. This translation has no side effects.
+//! Assigns local blob ids to the objects in an incoming page (batch of records) of an undo log. This is called
+//! translating the page, and has no side effects. The page is imported into this cell's copy of an account that another
+//! cell serves.
 //!
-//! A record reuses the blobs of any version or earlier record with the same key and content. Tag changes and overwrites
-//! in versioned buckets therefore transfer no object data. An encrypted object also shares the
-//! [reusable](ReusableBlobs) blobs of other keys.
+//! A record reuses the blobs of any version or earlier record with the same object key and content. Tag changes and
+//! overwrites in versioned buckets therefore transfer no object data. An encrypted object also shares the
+//! [reusable](ReusableBlobs) blobs of other object keys.
 
 use super::export::UndoTransferPage;
 use crate::moves::{error::TransferError, origins::ReusableBlobs};
@@ -58,8 +59,9 @@ pub fn build_clear_log_command(
     let copy_position = keys::undo::log_position(account).get(view)?;
     let log = keys::undo::log(account).get(view)?;
 
-    // Do not clear the log because of a page that does not start at the copy's position. Such a page arrived late from
-    // another worker and may be outdated, and the copy's log may already have been verified for the cutover.
+    // Do not clear the log because of a page that does not start at the copy's position in the log. Such a page arrived
+    // late from another transfer worker and may be outdated, and the copy's log may already have been verified for the
+    // cutover.
     if copy_position.is_some() && copy_position != transfer_page.page.from {
         return Ok(None);
     }
@@ -174,7 +176,7 @@ fn reuse_candidates(
         objects.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
     }
 
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     let item_prefix = keys::undo::item_prefix(account, item);
     cursor.seek(&keys::undo::previous_value(account, item, object.modified_at).key)?;
 
@@ -191,7 +193,7 @@ fn reuse_candidates(
     Ok(objects)
 }
 
-/// Whether two objects of one key, in different cells, have the same stored bytes.
+/// Whether two objects with the same object key, in different cells, have the same stored bytes.
 fn has_same_bytes(local_object: &Object, source_object: &Object) -> bool {
     let sizes =
         |object| chunk_store_blobs(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();

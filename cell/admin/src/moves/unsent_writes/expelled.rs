@@ -26,8 +26,9 @@ impl TransferService {
 
         Ok(match self.authorise_call(caller, account, call).await? {
             Call::UnsentWrite(unsent_writes::UnsentWriteCall::ListCandidates { from, failed_over_at }) => {
-                let read_future =
-                    self.query(move |view| search::list_expelled_node_candidates(view, account, from, failed_over_at));
+                let read_future = self.run_linearizable_read(move |view| {
+                    search::list_expelled_node_candidates(view, account, from, failed_over_at)
+                });
                 encode_response(read_future.await.map(|(page, _)| page))
             }
             Call::UnsentWrite(call @ unsent_writes::UnsentWriteCall::Read { .. }) => {

@@ -1,5 +1,6 @@
 //! Copies the queue messages that exist only in a deposed cell (the cell that lost the account in a failover) into
-//! their queues in the serving cell.
+//! their queues in the serving cell. The deposed cell first lists a *descriptor* of each such message, and then sends
+//! the full *payload* of those that the serving cell needs.
 //!
 //! The serving cell keeps no record of consumed messages, so it cannot always tell whether it has had a message before.
 //! In that case the message is copied again, which at-least-once delivery permits.
@@ -102,16 +103,17 @@ impl UnsentMessages {
         account: AccountId,
         from: u64,
     ) -> Result<Option<SearchCursor>, TransferError> {
-        let prefix = accounts::kind_prefix(AccountTag::Message, account);
+        let prefix = accounts::row_type_prefix(AccountTag::Message, account);
         let from = queues::message(account, from).key;
-        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_WRITES_PER_CALL)? {
+        for (key, _) in read::account_family_rows::<MessagePlacement>(view, &prefix, &from, UNSENT_WRITES_PER_CALL)? {
             self.message_numbers.insert(queues::parse_numbered_key(&key)?.1);
         }
         Ok(self.message_numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))
     }
 
     /// Returns the messages that the serving cell may need. Omits messages that were deleted or purged in this cell.
-    /// Also omits messages in `listener/` queues, because those belong to client connections that have closed.
+    /// Also omits messages in queues whose names start with `listener/`, because those queues belong to client
+    /// connections that have closed.
     pub fn candidates(
         self,
         view: &dyn StateReader,
@@ -202,7 +204,7 @@ impl TransferService {
         payload: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
         let MessagePayload { descriptor, account_key } = call::decode(payload)?;
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         let write_key = ReceivedUnsentWrites::key(&view, account, descriptor.id())?;
         let mut account_key_id = None;
         let MessageDescriptor { message_number: number, queue, mut message, .. } = descriptor;

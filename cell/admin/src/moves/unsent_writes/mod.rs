@@ -65,7 +65,8 @@ impl TransferService {
 
         match call {
             UnsentWriteCall::ListCandidates { from, failed_over_at } => {
-                let read_future = self.query(move |view| search::list_candidates(view, account, from, failed_over_at));
+                let read_future = self
+                    .run_linearizable_read(move |view| search::list_candidates(view, account, from, failed_over_at));
                 encode_response(
                     read_future
                         .await
@@ -74,7 +75,7 @@ impl TransferService {
             }
             UnsentWriteCall::FilterMissing(candidates) => {
                 let received_writes = self.received_unsent_writes.clone();
-                let read_future = self.query(move |view| {
+                let read_future = self.run_linearizable_read(move |view| {
                     received_writes.filter_not_received(
                         view,
                         account,
@@ -131,8 +132,9 @@ fn permanent_error(message: impl Into<String>) -> TransferError {
     TransferFailure::Permanent(message.into()).into()
 }
 
-/// Rejects an imported page that would replace a bucket with the same name in another account, if that account is
-/// fenced in this cell. The existing bucket may contain unsent versions that no other cell has.
+/// Rejects an imported page (a batch of an account's index rows) that would replace a bucket with the same name in
+/// another account, if that account is fenced in this cell. The existing bucket may contain unsent versions that no
+/// other cell has.
 pub(super) fn check_bucket_conflicts(
     view: &IndexView,
     account: AccountId,

@@ -36,7 +36,7 @@ struct KeyPayload {
     account_key: Vec<u8>,
 }
 
-/// Returns the id of the KMS key that a row of the feed writes, if any.
+/// Returns the id of the KMS key that a row of the change feed writes, if any.
 pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, TransferError> {
     let is_kms_key_row =
         row.family_index == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);

@@ -20,8 +20,8 @@ use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
 use bulkhead_raft_store::StateReader;
 use bytes::Bytes;
 
-/// The prefix of the descriptor of an overwritten object. The serving cell needs the object only if versioning was
-/// enabled before the object was written.
+/// The prefix of the descriptor of an overwritten object. A descriptor identifies an unsent write without its data. The
+/// cell that now serves the account needs the object only if versioning was enabled before the object was written.
 pub(super) const TYPE_PREFIX: &[u8] = b"\0overwritten";
 
 /// The prefix of the descriptor of a version that may have replaced other objects at a time that the undo log does not
@@ -73,17 +73,17 @@ pub(super) fn find_in_bucket_or_undo_log(
 }
 
 /// Returns the last state of an object that was overwritten or deleted after a recovery lost some of the account's
-/// changes. The undo log shares a column family with the recorded outcomes.
+/// changes.
 pub(super) fn find_in_undo_log(
     view: &dyn StateReader,
     (bucket, key, id): &VersionLocation,
 ) -> Result<Option<Object>, TransferError> {
     let Some(state) = keys::buckets::state(*bucket).get(view)? else { return Ok(None) };
-    let Some(since) = restrictions::missing_changes_since(view, state.owner)? else { return Ok(None) };
+    let Some(since) = restrictions::unrecovered_changes_since(view, state.owner)? else { return Ok(None) };
 
     let item = UndoItem { bucket: &state.name, kind: OBJECT_KIND, key };
     let prefix = keys::undo::item_prefix(state.owner, item);
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&keys::undo::previous_value(state.owner, item, since.max(id.written_at())).key)?;
 
     let mut last_state = None;
@@ -111,7 +111,7 @@ pub(super) fn scan_undo_log(
 ) -> Result<Option<Bytes>, TransferError> {
     let Some(bucket) = keys::buckets::by_name(bucket_name).get(view)? else { return Ok(None) };
     let prefix = keys::undo::kind_prefix(account, bucket_name, OBJECT_KIND);
-    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
     cursor.seek(&[&prefix, from].concat())?;
 
     for _ in 0..UNSENT_WRITES_PER_CALL {

@@ -56,7 +56,7 @@ impl ReceivedUnsentWrites {
         keys.insert(key);
     }
 
-    /// Returns the candidates that this node does not remember having received.
+    /// Returns the candidates (writes that may be unsent) that this node does not remember having received.
     pub(super) fn filter_not_received(
         &self,
         view: &IndexView,

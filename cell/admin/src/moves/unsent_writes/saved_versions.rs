@@ -6,7 +6,7 @@ use super::permanent_error;
 use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    encryption::KeyKind,
+    encryption::EncryptionKeyKind,
     format,
     keys::{buckets, entry_with_prefix, objects},
     lifecycle::DayLength,
@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{UNSENT_RETENTION_DAYS, UNSENT_WRITES_PER_CALL};
 use bulkhead_cell_ops::{
-    data_keys::secret_bypassing_policies,
+    data_keys::object_secret_for_internal_use,
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPosition},
@@ -38,7 +38,7 @@ impl TransferService {
         account: AccountId,
         after: String,
     ) -> Result<(Vec<SavedUnsentVersion>, bool), TransferError> {
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         self.node.env.tasks.run_blocking_work(move || list_page(&view, account, &after)).await?
     }
 
@@ -51,7 +51,7 @@ impl TransferService {
         allow_sse_s3: bool,
     ) -> Result<MergeResult, TransferError> {
         let unsent_version = parse_unsent_version_id(&id)?;
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         let Some((hidden_bucket_id, object)) = find_saved_version(&view, account, &id)? else {
             return Ok(MergeResult::default());
         };
@@ -71,7 +71,10 @@ impl TransferService {
             None => false,
         };
 
-        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.key_kind, KeyKind::Customer { .. }))
+        if object
+            .encryption
+            .as_ref()
+            .is_some_and(|encryption| matches!(encryption.key_kind, EncryptionKeyKind::Customer { .. }))
             && target_bucket.is_some_and(|bucket| !bucket.encryption.allows_customer_keys)
             && is_absent_from_bucket
         {
@@ -113,7 +116,7 @@ impl TransferService {
         offset: u64,
         allow_sse_s3: bool,
     ) -> Result<Chunk, TransferError> {
-        let view = self.serving_view(account).await?;
+        let view = self.view_if_account_is_served(account).await?;
         let (_, object) = find_saved_version(&view, account, id)?
             .ok_or_else(|| permanent_error("the version has already been merged or has expired"))?;
 
@@ -144,7 +147,7 @@ impl TransferService {
         if let Some((secret, encryption)) = secret.zip(object.encryption) {
             let cipher = BlobCipher::new(&secret, encryption.origin_blob_id(blob));
             body = cipher
-                .decrypt(ChunkPosition::single(len), &(0..len), body)
+                .decrypt(ChunkPosition::only_chunk(len), &(0..len), body)
                 .map_err(|_| TransferError::UndecryptableChunks)?;
         }
         Ok(Chunk::new(body.slice(offset as usize..)))
@@ -160,13 +163,13 @@ impl TransferService {
         let Some(encryption) = &object.encryption else { return Ok(None) };
         let account_key = self.unwrap_account_key(view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
         let error_message = match encryption.key_kind {
-            KeyKind::Customer { .. } => {
+            EncryptionKeyKind::Customer { .. } => {
                 "SSE-C versions cannot be downloaded; merge the version so that the tenant can read it"
             }
-            KeyKind::Account | KeyKind::Named(_) => KEY_DESTROYED_MESSAGE,
+            EncryptionKeyKind::Account | EncryptionKeyKind::Named(_) => KEY_DESTROYED_MESSAGE,
         };
 
-        secret_bypassing_policies(view, &account_key, &encryption.key_kind)?
+        object_secret_for_internal_use(view, &account_key, &encryption.key_kind)?
             .map(Some)
             .ok_or_else(|| permanent_error(error_message))
     }

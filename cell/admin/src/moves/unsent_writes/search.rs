@@ -8,8 +8,8 @@ use super::{
 };
 use crate::moves::{error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
+    account_scan,
     command::Rejection,
-    copy,
     encryption::NamedKeyId,
     feed::{self, FeedEntry, FeedPage, RowChange},
     format,
@@ -191,7 +191,7 @@ fn search_feed(
     kms_key_ids: &mut Vec<NamedKeyId>,
 ) -> Result<SearchPage, TransferError> {
     let mut locations = BTreeSet::new();
-    let Some((mut next_entry, mut rows_done)) = from.feed_position else {
+    let Some((mut next_entry, mut processed_row_count)) = from.feed_position else {
         return Ok((locations, Some(SearchCursor::FULL_SCAN)));
     };
     let FeedPage::Entries(entries) = feed::read_page(view, account, next_entry, PAGE_FEED_BYTES)? else {
@@ -199,33 +199,33 @@ fn search_feed(
     };
 
     'entries: for (entry_number, entry) in &entries {
-        for row in entry.rows.iter().skip(rows_done as usize) {
+        for row in entry.rows.iter().skip(processed_row_count as usize) {
             // End the page after a KMS key, so that the key is saved before the versions that need it.
             if locations.len() + messages.message_numbers.len() >= UNSENT_WRITES_PER_CALL || !kms_key_ids.is_empty() {
                 break 'entries;
             }
 
-            // If an unsent change affects how long data is kept, switch to scanning the whole account. The new cell may
-            // have overwritten versions or expired messages that this cell still has.
+            // If an unsent change affects how long data is kept, switch to scanning the whole account. The serving cell
+            // may have overwritten versions or expired messages that this cell still has.
             if may_prevent_deletions(row)? || affects_noncurrent_version_expiry(view, row)? {
                 return Ok((locations, Some(SearchCursor::FULL_SCAN)));
             }
 
             locations.extend(
                 written_version(row)?
-                    .filter(|location| !entry.is_relocation && !only_became_noncurrent(entry, row, location)),
+                    .filter(|location| !entry.is_storage_maintenance && !only_became_noncurrent(entry, row, location)),
             );
 
             messages.record_row(view, account, row)?;
             kms_key_ids.extend(named_keys::written_key_id(row)?);
-            rows_done += 1;
+            processed_row_count += 1;
         }
 
         next_entry = entry_number + 1;
-        rows_done = 0;
+        processed_row_count = 0;
     }
 
-    let position = call::encode(&CopyPosition { feed_position: Some((next_entry, rows_done)), ..from });
+    let position = call::encode(&CopyPosition { feed_position: Some((next_entry, processed_row_count)), ..from });
     let next = match messages.changed_queues.clone().filter(|changed_queues| !changed_queues.is_empty()) {
         Some(changed_queues) => SearchCursor::FeedWithQueues { position, changed_queues },
         None => SearchCursor::Feed(position),
@@ -278,16 +278,16 @@ fn search_buckets(
     let next_bucket = SearchCursor::AllVersions { bucket: format!("{name}\0"), after: None };
     let undo_log_cursor = |position| SearchCursor::AllVersions {
         bucket: name.clone(),
-        after: Some((keys::recorded_outcomes::SHARED_FAMILY.index, position)),
+        after: Some((keys::shared_family::SHARED_FAMILY.index, position)),
     };
     if let Some((_, position)) =
-        after.as_ref().filter(|(family, _)| *family == keys::recorded_outcomes::SHARED_FAMILY.index)
+        after.as_ref().filter(|(family, _)| *family == keys::shared_family::SHARED_FAMILY.index)
     {
         let next_position = overwritten::scan_undo_log(view, account, &name, position, &mut locations)?;
         return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_cursor))));
     }
 
-    let rows = copy::bucket_content_rows(
+    let rows = account_scan::bucket_content_rows(
         view,
         bucket.id,
         after.as_ref().map(|(family, key)| (*family, &key[..])),
@@ -299,7 +299,7 @@ fn search_buckets(
 
     let next = match rows.last().filter(|_| rows.len() >= UNSENT_WRITES_PER_CALL) {
         Some(last) => SearchCursor::AllVersions { bucket: name, after: Some((last.family_index, last.key.clone())) },
-        None if restrictions::has_missing_changes(view, account)? => undo_log_cursor(Bytes::new()),
+        None if restrictions::has_unrecovered_changes(view, account)? => undo_log_cursor(Bytes::new()),
         None => next_bucket,
     };
 
@@ -309,7 +309,7 @@ fn search_buckets(
 /// Returns the location of the version that a row writes, if the row holds an object.
 fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, TransferError> {
     let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { return Ok(None) };
-    if !copy::is_object_row(family, &row.key)? {
+    if !account_scan::is_object_row(family, &row.key)? {
         return Ok(None);
     }
     let (bucket, key, _) = keys::parse_version_row(family, &row.key)?;

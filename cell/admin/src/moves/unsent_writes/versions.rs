@@ -16,7 +16,7 @@ use crate::moves::{
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    encryption::{AccountKeyCommand, KeyKind},
+    encryption::{AccountKeyCommand, EncryptionKeyKind},
     format,
     record::Object,
     replication::{IncomingVersion, ReplicationCommand},
@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, reencryption_key, secret_bypassing_policies},
+    data_keys::{DataKey, object_secret_for_internal_use, reencryption_key},
     encryption::{Secret, UnwrappedAccountKey},
 };
 use bulkhead_model::AccountId;
@@ -43,7 +43,7 @@ struct VersionPayload {
 }
 
 /// How a version's encryption is handled in the new cell.
-enum KeyAction {
+enum EncryptionAction {
     KeepEncryption,
     /// Re-encrypt the version. Holds its current secret and its new key.
     Reencrypt(Secret, DataKey),
@@ -71,8 +71,9 @@ impl TransferService {
         let object = overwritten::find_in_bucket_or_undo_log(view.reader(), &(bucket, key.clone(), id))?
             .ok_or(Rejection::NoSuchVersion)?;
 
-        // Rebuild the version's bucket and key from the index instead of trusting the descriptor. The descriptor comes
-        // from a transfer worker, which must not be able to choose where the version is later merged.
+        // Rebuild the version's bucket and key from the index instead of trusting `descriptor`, which identifies the
+        // version. The descriptor comes from a transfer worker, which must not be able to choose the bucket and key to
+        // which the version is later restored.
         let unsent_version =
             search::to_unsent_version(state.name, &key, &object, unsent_version.metadata.failed_over_at)?;
         let mut account_key = None;
@@ -82,7 +83,7 @@ impl TransferService {
             let local_account_key =
                 self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
             let wrap = |secret: Secret| self.transfer_key.wrap_secret(&self.node.env.rng, &secret);
-            secret = secret_bypassing_policies(&view, &local_account_key, &encryption.key_kind)?.map(wrap);
+            secret = object_secret_for_internal_use(&view, &local_account_key, &encryption.key_kind)?.map(wrap);
             account_key = Some(wrap(local_account_key.secret));
         }
 
@@ -102,8 +103,11 @@ impl TransferService {
         let VersionDescriptor { location: (bucket, key, id), .. } = VersionDescriptor::decode(descriptor)?;
         let VersionPayload { outgoing, .. } =
             call::decode(self.transfer_key.verify(MessageKind::UnsentWrite, signed_payload)?)?;
-        let (stored_object, view) =
-            self.query(move |view| overwritten::find_in_bucket_or_undo_log(view.reader(), &(bucket, key, id))).await?;
+        let (stored_object, view) = self
+            .run_linearizable_read(move |view| {
+                overwritten::find_in_bucket_or_undo_log(view.reader(), &(bucket, key, id))
+            })
+            .await?;
         self.check_ticket_account(bucket_owner(&view, bucket)?)?;
         self.read_flattened_chunk((&view, account), stored_object, outgoing, blob_and_chunk_index).await
     }
@@ -124,13 +128,13 @@ impl TransferService {
         let unwrap_secret =
             |wrapped: Option<Vec<u8>>| wrapped.map(|wrapped| self.transfer_key.unwrap_secret(&wrapped)).transpose();
         let reencryption = match self
-            .choose_key_action(account, &object, unwrap_secret(account_key)?, unwrap_secret(secret)?)
+            .choose_encryption_action(account, &object, unwrap_secret(account_key)?, unwrap_secret(secret)?)
             .await?
         {
-            KeyAction::KeepEncryption => None,
-            KeyAction::Reencrypt(secret, new_key) => Some((secret, new_key)),
-            KeyAction::SkipUnreadable => {
-                let view = self.serving_view(account).await?;
+            EncryptionAction::KeepEncryption => None,
+            EncryptionAction::Reencrypt(secret, new_key) => Some((secret, new_key)),
+            EncryptionAction::SkipUnreadable => {
+                let view = self.view_if_account_is_served(account).await?;
                 self.received_unsent_writes.insert(ReceivedUnsentWrites::key(
                     &view,
                     account,
@@ -141,15 +145,15 @@ impl TransferService {
         };
 
         if let Some(((_, new_key), old_encryption)) = reencryption.as_ref().zip(object.encryption.as_ref()) {
-            unsent_version.metadata.has_lost_kms_key |=
-                old_encryption.key_kind != KeyKind::Account && new_key.encryption.key_kind == KeyKind::Account;
+            unsent_version.metadata.has_lost_kms_key |= old_encryption.key_kind != EncryptionKeyKind::Account
+                && new_key.encryption.key_kind == EncryptionKeyKind::Account;
         }
 
-        if unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?.is_none() {
+        if unsent::hidden_bucket(self.view_if_account_is_served(account).await?.reader(), account)?.is_none() {
             self.execute(Command::Replication(ReplicationCommand::CreateUnsentWritesBucket { account })).await?;
         }
 
-        let hidden_bucket = unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?
+        let hidden_bucket = unsent::hidden_bucket(self.view_if_account_is_served(account).await?.reader(), account)?
             .ok_or(Rejection::NoSuchBucket)?;
         let incoming = IncomingObject {
             bucket: hidden_bucket.id,
@@ -162,24 +166,24 @@ impl TransferService {
             .await
     }
 
-    async fn choose_key_action(
+    async fn choose_encryption_action(
         &self,
         account: AccountId,
         object: &Object,
         account_key: Option<Secret>,
         secret: Option<Secret>,
-    ) -> Result<KeyAction, TransferError> {
-        let Some(encryption) = &object.encryption else { return Ok(KeyAction::KeepEncryption) };
+    ) -> Result<EncryptionAction, TransferError> {
+        let Some(encryption) = &object.encryption else { return Ok(EncryptionAction::KeepEncryption) };
         let deposed_account_secret = account_key.ok_or(TransferError::UndecryptableSecrets)?;
         let (view, local_account_key) = self.get_or_init_account_key(account, &deposed_account_secret).await?;
         let has_same_account_key = local_account_key.id == encryption.account_key_id;
         let Some(secret) = secret else {
             return match encryption.key_kind {
-                _ if has_same_account_key => Ok(KeyAction::KeepEncryption),
-                KeyKind::Customer { .. } => Err(permanent_error(
+                _ if has_same_account_key => Ok(EncryptionAction::KeepEncryption),
+                EncryptionKeyKind::Customer { .. } => Err(permanent_error(
                     "the two cells created different account keys, and an SSE-C object cannot be re-encrypted",
                 )),
-                KeyKind::Account | KeyKind::Named(_) => Ok(KeyAction::SkipUnreadable),
+                EncryptionKeyKind::Account | EncryptionKeyKind::Named(_) => Ok(EncryptionAction::SkipUnreadable),
             };
         };
 
@@ -187,15 +191,15 @@ impl TransferService {
         // version can have a different secret in each.
         let fingerprint = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
         if has_same_account_key
-            && secret_bypassing_policies(&view, &local_account_key, &encryption.key_kind)?
+            && object_secret_for_internal_use(&view, &local_account_key, &encryption.key_kind)?
                 .is_some_and(|local_secret| fingerprint(&local_secret) == fingerprint(&secret))
         {
-            return Ok(KeyAction::KeepEncryption);
+            return Ok(EncryptionAction::KeepEncryption);
         }
 
         let deposed_key =
             UnwrappedAccountKey { account, id: encryption.account_key_id, secret: deposed_account_secret };
-        Ok(KeyAction::Reencrypt(
+        Ok(EncryptionAction::Reencrypt(
             secret,
             reencryption_key(&view, (&deposed_key, &local_account_key), &encryption.key_kind)?,
         ))
@@ -209,13 +213,13 @@ impl TransferService {
         account: AccountId,
         fallback_secret: &Secret,
     ) -> Result<(IndexView, UnwrappedAccountKey), TransferError> {
-        let mut view = self.serving_view(account).await?;
+        let mut view = self.view_if_account_is_served(account).await?;
         if view.account_key(account)?.is_none() {
             let root_key = self.node.keyring.root_key_for_new_account_key(view.root_keys()?);
             let key =
                 self.node.keyring.wrap_account_key(&self.node.env.rng, &root_key, account, fallback_secret).await?;
             self.execute(Command::EncryptionKey(AccountKeyCommand::Create { account, key })).await?;
-            view = self.serving_view(account).await?;
+            view = self.view_if_account_is_served(account).await?;
         }
 
         let local_account_key =

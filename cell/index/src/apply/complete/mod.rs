@@ -1,4 +1,5 @@
-//! Completes a multipart upload. The listed parts become the object, and the other parts are released.
+//! Completes a multipart upload. The parts that the request lists become the object, and the other parts are deleted. A
+//! *segment* is a reference to one blob.
 //!
 //! [`assemble`] validates the parts and computes the object without side effects. [`run`] applies the result.
 
@@ -80,8 +81,8 @@ struct AssembledObject {
     etag: Etag,
     checksum: Option<Checksum>,
     layout: AssembledLayout,
-    /// Segments of the parts that repeat a blob. The object references each blob only once, so these extra references
-    /// must be released.
+    /// The extra segments for blobs that several parts share. The object references each blob only once, so these
+    /// references must be dropped.
     duplicate_segments: Vec<Segment>,
     parts: Vec<PartSummary>,
 }
@@ -131,8 +132,8 @@ fn assemble(
     Ok(assembled_object)
 }
 
-/// Concatenates the contents of the parts. Returns the object's segments and manifest, and the segments that repeat a
-/// blob and so are not needed.
+/// Concatenates the contents of the parts. Returns the object's segments and manifest, and separately the extra
+/// segments for blobs that several parts share, which the object does not need.
 fn concatenate(upload: &Upload, listed_parts: &[(u16, Part)]) -> (AssembledLayout, Vec<Segment>) {
     let parts = || listed_parts.iter().map(|(_, part)| part);
     let mut segments: Vec<Segment> = parts().flat_map(|part| part.segments.iter().copied()).collect();
@@ -145,8 +146,8 @@ fn concatenate(upload: &Upload, listed_parts: &[(u16, Part)]) -> (AssembledLayou
 
     let runs = |part: &Part| manifest::runs(&part.segments, part.manifest.as_deref(), &origin_blob_ids, 0..part.len);
     let layout: AssembledLayout = parts().flat_map(runs).collect();
-    let mut used_blobs: BTreeSet<_> = layout.segments.iter().map(|segment| segment.blob).collect();
-    segments.retain(|segment| !used_blobs.remove(&segment.blob));
+    let mut blobs_needing_a_segment: BTreeSet<_> = layout.segments.iter().map(|segment| segment.blob).collect();
+    segments.retain(|segment| !blobs_needing_a_segment.remove(&segment.blob));
     (layout, segments)
 }
 

@@ -1,6 +1,6 @@
 //! Applies the commands of SQS-style message queues. These functions write the message rows, and
-//! [`super::pending_work`] then derives the totals and each queue's *schedule*: an index of its messages, ordered by
-//! the time at which they become visible.
+//! [`super::pending_work`] then derives the message counts and sizes, and each queue's *schedule*: an index of its
+//! messages, ordered by the time at which they become visible.
 
 mod receive;
 pub(super) mod redrive;
@@ -111,13 +111,13 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
     if let Some(totals) = transaction.get(&queues::totals(account))? {
         transaction.cell_state.queues.bytes = transaction.cell_state.queues.bytes.saturating_sub(totals.bytes);
         for row_type in AccountTag::ALL.iter().filter(|row_type| row_type.is_queue_row()) {
-            transaction.delete_prefix(accounts::FAMILY, accounts::kind_prefix(*row_type, account));
+            transaction.delete_prefix(accounts::FAMILY, accounts::row_type_prefix(*row_type, account));
         }
     }
     Ok(())
 }
 
-/// Restarts the retention period of all messages.
+/// Restarts the retention period of all queued messages of an account.
 pub(super) fn restart_retention(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     for queue in read::queues(transaction.view_before_command(), account)? {
         set_retention_start(transaction, account, queue, transaction.time())?;
@@ -132,11 +132,12 @@ fn set_retention_start(
     retention_start: Timestamp,
 ) -> Result<(), StoreError> {
     transaction.put(queues::queue(account, &queue.name), &Queue { retention_started_at: retention_start, ..queue });
-    identities::increment_revision(transaction, account)
+    identities::increment_config_revision(transaction, account)
 }
 
-/// Stores a message that enters `queue`. If the proposing node did not know the current time, also suspends the expiry
-/// of the queue's messages. Otherwise the new message could expire as soon as the cell's clock catches up.
+/// Stores a message that enters `queue`. If the node that proposed the command did not know the current time, also
+/// suspends the expiry of the queue's messages. Otherwise the new message could expire as soon as the cell's clock
+/// catches up.
 fn enqueue(
     transaction: &mut Transaction<'_>,
     account: AccountId,

@@ -94,9 +94,9 @@ pub(super) fn change_visibility(
     Ok(Ok(()))
 }
 
-/// Deletes the expired messages of a queue, or all messages of a deleted or purged queue. Messages are scanned in order
-/// of visibility and not of age, so a message that was received before can be deleted up to one retention period late.
-/// It is not delivered in the meantime.
+/// Deletes the expired messages of a queue, or all messages of a queue that was deleted or emptied with PurgeQueue.
+/// Messages are scanned in the order in which they become visible and not by age, so a message that a client has
+/// already received can be deleted up to one retention period late. It is not delivered in the meantime.
 pub(super) fn delete_expired_or_orphaned(
     transaction: &mut Transaction<'_>,
     account: AccountId,

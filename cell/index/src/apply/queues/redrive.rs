@@ -48,8 +48,8 @@ pub(super) fn cancel(
     )
 }
 
-/// Cancels all running redrives of an account. Called after a failover or recovery, which may have lost the tenant's
-/// own cancellation. Messages that were not moved yet stay in their queues.
+/// Cancels all running redrives of an account. Called after a failover or recovery, which may have lost a request of
+/// the tenant to cancel them. Messages that were not moved yet stay in their queues.
 pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     for queue in read::queues(transaction.view_before_command(), account)? {
         if let Some(redrive) = running_redrive(transaction, account, &queue)? {
@@ -60,7 +60,7 @@ pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: A
 }
 
 /// Moves the next batch of messages, skipping those in flight. A redrive moves at most as many messages as the queue
-/// had at its start, so it finishes even if they keep returning to the dead-letter queue.
+/// had when the redrive started, so it finishes even if they keep returning to the dead-letter queue.
 pub(super) fn move_next_batch(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue) -> ApplyResult {
     let Some(mut redrive) = running_redrive(transaction, account, queue)? else { return Ok(CommandResponse::Ok) };
     let now = transaction.time();

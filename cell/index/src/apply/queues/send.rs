@@ -1,6 +1,6 @@
-//! Adds messages and bucket event notifications to queues. A client's messages are rejected once the quota is reached.
-//! An event must not fail the S3 request that caused it, so events have a higher limit, above which they are dropped
-//! and counted.
+//! Adds messages and bucket event notifications to queues. A client's messages are rejected once the quota for queued
+//! messages is reached. An event must not fail the S3 request that caused it, so events have a higher limit, above
+//! which they are dropped and counted.
 
 use super::{enqueue, update_activity};
 use crate::{
@@ -85,8 +85,8 @@ pub(super) fn store_unsent_message(
         Some(_) | None => number,
     };
 
-    // Store the message as not yet received. Otherwise the change feed would show it as received, and the search for
-    // unsent messages after another failover would skip it.
+    // Store the message as not yet received. Otherwise the change feed would show it as received, and after another
+    // failover the search for messages that had not reached the standby would skip it.
     let message_placement =
         MessagePlacement { queue: queue.id, visible_at: message.placement.visible_at.max(now), is_received: false };
     let sent_at = message.sent_at;
@@ -119,9 +119,9 @@ pub(in crate::apply) fn enqueue_event(
     destination: &MessageDestination,
     event: &BucketEvent,
 ) -> Result<(), StoreError> {
-    let source = blocked_sources::bucket_source(&event.bucket);
+    let source = blocked_sources::entry_for_bucket(&event.bucket);
     let Some((_, targets)) = resolve_destination(transaction, account, Some(&source), destination)? else {
-        return count_dropped(transaction, account, None);
+        return count_dropped_message(transaction, account, None);
     };
     let is_within_quota = check_quota(transaction, account, EVENT_QUOTA_FACTOR)?.is_ok();
     let now = transaction.time();
@@ -132,7 +132,7 @@ pub(in crate::apply) fn enqueue_event(
         if is_within_quota {
             enqueue_for_target(transaction, account, target, (id, None), MessageBody::Event(Box::new(event.clone())))?;
         } else {
-            count_dropped(transaction, account, target.queue.as_ref())?;
+            count_dropped_message(transaction, account, target.queue.as_ref())?;
         }
     }
 
@@ -143,7 +143,7 @@ pub(in crate::apply) fn enqueue_event(
 struct DeliveryTarget {
     /// `None` if a subscription's queue was deleted.
     queue: Option<Queue>,
-    /// The topic's name and the subscription.
+    /// For a message that is delivered through a topic, the topic's name and the subscription.
     subscribed_via: Option<(String, Subscription)>,
 }
 
@@ -175,7 +175,7 @@ fn resolve_destination(
     };
 
     let (Some(topic), mut targets) = (topic, Vec::new()) else { return Ok(None) };
-    let source = blocked_sources::topic_source(&topic.name);
+    let source = blocked_sources::entry_for_topic(&topic.name);
     for subscription in topic.subscriptions.into_iter().filter(|subscription| subscription.is_confirmed) {
         let queue = match (find_queue(&subscription.queue, Some(&source))?, &subscription.dead_letter_queue) {
             (None, Some(name)) => find_queue(name, Some(&source))?,
@@ -196,8 +196,8 @@ fn check_quota(
 ) -> Result<Result<(), QueueRejection>, StoreError> {
     let used_bytes = transaction.get(&queues::totals(account))?.map_or(0, |totals| totals.bytes);
     let max_bytes =
-        read::account_quota(transaction.view_before_command(), transaction.capacity, account)? * quota_factor;
-    let cell_max_bytes = read::cell_quota(transaction.capacity);
+        read::account_message_quota(transaction.view_before_command(), transaction.capacity, account)? * quota_factor;
+    let cell_max_bytes = read::cell_message_quota(transaction.capacity);
 
     // An account that uses less than an equal share of the cell's quota can still send when the cell's quota is
     // exhausted.
@@ -218,7 +218,7 @@ fn enqueue_for_target(
     (id, delay_seconds): (MessageId, Option<u32>),
     body: MessageBody,
 ) -> Result<(), StoreError> {
-    let Some(queue) = &target.queue else { return count_dropped(transaction, account, None) };
+    let Some(queue) = &target.queue else { return count_dropped_message(transaction, account, None) };
     let now = transaction.time();
     let number = transaction.cell_state.queues.allocate_message_number(now);
     let topic_origin = target.subscribed_via.as_ref().map(|(topic, subscription)| TopicOrigin {
@@ -253,7 +253,7 @@ fn derive_message_id(seed: &[u8], number: u64) -> MessageId {
     MessageId(xxh3_128_with_seed(seed, number).to_be_bytes())
 }
 
-fn count_dropped(
+fn count_dropped_message(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: Option<&Queue>,

@@ -18,20 +18,20 @@ use bulkhead_raft_store::StoreError;
 use std::collections::{BTreeMap, btree_map::Entry};
 
 /// The totals that one command has updated and not stored yet.
-pub(in crate::apply) struct PendingQueueTotals {
+pub(in crate::apply) struct QueueTotalsUpdate {
     cell_totals: CellQueueState,
     account_totals: BTreeMap<AccountId, MessageTotals>,
     backlogs: BTreeMap<(AccountId, QueueId), QueueBacklog>,
 }
 
-impl PendingQueueTotals {
+impl QueueTotalsUpdate {
     pub fn new(transaction: &Transaction<'_>) -> Self {
         Self { cell_totals: transaction.cell_state.queues, account_totals: BTreeMap::new(), backlogs: BTreeMap::new() }
     }
 
     /// Adds a row's new value to the totals, or subtracts its old value. If the row is a message, returns its entry in
     /// the queue's schedule, the index of messages by the time at which they become visible.
-    pub fn apply_row(
+    pub fn add_or_subtract_row(
         &mut self,
         transaction: &Transaction<'_>,
         key: &[u8],
@@ -40,8 +40,8 @@ impl PendingQueueTotals {
     ) -> Result<Option<Row<()>>, StoreError> {
         let RowOwner::Account(account) = owner_from_key(accounts::FAMILY, key)? else { return Ok(None) };
         self.cell_totals.has_ever_been_used = true;
-        // The totals row must exist as soon as the account has any queue or topic row, because account deletion relies
-        // on it.
+        // The totals row must exist as soon as the account has any queue or topic row, because deleting an account
+        // removes those rows only if it finds the totals row.
         let totals = get_or_load(self.account_totals.entry(account), transaction, || queues::totals(account))?;
 
         if AccountTag::of(key) == Some(AccountTag::Queue) {
@@ -60,12 +60,12 @@ impl PendingQueueTotals {
             queues::backlog(account, message_placement.queue)
         })?;
         let hash = digest::hash_unnormalized_row(accounts::FAMILY, key, value);
-        let position = (message_placement.visible_at, number);
+        let schedule_position = (message_placement.visible_at, number);
 
         if is_added {
             totals.checksum.add(hash);
             backlog.schedule_start =
-                if backlog.messages == 0 { position } else { backlog.schedule_start.min(position) };
+                if backlog.messages == 0 { schedule_position } else { backlog.schedule_start.min(schedule_position) };
             // An imported message was numbered by another cell. Advance this cell's counter so that it does not reuse
             // the number.
             self.cell_totals.last_message_number = self.cell_totals.last_message_number.max(number);

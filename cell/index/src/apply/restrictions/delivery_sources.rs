@@ -1,8 +1,8 @@
-//! Blocks deliveries from a bucket or topic to a queue or topic whose policy no longer allows them. Policies are
-//! checked when a source is connected, so a recovery could otherwise bring back a connection whose permission was
-//! withdrawn later.
+//! Blocks deliveries from a bucket or topic (the source) to a queue or topic whose policy no longer allows them. A
+//! policy is checked only when a notification rule or subscription is created, so a recovery could otherwise bring back
+//! one whose permission was withdrawn later.
 
-use super::{reused_names::DELETED_SCOPE_PREFIX, rows::ConfigItemRow};
+use super::{config_item_rows::ConfigItemRow, reused_names::DELETED_SCOPE_PREFIX};
 use crate::{
     apply::{identities, transaction::Transaction},
     format::{self, Record},
@@ -106,7 +106,7 @@ impl DeliverySource<'_> {
             transaction.put(paused_item(self.owner, &item), &PausedItem(item));
         }
         transaction.put(row, value);
-        identities::increment_revision(transaction, self.owner)
+        identities::increment_config_revision(transaction, self.owner)
     }
 
     /// Adds the source to the blocked sources in the destination's `attributes`, if the destination's policy denies it
@@ -145,9 +145,9 @@ impl DeliverySource<'_> {
         };
 
         let blocklist_entry = if self.service == NotifyingService::S3 {
-            blocked_sources::bucket_source(self.name)
+            blocked_sources::entry_for_bucket(self.name)
         } else {
-            blocked_sources::topic_source(self.name)
+            blocked_sources::entry_for_topic(self.name)
         };
 
         // Ignore the grants of a deleted queue or topic with the same name. The recreated one accepts all sources,
@@ -181,8 +181,8 @@ impl DeliverySource<'_> {
     }
 }
 
-/// Extracts a region from the ARNs in a policy, preferring ARNs that end with one of `preferred_suffixes`. The index
-/// does not know the region in the account's ARNs, but a policy can depend on the region only by mentioning it.
+/// Extracts a region from the ARNs in a policy, preferring ARNs that end with one of `preferred_suffixes`. The cell's
+/// index does not store the account's region, but a policy can depend on the region only by mentioning it.
 fn region_in_policy(policy: &str, preferred_suffixes: [String; 2]) -> &str {
     let arns = ["arn:aws:sqs:", "arn:aws:sns:"].into_iter().flat_map(|prefix| policy.split(prefix).skip(1));
     let best_match = arns.filter_map(|rest| rest.split_once(':')).min_by_key(|(region, rest)| {

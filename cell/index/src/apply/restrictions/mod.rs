@@ -1,30 +1,31 @@
 //! Changes the rows of an account so that they comply with its restrictions.
 //!
-//! A *restriction* records that the tenant withdrew access or added a protection. It is enforced again when a failover,
-//! restore or rewind brings back older rows, so that revoked access does not return. A restriction arrives *late* if
-//! the cell has already served the account without it.
+//! A *restriction* records that the tenant withdrew access or added a protection. It is stored as an *entry*, and is
+//! enforced again when a failover, restore or rewind brings back older rows, so that revoked access does not return. A
+//! restriction arrives *late* if the cell has already served the account without it.
 //!
 //! An *item* is a piece of configuration, such as a user or a bucket policy. If an item is changed to comply, its
 //! original value is saved and it is *paused*: listed for review until an operator confirms it. A *lost period* is a
 //! period whose changes the account lost in a failover or recovery.
 
+pub(super) mod change_tracking;
+mod config_item_rows;
 mod delivery_sources;
+mod late_revocations;
 pub(super) mod objects;
-mod principals;
-pub(super) mod protections;
+pub(super) mod protective_settings;
 mod reused_names;
 mod rewound_rows;
-mod rows;
 mod same_name_identities;
 mod sessions;
 mod tags;
-pub(super) mod track;
 mod webhooks;
 
 use super::{ApplyResult, accounts, identities, moves, queues, rewind, scheduled_deletions, transaction::Transaction};
 use crate::{
+    account_scan,
     command::{CommandResponse, Rejection},
-    copy, date, format,
+    date, format,
     identity::UserAccessKey,
     keys, move_state,
     named_key::{KeyState, NamedKey},
@@ -33,7 +34,7 @@ use crate::{
         self, ConfigItem, ConfigItemKind, OriginalConfigItem, PausedItem, RestrictionCommand, StoredRestriction,
         attributes,
         grants::{self, RestrictionFilter},
-        predecessors, requests, revocations, safeguards, statement_texts, withdrawals,
+        predecessors, request_restrictions, revocations, safeguards, statement_texts, withdrawals,
     },
     rewind::RewindCommand,
     unsent,
@@ -44,9 +45,9 @@ use bulkhead_model::{
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{AccountPresence, call::PresenceOrderParams};
+use bulkhead_transfer::{AccountPresence, call::PresenceCommandParams};
 use bytes::Bytes;
-use rows::ConfigItemRow;
+use config_item_rows::ConfigItemRow;
 use std::collections::BTreeSet;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: RestrictionCommand) -> ApplyResult {
@@ -58,22 +59,23 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
                 transaction.delete(keys::restrictions::unreported_changes_marker(account));
             }
 
-            // Check whether the new entries show that the account was activated in another cell. If so, this cell may
-            // be missing the changes that were made there.
+            // Check whether the new entries show that the account was activated in another cell, which records a
+            // `Restriction::LostReplicas`. If so, this cell may be missing the changes that were made there.
             let is_serving = matches!(presence, AccountPresence::Serving { .. });
             let new_restrictions = directory_restrictions.missing_from(&local_restrictions);
             let has_lost_period =
                 new_restrictions.imposed().any(|restriction| matches!(restriction, Restriction::LostReplicas(_)));
 
-            // Pause automatic deletions, which a lost change may have cancelled or a since-revoked principal may have
-            // scheduled.
+            // Pause lifecycle rules and KMS key deletions. A lost change may have cancelled them, or a principal whose
+            // access has since been revoked may have scheduled them.
             if is_serving && (has_lost_period || sessions::has_late_revocation(&new_restrictions)) {
-                scheduled_deletions::pause_all(transaction, account)?;
+                scheduled_deletions::pause_all_deletions(transaction, account)?;
                 queues::redrive::cancel_all(transaction, account)?;
             }
 
-            let is_recovering = transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_some();
-            if is_serving || is_recovering && presence.is_stored_but_not_served() {
+            let is_unchecked_after_recovery =
+                transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_some();
+            if is_serving || is_unchecked_after_recovery && presence.is_stored_but_not_served() {
                 merge(transaction, account, &directory_restrictions)?;
             }
             if is_serving && !new_restrictions.is_empty() {
@@ -89,7 +91,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
                 pauses_replication_and_webhooks: should_pause_deliveries,
             } = activation;
 
-            let parameters = PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() };
+            let parameters = PresenceCommandParams { last_claim_id, ..PresenceCommandParams::default() };
             rewind::run(
                 transaction,
                 RewindCommand::ActivateCopy { account, copy_epoch, epoch, presence_params: parameters, day_length_ms },
@@ -98,7 +100,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             // operator has since confirmed.
             if let AccountPresence::Copy { .. } = presence {
                 merge(transaction, account, &restrictions)?;
-                let missed_restrictions = sessions::missed_before_activation(
+                let missed_restrictions = sessions::restrictions_missed_before_activation(
                     &restrictions::load(transaction.view_before_command(), account)?,
                     &restrictions,
                 );
@@ -107,7 +109,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
                     sessions::revoke_wrongly_issued_sessions(transaction, account, &missed_restrictions)?;
                 }
                 if should_pause_deliveries {
-                    pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
+                    pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
                 }
             }
         }
@@ -199,8 +201,8 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     }
 
     let mut merged_restrictions = local_restrictions.merge(&incoming);
-    // Use one timestamp for all of these entries, because a withdrawn grant must have the same timestamp as the
-    // `StillAllowedPart` entries, which record the parts of it that are still allowed.
+    // Impose all of the following restrictions with one timestamp, because a withdrawn grant must have the same
+    // timestamp as the `StillAllowedPart` entries, which record the parts of it that are still allowed.
     let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_revocation_at().0 + 1));
     for restriction in revocations::lifted_concurrently(&merged_restrictions) {
         merged_restrictions.impose(restriction.clone(), imposed_at);
@@ -212,7 +214,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
 
     let new_restrictions = incoming.missing_from(&local_restrictions).filter(|restriction, entry| match restriction {
         Restriction::EvictionMarker => is_missing_evicted_entries(&local_restrictions, entry.imposed_at),
-        // The `suspended` flag is also set for deleted accounts, so clear it only if this cell had recorded the
+        // The `is_suspended` flag is also set for deleted accounts, so clear it only if this cell had recorded the
         // suspension that is now lifted.
         Restriction::Suspension => !entry.is_lifted || local_restrictions.is_imposed(restriction) == Some(true),
         _ => predecessors::with_original_scope(restriction)
@@ -221,7 +223,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     });
 
     restrict_credentials(transaction, account, &new_restrictions)?;
-    protections::reapply_settings(transaction, account, &new_restrictions)?;
+    protective_settings::reapply_settings(transaction, account, &new_restrictions)?;
     for restriction in new_restrictions.imposed() {
         if let Restriction::NewerBackup(backup_time) = restriction {
             let item = ConfigItem::new(ConfigItemKind::NewerBackup, date::xml_date(*backup_time));
@@ -244,13 +246,13 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         }
     };
 
-    protections::report_late_safeguards(
+    protective_settings::report_late_safeguards(
         transaction,
         account,
         &new_restrictions.clone().filter(|_, entry| entry.imposed_at < unenforced_until),
     )?;
 
-    let mut filter = build_filter(
+    let mut filter = build_restriction_filter(
         transaction,
         account,
         &safeguards::with_wider_public_access_blocks(&new_restrictions, unenforced_until),
@@ -258,9 +260,9 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     filter.restrictions_arrived_late = true;
     if filter.can_change_rows() {
         let rows = ConfigItemRow::list_for_account(transaction, account)?;
-        restrict_rows(transaction, &rows, filter)?;
+        apply_filter_to_rows(transaction, &rows, filter)?;
         if new_restrictions.get(&Restriction::EvictionMarker).is_some() {
-            pause_deliveries(transaction, &rows)?;
+            pause_outbound_deliveries(transaction, &rows)?;
             report_evicted_denials(transaction, account);
         }
     }
@@ -284,9 +286,9 @@ fn is_missing_evicted_entries(local_restrictions: &Restrictions, evicted_up_to: 
         || may_have_lost_period && local_restrictions.entries().all(|(_, entry)| entry.imposed_at != evicted_up_to)
 }
 
-/// Applies the `Deny` statements recorded for earlier buckets or queues of the same name to the current one. Does
-/// nothing unless the data being restored, which was written at `written_at`, may have belonged to such an earlier
-/// resource.
+/// Applies the `Deny` statements recorded for earlier buckets or queues of the same name to `item`, which was created
+/// at `created_at`. Does nothing unless the data being restored, which was written at `written_at`, may have belonged
+/// to such an earlier resource.
 pub(super) fn inherit_denials(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -309,27 +311,31 @@ pub(super) fn inherit_denials(
     filter.restrictions_arrived_late = true;
 
     let row = ConfigItemRow::for_item(transaction, account, item)?;
-    restrict_rows(transaction, row.as_slice(), filter)
+    apply_filter_to_rows(transaction, row.as_slice(), filter)
 }
 
-/// Stores a KMS key that was lost in a failover. The key is stored as disabled, because the tenant had no way to
-/// restrict it while it was missing.
+/// Stores a KMS key that had not reached the standby before a failover. The key is stored as disabled, because the
+/// tenant had no way to restrict it while it was missing.
 fn save_unsent_kms_key(transaction: &mut Transaction<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
     if !unsent::is_kms_key_missing(transaction.view_before_command(), account, &key)? {
         return Ok(());
     }
     let item = ConfigItem::new(ConfigItemKind::KmsKey, key.id.0);
     transaction.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
-    identities::increment_revision(transaction, account)?;
+    identities::increment_config_revision(transaction, account)?;
 
-    let filter = build_filter(transaction, account, &restrictions::load(transaction.view_before_command(), account)?)?;
+    let filter = build_restriction_filter(
+        transaction,
+        account,
+        &restrictions::load(transaction.view_before_command(), account)?,
+    )?;
     let row = ConfigItemRow::for_item(transaction, account, item)?;
-    restrict_rows(transaction, row.as_slice(), filter)
+    apply_filter_to_rows(transaction, row.as_slice(), filter)
 }
 
 /// Builds the filter that enforces `restrictions` on rows. Changes of resource tags are omitted if no policy has a
 /// condition on those tags.
-fn build_filter(
+fn build_restriction_filter(
     transaction: &Transaction<'_>,
     account: AccountId,
     restrictions: &Restrictions,
@@ -347,14 +353,14 @@ fn build_filter(
             .or(attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX))
     };
 
-    let mut unused_tag_keys =
-        find_unused_condition_keys(transaction, account, restrictions.imposed().filter_map(condition_key).collect())?;
-    unused_tag_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
+    let mut unreferenced_tag_keys =
+        unreferenced_condition_keys(transaction, account, restrictions.imposed().filter_map(condition_key).collect())?;
+    unreferenced_tag_keys.retain(|key| !request_restrictions::is_used_by_session_policies(&all_restrictions, key));
     for restriction in restrictions.imposed().filter(|restriction| condition_key(restriction).is_none()) {
         if let Restriction::Denial { description: statement, .. }
         | Restriction::StillAllowedPart { description: statement, .. } = restriction
         {
-            unused_tag_keys.retain(|key| !attributes::policy_may_depend_on(key, &statement.to_ascii_lowercase()));
+            unreferenced_tag_keys.retain(|key| !attributes::policy_may_depend_on(key, &statement.to_ascii_lowercase()));
         }
     }
 
@@ -362,18 +368,18 @@ fn build_filter(
         transaction,
         account,
         restrictions.imposed(),
-        &unused_tag_keys,
-        tags::SharingCriteria::PolicyOrEnabledAcls,
+        &unreferenced_tag_keys,
+        tags::CrossAccountCriteria::PolicyOrEnabledAcls,
     )?;
 
     let mut filter =
         RestrictionFilter::new(&restrictions.filter(|restriction, _| !irrelevant_tag_changes.contains(restriction)));
-    filter.unused_condition_keys = unused_tag_keys;
+    filter.unused_condition_keys = unreferenced_tag_keys;
     Ok(filter)
 }
 
 /// Returns the condition keys among `keys` that occur in no policy of the account.
-fn find_unused_condition_keys(
+fn unreferenced_condition_keys(
     transaction: &Transaction<'_>,
     account: AccountId,
     mut keys: BTreeSet<String>,
@@ -421,7 +427,7 @@ fn restrict_credentials(
     settings.is_suspended = new_restrictions.is_imposed(&Restriction::Suspension).unwrap_or(settings.is_suspended);
     settings.is_suspended |= new_restrictions.is_imposed(&Restriction::AccountDeletion) == Some(true);
 
-    for key in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
+    for key in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let is_deleted = new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
         let is_disabled = new_restrictions.is_imposed(&Restriction::DisabledKey(key.clone()));
         let Some(user_key) = transaction.get(&keys::identities::user_access_key(&key))? else {
@@ -441,7 +447,7 @@ fn restrict_credentials(
         } else {
             continue;
         }
-        identities::increment_revision(transaction, account)?;
+        identities::increment_config_revision(transaction, account)?;
     }
 
     if settings != old_settings {
@@ -450,7 +456,7 @@ fn restrict_credentials(
     Ok(())
 }
 
-fn restrict_rows(
+fn apply_filter_to_rows(
     transaction: &mut Transaction<'_>,
     rows: &[ConfigItemRow],
     mut filter: RestrictionFilter,
@@ -465,10 +471,10 @@ fn restrict_rows(
             }
 
             let may_keep_webhook_queue = filter.restrictions_arrived_late && restricted_value.is_none();
-            let retained_row =
+            let kept_queue_row =
                 if may_keep_webhook_queue { webhooks::queue_row_to_keep(transaction, *account, item)? } else { None };
-            let is_retained = retained_row.is_some();
-            transaction.put_or_delete(*family, key, restricted_value.or(retained_row));
+            let is_webhook_queue_kept = kept_queue_row.is_some();
+            transaction.put_or_delete(*family, key, restricted_value.or(kept_queue_row));
             if !filter.restrictions_arrived_late || !awaits_review(transaction, *account, item)? {
                 transaction.put(
                     keys::restrictions::saved_original(*account, item),
@@ -476,10 +482,10 @@ fn restrict_rows(
                 );
             }
 
-            if is_retained || !item.is_webhook() {
+            if is_webhook_queue_kept || !item.is_webhook() {
                 transaction.put(keys::restrictions::paused_item(*account, item), &PausedItem(item.clone()));
             }
-            identities::increment_revision(transaction, *account)?;
+            identities::increment_config_revision(transaction, *account)?;
         }
     }
 
@@ -494,8 +500,8 @@ fn awaits_review(transaction: &Transaction<'_>, account: AccountId, item: &Confi
         && keys::restrictions::paused_item(account, item).get(transaction.view_before_command())?.is_some())
 }
 
-/// Deletes the saved original values of the items that an operator has confirmed. This makes those changes final: if an
-/// operator later restores the access that other restrictions withdrew, these items are not reverted too.
+/// Deletes the saved original values of the items that an operator has confirmed. Those items then keep their
+/// restricted values, even if an operator later reverts the changes that other restrictions have made.
 fn delete_confirmed_originals(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     for OriginalConfigItem { item, .. } in
         restrictions::original_config_items(transaction.view_before_command(), account)?
@@ -509,7 +515,7 @@ fn delete_confirmed_originals(transaction: &mut Transaction<'_>, account: Accoun
     Ok(())
 }
 
-fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ConfigItemRow]) -> Result<(), StoreError> {
+fn pause_outbound_deliveries(transaction: &mut Transaction<'_>, rows: &[ConfigItemRow]) -> Result<(), StoreError> {
     for row in rows.iter().filter(|row| row.item.is_outbound_delivery()) {
         if transaction.get_raw(row.family, &row.key)?.is_some() {
             transaction.put(keys::restrictions::paused_item(row.account, &row.item), &PausedItem(row.item.clone()));
@@ -519,7 +525,7 @@ fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ConfigItemRow]) -
 }
 
 /// Resumes the paused items of an account or bucket. With `restores_withdrawn_access`, also restores the rows' original
-/// values. The [`track`] module then lifts the restrictions, as it does when a tenant grants access again.
+/// values. The [`change_tracking`] module then lifts the restrictions, as it does when a tenant grants access again.
 fn confirm_paused_items(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -565,7 +571,7 @@ fn confirm_paused_items(
         // been to erase the data. Only the tenant can enable it again.
         if item.kind == ConfigItemKind::KmsKey
             && let Some(key) = &original_value
-            && restrictions::load_state(
+            && restrictions::load_restriction_state(
                 transaction.view_before_command(),
                 account,
                 &grants::key_deletion_restriction(&format::decode(key)?),
@@ -581,7 +587,7 @@ fn confirm_paused_items(
             let original = with_current_retention(transaction, &row, original_value)?;
             let restored_value = session_revocation_filter.apply(transaction, account, &row.item, original)?;
             transaction.put_or_delete(row.family, &row.key, restored_value);
-            identities::increment_revision(transaction, account)?;
+            identities::increment_config_revision(transaction, account)?;
         }
     }
 
@@ -593,7 +599,8 @@ fn confirm_paused_items(
     Ok(())
 }
 
-/// Returns `original` with the queue's current retention start, which may have been reset since `original` was saved.
+/// If `row` is a queue, returns `original` with the queue's current `retention_started_at`, which may have been reset
+/// since `original` was saved. Otherwise returns `original` unchanged.
 fn with_current_retention(
     transaction: &Transaction<'_>,
     row: &ConfigItemRow,

@@ -1,18 +1,18 @@
 //! Pauses the access that object ACLs and tags grant in a bucket, if a failover, restore or rewind may have brought
-//! back outdated ACLs or tags.
+//! back outdated ACLs or tags. Also reports the buckets whose objects may have lost a change of their encryption key or
+//! object lock.
 //!
-//! There are too many objects to track each one. A withdrawal of such access is therefore recorded as one *restriction*
-//! for the whole bucket. A change is *unsent* if a cell acknowledged it but had not copied it to the standby before a
-//! failover.
+//! There are too many objects to track each one. Each such change is therefore recorded as one *restriction* for the
+//! whole bucket. A change is *unsent* if a cell acknowledged it but had not copied it to the standby before a failover.
 
 use super::{inherit_denials, update};
 use crate::{
     access::ObjectOwnership,
+    account_scan,
     apply::{ApplyResult, transaction::Transaction},
     bookkeeping::BucketState,
     command::ObjectChange,
-    copy,
-    encryption::{KeyKind, NamedKeyRef},
+    encryption::{EncryptionKeyKind, NamedKeyRef},
     format::V15,
     keys,
     record::{BucketId, Object},
@@ -50,8 +50,9 @@ pub fn possibly_withdrawn_access_kinds(old: &VersionAttributes) -> impl Iterator
         .chain([ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection])
 }
 
-/// Records that these kinds of access were withdrawn from an object.
-pub fn record_withdrawn_access(
+/// Records, as restrictions of the whole bucket, that an object's ACL, tags, encryption key or lock has changed.
+/// `kinds` specifies which.
+pub fn record_bucket_restrictions(
     transaction: &mut Transaction<'_>,
     state: &BucketState,
     kinds: impl IntoIterator<Item = ConfigItemKind>,
@@ -79,7 +80,7 @@ pub fn track_override_of_unsent_writes(
     };
 
     let may_have_unsent_writes = restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)?;
-    record_withdrawn_access(transaction, state, may_have_unsent_writes.then_some(kind))
+    record_bucket_restrictions(transaction, state, may_have_unsent_writes.then_some(kind))
 }
 
 /// Records the access that an overwrite withdraws. Overwriting an object is another way to make it private or, if its
@@ -94,17 +95,19 @@ pub fn track_overwrite(
     // Use the size to detect a possible copy of the same object. ETags cannot be used, because an encrypted object gets
     // a new one with every copy.
     let may_be_same_object = old.len == new.len;
-    let has_new_key = access_limiting_key(new).is_some() && access_limiting_key(new) != access_limiting_key(old);
+    let has_new_encryption_key = access_limiting_encryption_key(new).is_some()
+        && access_limiting_encryption_key(new) != access_limiting_encryption_key(old);
 
     // Copying an object onto itself also replaces any unsent ACL or tags of the object, so record that it may have
     // withdrawn access.
-    let may_have_same_contents = may_be_same_object && (old.etag == new.etag || access_limiting_key(new).is_some());
+    let may_have_same_contents =
+        may_be_same_object && (old.etag == new.etag || access_limiting_encryption_key(new).is_some());
     if may_have_same_contents && restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)? {
         let has_acls = transaction
             .get(&keys::buckets::access(bucket))?
             .is_some_and(|access| access.ownership != ObjectOwnership::BucketOwnerEnforced);
-        record_withdrawn_access(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
-        record_withdrawn_access(
+        record_bucket_restrictions(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
+        record_bucket_restrictions(
             transaction,
             state,
             (!new.attributes.tags.is_empty()).then_some(ConfigItemKind::ObjectTags),
@@ -112,8 +115,8 @@ pub fn track_overwrite(
     }
 
     let kinds = withdrawn_access_kinds(&old.attributes, &new.attributes)
-        .chain(has_new_key.then_some(ConfigItemKind::LostObjectProtection));
-    record_withdrawn_access(
+        .chain(has_new_encryption_key.then_some(ConfigItemKind::LostObjectProtection));
+    record_bucket_restrictions(
         transaction,
         state,
         kinds.filter(|kind| may_be_same_object || *kind == ConfigItemKind::ObjectAcls),
@@ -122,13 +125,13 @@ pub fn track_overwrite(
 
 /// Returns the key that limits who can read the object: a KMS key with its encryption context, or an SSE-C key. The
 /// version of a KMS key is ignored.
-fn access_limiting_key(object: &Object) -> Option<KeyKind> {
+fn access_limiting_encryption_key(object: &Object) -> Option<EncryptionKeyKind> {
     match &object.encryption.as_ref()?.key_kind {
-        KeyKind::Named(named_key) => {
-            Some(KeyKind::Named(Box::new(NamedKeyRef { version: 0, ..(**named_key).clone() })))
+        EncryptionKeyKind::Named(named_key) => {
+            Some(EncryptionKeyKind::Named(Box::new(NamedKeyRef { version: 0, ..(**named_key).clone() })))
         }
-        customer_key @ KeyKind::Customer { .. } => Some(customer_key.clone()),
-        KeyKind::Account => None,
+        customer_key @ EncryptionKeyKind::Customer { .. } => Some(customer_key.clone()),
+        EncryptionKeyKind::Account => None,
     }
 }
 
@@ -155,15 +158,15 @@ pub(super) fn impose_bucket_restriction(
         return update(transaction, account, |account_restrictions| account_restrictions.impose(restriction, now));
     };
 
-    // Update the existing entry directly. This is a frequent call, and it adds no entry, so it need not load all
-    // restrictions to enforce their size limit.
+    // Update the existing entry directly. This case is frequent and adds no entry, so there is no need to load all
+    // restrictions and enforce their size limit.
     let state = RestrictionState { imposed_at: now.max(Timestamp(existing.state.imposed_at.0 + 1)), is_lifted: false };
     transaction.put(row, &StoredRestriction { restriction, state, applied_at: now });
     Ok(())
 }
 
 /// Called after a rewind, a restore or a merge of unsent writes has brought back objects as they were at `target_time`.
-/// Pauses those of the `kinds` of access that the tenant has withdrawn in the bucket since then.
+/// Pauses each kind of access in `kinds` that the tenant has withdrawn in the bucket since then.
 pub fn pause_restored_object_access(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -199,7 +202,7 @@ pub fn inherit_earlier_bucket_denials(
 
 /// Removes the public grants from a version that another cell accepted, if `BlockPublicAcls` was already enabled for
 /// the bucket when the version was written.
-pub fn remove_blocked_grants(
+pub fn remove_blocked_public_grants(
     transaction: &Transaction<'_>,
     state: &BucketState,
     attributes: &mut VersionAttributes,
@@ -250,8 +253,9 @@ pub(super) fn pause_affected_access(
     Ok(pause_items(transaction, account, items)?)
 }
 
-/// Handles a copy of objects between two buckets. If access through the source's object tags is paused, pauses it for
-/// the destination too. Otherwise records the copy, so that the destination is included if the source is paused later.
+/// Handles the copying of objects from one bucket to another. If access through the source's object tags is paused,
+/// pauses it for the destination too. Otherwise records that objects were copied, so that the destination is included
+/// if the source is paused later.
 pub(super) fn record_object_copy(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -334,7 +338,7 @@ fn affected_items(
         } else if let Restriction::ObjectKeyOrLockChange { bucket, .. } = restriction {
             items.push(ConfigItem::new(ConfigItemKind::LostObjectProtection, bucket));
         } else if *restriction == Restriction::EvictionMarker {
-            for (bucket, _) in copy::buckets(transaction.view_before_command(), account)? {
+            for (bucket, _) in account_scan::buckets(transaction.view_before_command(), account)? {
                 items.extend(
                     [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection]
                         .map(|kind| ConfigItem::new(kind, &bucket)),

@@ -1,7 +1,7 @@
 //! Records the restrictions (withdrawals of access) that follow from reusing the name of a deleted bucket, queue or
 //! topic.
 
-use super::rows::ConfigItemRow;
+use super::config_item_rows::ConfigItemRow;
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -18,8 +18,8 @@ use bulkhead_raft_store::StoreError;
 /// The grants of a deleted bucket or queue are recorded under the resource's scope (its kind and name) with this
 /// prefix.
 pub const DELETED_SCOPE_PREFIX: &str = "deleted ";
-/// A placeholder that is recorded among the grants of a deleted bucket. It indicates that the bucket may have allowed
-/// ACLs or public access, which a new bucket blocks by default.
+/// A placeholder that is recorded among the grants of a deleted bucket. It indicates that the bucket's settings may
+/// have allowed ACLs or public access, which a new bucket blocks by default.
 pub const CUSTOM_ACCESS_PLACEHOLDER: &str = "own settings";
 
 /// Returns the owner and the scope, such as `bucket photos`, of each resource that the command has created.
@@ -63,7 +63,7 @@ pub(super) fn withdraw_predecessor_grants(
             changes.push((restriction.clone(), false));
         } else if let Some(copied_restriction) = predecessors::copy_to_predecessor_scope(restriction, new_resource)
             .filter(|_| !new_resource.starts_with("topic "))
-            && !predecessors::is_new_exception(&all_restrictions, &copied_restriction)
+            && !predecessors::is_new_exemption(&all_restrictions, &copied_restriction)
             && let Some(original) = transaction.get(&keys::restrictions::entry(account, restriction))?
         {
             transaction.put(
@@ -77,10 +77,10 @@ pub(super) fn withdraw_predecessor_grants(
             && scope.trim_end_matches(RESOURCE_TAGS_SUFFIX) == new_resource
         {
             let grant = Restriction::RevokedGrant { scope: scope.into(), description: statement.clone() };
-            let mut default_filter = RestrictionFilter::default();
+            let mut default_settings_filter = RestrictionFilter::default();
             if let Some(name) = new_resource.strip_prefix("bucket ").filter(|_| statement == CUSTOM_ACCESS_PLACEHOLDER)
             {
-                default_filter.apply(
+                default_settings_filter.apply(
                     transaction,
                     account,
                     &ConfigItem::new(ConfigItemKind::BucketAccess, name),
@@ -88,7 +88,7 @@ pub(super) fn withdraw_predecessor_grants(
                 )?;
             }
 
-            changes.extend(withdrawals::diff(&[grant].into(), &default_filter.observed_restrictions));
+            changes.extend(withdrawals::diff(&[grant].into(), &default_settings_filter.observed_restrictions));
         }
     }
 

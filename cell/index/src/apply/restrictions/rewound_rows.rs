@@ -1,7 +1,10 @@
 //! Applies restrictions (recorded withdrawals of access) to the rows that a step of a rewind has restored, so that the
 //! rewind does not bring back revoked access.
 
-use super::{build_filter, pause_deliveries, report_evicted_denials, restrict_rows, rows::ConfigItemRow};
+use super::{
+    apply_filter_to_rows, build_restriction_filter, config_item_rows::ConfigItemRow, pause_outbound_deliveries,
+    report_evicted_denials,
+};
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -24,20 +27,20 @@ pub(super) fn apply_restrictions(
     if recent_restrictions.get(&Restriction::EvictionMarker).is_some() {
         denials_before_command(transaction, rows)?
             .for_each(|denial| recent_restrictions.impose(denial, transaction.time()));
-        // Some restrictions were evicted for lack of space. The `Deny` statements of existing resources were just
-        // recovered from their rows, but those of deleted resources are lost, so report this to the operator.
+        // Some restrictions were evicted for lack of space. The statement above recovers the `Deny` statements of
+        // existing resources from their rows. Those of deleted resources are lost, so report this to the operator.
         report_evicted_denials(transaction, account);
     }
 
-    let mut filter = build_filter(
+    let mut filter = build_restriction_filter(
         transaction,
         account,
         &safeguards::with_wider_public_access_blocks(&recent_restrictions, rewind.scope.target_time),
     )?;
     filter.rewound_to = Some(rewind.scope.target_time);
     let members = unchanged_group_members(transaction, account, rows, rewind.scope.target_time)?;
-    restrict_rows(transaction, &[rows, &members].concat(), filter)?;
-    pause_deliveries(transaction, rows)
+    apply_filter_to_rows(transaction, &[rows, &members].concat(), filter)?;
+    pause_outbound_deliveries(transaction, rows)
 }
 
 /// Returns the `Deny` statements and public access blocks that the rows contained before the command.
@@ -45,11 +48,16 @@ fn denials_before_command(
     transaction: &Transaction<'_>,
     rows: &[ConfigItemRow],
 ) -> Result<impl Iterator<Item = Restriction> + use<>, StoreError> {
-    let state_before =
+    let transaction_before_changes =
         Transaction::new(transaction.view_before_command(), transaction.cell_state.clone(), transaction.capacity);
     let mut filter = RestrictionFilter::default();
     for ConfigItemRow { account, item, family, key } in rows {
-        filter.apply(&state_before, *account, item, transaction.get_raw_before_transaction(*family, key)?)?;
+        filter.apply(
+            &transaction_before_changes,
+            *account,
+            item,
+            transaction.get_raw_before_transaction(*family, key)?,
+        )?;
     }
     Ok(filter.observed_restrictions.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. })))
 }

@@ -5,7 +5,7 @@
 //! applies to both identities if both already had that name. A *lost period* is a period whose changes the account lost
 //! in a recovery.
 
-use super::rows::ConfigItemRow;
+use super::config_item_rows::ConfigItemRow;
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -34,9 +34,12 @@ const IDENTITY_KINDS: [(&str, ConfigItemKind, IdentityKind); 3] = [
     ("role", ConfigItemKind::Role, IdentityKind::Role),
 ];
 
-/// Returns the entries that record the ids of an identity that a request has created or changed, and the ids of its
+/// Returns the restrictions that record the id of an identity that a request has created or changed, and the ids of its
 /// groups.
-pub(super) fn id_entries(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Vec<Restriction>, StoreError> {
+pub(super) fn identity_id_entries(
+    transaction: &Transaction<'_>,
+    row: &ConfigItemRow,
+) -> Result<Vec<Restriction>, StoreError> {
     let Some((kind, ..)) = IDENTITY_KINDS.into_iter().find(|(_, kind, _)| *kind == row.item.kind) else {
         return Ok(Vec::new());
     };
@@ -79,13 +82,13 @@ pub(super) fn translate_ids(
                 continue;
             };
 
-            let rename_restriction = Restriction::Denial {
+            let name_change_restriction = Restriction::Denial {
                 scope: format!("{}{PRINCIPAL_ATTRIBUTES_SUFFIX}", local_identity.id),
                 description: format!("{USERNAME_PREFIX}{}", local_identity.name),
             };
 
             let name_assigned_at = all_restrictions
-                .get(&rename_restriction)
+                .get(&name_change_restriction)
                 .map_or(local_identity.created_at, |rename_entry| rename_entry.imposed_at);
             if lost_periods
                 .iter()

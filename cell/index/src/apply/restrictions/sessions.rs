@@ -7,10 +7,12 @@
 //! A *lost period* is a period whose changes the account lost. An *issuer* is the access key, role or class of
 //! credentials by which sessions are selected for revocation.
 
-use super::{find_unused_condition_keys, impose, pause_deliveries, principals, rows::ConfigItemRow};
+use super::{
+    config_item_rows::ConfigItemRow, impose, late_revocations, pause_outbound_deliveries, unreferenced_condition_keys,
+};
 use crate::{
+    account_scan,
     apply::transaction::Transaction,
-    copy,
     format::{self, Record},
     identity::{Identity, IdentityKind},
     keys::{
@@ -41,7 +43,7 @@ pub(super) fn revoke_wrongly_issued_sessions(
     new_restrictions: &Restrictions,
 ) -> Result<(), StoreError> {
     let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
-    let mut issuers = restricted_roles_and_providers(transaction)?;
+    let mut issuers = changed_role_and_provider_issuers(transaction)?;
     issuers.extend(targets_of_repeated_revocations(&local_restrictions, new_restrictions, RevocationKind::TrustPolicy));
     issuers.extend(retagged_roles(transaction, account, &local_restrictions, new_restrictions)?);
 
@@ -69,18 +71,18 @@ pub(super) fn revoke_wrongly_issued_sessions(
     for (restriction, entry) in local_restrictions.entries() {
         if let Restriction::DeletedKey(key) = restriction
             && entry.imposed_at > since
-            && first_marker_time(new_restrictions, RevocationKind::Other).is_some()
+            && first_revocation_marker_time(new_restrictions, RevocationKind::Other).is_some()
         {
             issuers.insert(key.to_string());
         }
     }
 
     if has_late_revocation(new_restrictions) {
-        report_keys_and_pause_deliveries(transaction, account, since)?;
+        report_access_keys_and_pause_deliveries(transaction, account, since)?;
 
         let late_restrictions =
             new_restrictions.merge(&revocations::repeated_revocations(&local_restrictions, new_restrictions));
-        principals::report_late_revocations(
+        late_revocations::report_affected_resources(
             transaction,
             account,
             &statement_texts::replace_digests_with_texts(&late_restrictions, &local_restrictions),
@@ -88,7 +90,7 @@ pub(super) fn revoke_wrongly_issued_sessions(
     }
 
     // If a session was revoked late, revoke all role sessions that were obtained with user sessions, because a share
-    // link created by a role does not record which user session assumed the role.
+    // link (a presigned URL) created by a role does not record which user session assumed the role.
     if new_restrictions
         .imposed()
         .any(|restriction| matches!(restriction, Restriction::RevokedSession(_) | Restriction::RevokedShareLinks(_)))
@@ -104,8 +106,8 @@ pub(super) fn revoke_wrongly_issued_sessions(
         return Ok(());
     }
 
-    // Also revoke all sessions obtained by role chaining, because a token does not record the whole chain of roles that
-    // led to it.
+    // Also revoke all sessions obtained by role chaining, because a session token does not record the whole chain of
+    // roles that led to it.
     issuers.insert(CHAINED_ROLE_SESSIONS.into());
     report_late_revocation(transaction, account, CHAINED_ROLE_SESSIONS);
 
@@ -125,15 +127,16 @@ fn without_unreferenced_tags(
 ) -> Result<Restrictions, StoreError> {
     let condition_key_of =
         |restriction: &Restriction| attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX);
-    let mut unused_tag_keys = find_unused_condition_keys(
+    let mut unreferenced_tag_keys = unreferenced_condition_keys(
         transaction,
         account,
         all_restrictions.entries().filter_map(|(restriction, _)| condition_key_of(restriction)).collect(),
     )?;
 
-    unused_tag_keys.retain(|key| !restrictions::requests::is_used_by_session_policies(&all_restrictions, key));
+    unreferenced_tag_keys
+        .retain(|key| !restrictions::request_restrictions::is_used_by_session_policies(&all_restrictions, key));
     Ok(all_restrictions
-        .filter(|restriction, _| condition_key_of(restriction).is_none_or(|key| !unused_tag_keys.contains(&key))))
+        .filter(|restriction, _| condition_key_of(restriction).is_none_or(|key| !unreferenced_tag_keys.contains(&key))))
 }
 
 pub(super) fn has_late_revocation(new_restrictions: &Restrictions) -> bool {
@@ -146,8 +149,9 @@ fn is_revocation_marker(restriction: &Restriction) -> bool {
 }
 
 /// Returns the time since which the cell has been missing `new_restrictions`: the time of their first entry or of the
-/// last recovery, whichever is earlier. The recovery is earlier if the old cell continued to serve after it. The time
-/// at which this cell applied the recovery counts too, because the sessions were timestamped with this cell's clock.
+/// last recovery, whichever is earlier. The recovery is earlier if the account's previous cell continued to serve it
+/// afterwards. The time of the recovery is taken as no later than when this cell applied it, because the sessions were
+/// timestamped with this cell's clock.
 fn restrictions_missing_since(
     transaction: &Transaction<'_>,
     account: AccountId,
@@ -164,10 +168,10 @@ fn restrictions_missing_since(
     Ok(imposed_times.chain(recovered_at).min().unwrap_or_default())
 }
 
-/// Called when a copy that has `local_restrictions` is activated. Returns the restrictions that the account's previous
-/// cell may have been missing since an earlier recovery. The sessions which that cell issued in the meantime are valid
-/// in this cell too.
-pub(super) fn missed_before_activation(
+/// Called when a copy of an account, which has `local_restrictions`, is activated. Returns the restrictions that the
+/// account's previous cell may have been missing since an earlier recovery. The sessions which that cell issued in the
+/// meantime are valid in this cell too.
+pub(super) fn restrictions_missed_before_activation(
     local_restrictions: &Restrictions,
     directory_restrictions: &Restrictions,
 ) -> Restrictions {
@@ -201,14 +205,14 @@ pub(super) fn report_late_revocation(transaction: &mut Transaction<'_>, account:
     transaction.put(paused_item(account, &item), &PausedItem(item));
 }
 
-/// Reports new or re-enabled access keys, and pauses deliveries. A principal whose access was revoked may have enabled
-/// keys, or created keys, webhooks or replication rules.
-fn report_keys_and_pause_deliveries(
+/// Reports the access keys that were created or re-enabled after `since`, and pauses webhooks and replication. A
+/// principal whose access was revoked may have enabled keys, or created keys, webhooks or replication rules.
+fn report_access_keys_and_pause_deliveries(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     since: Timestamp,
 ) -> Result<(), StoreError> {
-    for id in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
+    for id in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let disabled_entry = transaction.get(&entry(account, &Restriction::DisabledKey(id.clone())))?;
         let was_reenabled = disabled_entry.is_some_and(|stored| stored.state.is_lifted && stored.applied_at > since);
         if transaction
@@ -219,10 +223,10 @@ fn report_keys_and_pause_deliveries(
         }
     }
 
-    pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)
+    pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)
 }
 
-fn first_marker_time(new_restrictions: &Restrictions, kind: RevocationKind) -> Option<Timestamp> {
+fn first_revocation_marker_time(new_restrictions: &Restrictions, kind: RevocationKind) -> Option<Timestamp> {
     let markers = new_restrictions
         .entries()
         .filter(|(restriction, _)| RevocationKind::from_epoch_marker(restriction) == Some(kind));
@@ -236,7 +240,7 @@ fn targets_of_repeated_revocations(
     new_restrictions: &Restrictions,
     kind: RevocationKind,
 ) -> BTreeSet<String> {
-    let Some(since) = first_marker_time(new_restrictions, kind) else { return BTreeSet::new() };
+    let Some(since) = first_revocation_marker_time(new_restrictions, kind) else { return BTreeSet::new() };
 
     local_restrictions
         .entries()
@@ -256,7 +260,7 @@ fn retagged_roles(
     local_restrictions: &Restrictions,
     new_restrictions: &Restrictions,
 ) -> Result<Vec<String>, StoreError> {
-    let since = first_marker_time(new_restrictions, RevocationKind::Other);
+    let since = first_revocation_marker_time(new_restrictions, RevocationKind::Other);
     let repeated_entries =
         local_restrictions.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed_at > since));
 
@@ -270,12 +274,12 @@ fn retagged_roles(
         }
     }
 
-    let unused_tag_keys =
-        find_unused_condition_keys(transaction, account, changes.iter().map(|(_, key)| key.clone()).collect())?;
-    Ok(changes.into_iter().filter(|(_, key)| !unused_tag_keys.contains(key)).map(|(id, _)| id).collect())
+    let unreferenced_tag_keys =
+        unreferenced_condition_keys(transaction, account, changes.iter().map(|(_, key)| key.clone()).collect())?;
+    Ok(changes.into_iter().filter(|(_, key)| !unreferenced_tag_keys.contains(key)).map(|(id, _)| id).collect())
 }
 
-fn restricted_roles_and_providers(transaction: &Transaction<'_>) -> Result<BTreeSet<String>, StoreError> {
+fn changed_role_and_provider_issuers(transaction: &Transaction<'_>) -> Result<BTreeSet<String>, StoreError> {
     let mut issuers = BTreeSet::new();
     for ((family, key), value) in transaction.pending_writes() {
         let Some(ConfigItemRow { item, .. }) = ConfigItemRow::from_key(transaction, *family, key)? else { continue };
@@ -307,11 +311,11 @@ fn restricted_access_keys(
     revoked_scopes: &BTreeSet<String>,
 ) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
-    for id in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
+    for id in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let row = identities::user_access_key(&id);
         let Some(key) = row.get(transaction.view_before_command())? else { continue };
         if is_changed(transaction, &row)?
-            || has_restricted_permissions(transaction, account, revoked_scopes, IdentityKind::User, &key.user)?
+            || is_affected_by_restrictions(transaction, account, revoked_scopes, IdentityKind::User, &key.user)?
         {
             ids.push(id.to_string());
         }
@@ -322,7 +326,7 @@ fn restricted_access_keys(
 
 /// Whether the command has changed an identity, or one of its groups or managed policies. Anything listed in
 /// `revoked_scopes` counts as changed.
-fn has_restricted_permissions(
+fn is_affected_by_restrictions(
     transaction: &Transaction<'_>,
     account: AccountId,
     revoked_scopes: &BTreeSet<String>,
@@ -340,7 +344,7 @@ fn has_restricted_permissions(
     }
 
     for group in &identity.groups {
-        is_affected |= has_restricted_permissions(transaction, account, revoked_scopes, IdentityKind::Group, group)?;
+        is_affected |= is_affected_by_restrictions(transaction, account, revoked_scopes, IdentityKind::Group, group)?;
     }
     Ok(is_affected)
 }
@@ -361,7 +365,7 @@ fn has_changed_permissions(
     let keys: BTreeSet<_> = changed_tags.map(|tag| attributes::attribute_key(&attributes::encode_tag(tag))).collect();
 
     Ok(*old_identity != Identity { tags: old_identity.tags.clone(), ..new_identity }
-        || find_unused_condition_keys(transaction, account, keys.clone())? != keys)
+        || unreferenced_condition_keys(transaction, account, keys.clone())? != keys)
 }
 
 fn is_changed<T: Record>(transaction: &Transaction<'_>, row: &Row<T>) -> Result<bool, StoreError> {

@@ -5,7 +5,7 @@
 //! condition refers to them. They would fill the limited space for the account's restrictions, so they are recorded as
 //! `Restriction::IndirectDenial`: low-priority entries that never displace a revocation.
 
-use super::{find_unused_condition_keys, rows::ConfigItemRow};
+use super::{config_item_rows::ConfigItemRow, unreferenced_condition_keys};
 use crate::{
     access::{BucketAccess, ObjectOwnership},
     apply::transaction::Transaction,
@@ -15,7 +15,7 @@ use crate::{
         self, ConfigItem, ConfigItemKind,
         attributes::{self, RESOURCE_TAGS_SUFFIX},
         grants::RestrictionFilter,
-        requests, statements,
+        request_restrictions, statements,
     },
 };
 use bulkhead_model::{
@@ -42,10 +42,10 @@ pub(super) fn deprioritise_unreferenced_tags(
         .iter()
         .filter(|(restriction, is_imposed)| *is_imposed && matches!(restriction, Restriction::Denial { .. }));
     let keys: BTreeSet<_> = new_values.filter_map(|(restriction, _)| condition_key(restriction)).collect();
-    let mut unreferenced_keys = find_unused_condition_keys(transaction, account, keys)?;
+    let mut unreferenced_keys = unreferenced_condition_keys(transaction, account, keys)?;
     if !unreferenced_keys.is_empty() {
         let all_restrictions = restrictions::load(transaction.view_before_command(), account)?;
-        unreferenced_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
+        unreferenced_keys.retain(|key| !request_restrictions::is_used_by_session_policies(&all_restrictions, key));
     }
 
     let unreferenced_tags = select_unreferenced_tags(
@@ -53,7 +53,7 @@ pub(super) fn deprioritise_unreferenced_tags(
         account,
         changes.iter().map(|(restriction, _)| restriction),
         &unreferenced_keys,
-        SharingCriteria::Policy,
+        CrossAccountCriteria::Policy,
     )?;
 
     changes.retain_mut(|(restriction, is_imposed)| {
@@ -70,19 +70,19 @@ pub(super) fn deprioritise_unreferenced_tags(
 
 /// The settings that decide whether a resource counts as shared with other accounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SharingCriteria {
+pub(super) enum CrossAccountCriteria {
     Policy,
     PolicyOrEnabledAcls,
 }
 
-/// Returns the restrictions that record tags whose keys are in `unreferenced_keys`. Tags of shared resources are
-/// excluded, because another account's policies can refer to them.
+/// Returns the restrictions among `candidates` that record tags whose keys are in `unreferenced_keys`. Tags of
+/// resources that are shared with other accounts are excluded, because those accounts' policies can refer to them.
 pub(super) fn select_unreferenced_tags<'s>(
     transaction: &Transaction<'_>,
     account: AccountId,
     candidates: impl Iterator<Item = &'s Restriction>,
     unreferenced_keys: &BTreeSet<String>,
-    sharing_criteria: SharingCriteria,
+    cross_account_criteria: CrossAccountCriteria,
 ) -> Result<BTreeSet<Restriction>, StoreError> {
     let mut unreferenced_tags = BTreeSet::new();
     for restriction in
@@ -93,7 +93,7 @@ pub(super) fn select_unreferenced_tags<'s>(
                 transaction,
                 account,
                 scope.trim_end_matches(RESOURCE_TAGS_SUFFIX),
-                sharing_criteria,
+                cross_account_criteria,
             )?
         {
             unreferenced_tags.insert(restriction.clone());
@@ -107,7 +107,7 @@ fn is_shared_with_other_accounts(
     transaction: &Transaction<'_>,
     account: AccountId,
     resource: &str,
-    sharing_criteria: SharingCriteria,
+    cross_account_criteria: CrossAccountCriteria,
 ) -> Result<bool, StoreError> {
     let item = match resource.split_once(' ') {
         Some(("bucket", name)) => Some(ConfigItem::new(ConfigItemKind::BucketAccess, name)),
@@ -122,7 +122,7 @@ fn is_shared_with_other_accounts(
     };
 
     let Some(value) = transaction.get_raw(row.family, &row.key)? else { return Ok(false) };
-    if sharing_criteria == SharingCriteria::PolicyOrEnabledAcls
+    if cross_account_criteria == CrossAccountCriteria::PolicyOrEnabledAcls
         && row.item.kind == ConfigItemKind::BucketAccess
         && format::decode::<BucketAccess>(&value)?.ownership != ObjectOwnership::BucketOwnerEnforced
     {

@@ -17,8 +17,8 @@ use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 
-/// Returns the queue row to store in place of deleting it, if the item is a webhook with queued messages and the cell
-/// was already serving the account before this command.
+/// If the item is a webhook with queued messages and the cell was already serving the account before this command,
+/// returns the value to store in its queue's row instead of deleting the row.
 pub fn queue_row_to_keep(
     transaction: &Transaction<'_>,
     account: AccountId,

@@ -1,5 +1,5 @@
-//! Changes the tags, locks and ACL of a version, on behalf of its owner or of a replica's source. Usage does not
-//! change.
+//! Changes the tags, locks and ACL of a version, either at its owner's request or because S3 replication copies them
+//! from the source version to its replica. The bucket's usage does not change.
 
 use super::{ObjectRef, named_keys, newest_delete_marker, replication_status, with_default_retention, with_version_id};
 use crate::{
@@ -80,7 +80,7 @@ pub(in crate::apply) fn change_attributes(
         // Record that the replica's owner has changed the legal hold or the tags, so that replication does not
         // overwrite the change.
         let owner_takes_over_legal_hold = status.has_source_legal_hold() && change == ObjectChange::LegalHold(true);
-        restrictions::objects::record_withdrawn_access(
+        restrictions::objects::record_bucket_restrictions(
             transaction,
             &state,
             owner_takes_over_legal_hold.then_some(ConfigItemKind::LostObjectProtection),
@@ -104,17 +104,17 @@ pub(in crate::apply) fn change_attributes(
         )?
         .or(object.replication_status);
 
-        // Record a new legal hold as a change of tags too. If a recovery loses the hold, replicating the version's tags
-        // would also remove the hold from the replica.
+        // Record a new legal hold as a change of tags too. If a recovery loses the legal hold, replicating the
+        // version's tags would also remove it from the replica.
         let has_new_legal_hold = object.attributes.has_legal_hold && !old_attributes.has_legal_hold;
-        restrictions::objects::record_withdrawn_access(
+        restrictions::objects::record_bucket_restrictions(
             transaction,
             &state,
             has_new_legal_hold.then_some(ConfigItemKind::ObjectTags),
         )?;
     }
 
-    store(transaction, (object_ref, &state), row, &object, &old_attributes)?;
+    store_changed_version(transaction, (object_ref, &state), row, &object, &old_attributes)?;
     Ok(with_version_id(state.mode.versioning, &object, CommandResponse::Ok))
 }
 
@@ -155,7 +155,7 @@ pub(in crate::apply) fn update_replica(
         !has_owner_legal_hold && legal_hold_policy.replica_status(has_legal_hold).has_source_legal_hold();
     replica.replication_status =
         Some(ReplicationStatus::for_replica(has_source_legal_hold, unchanged_source_tags_digest));
-    store(transaction, (object_ref, state), row, &replica, &old_attributes)
+    store_changed_version(transaction, (object_ref, state), row, &replica, &old_attributes)
 }
 
 fn apply_change(attributes: &mut VersionAttributes, change: ObjectChange, now: Timestamp) -> Result<(), Rejection> {
@@ -173,7 +173,7 @@ fn apply_change(attributes: &mut VersionAttributes, change: ObjectChange, now: T
     Ok(())
 }
 
-fn store(
+fn store_changed_version(
     transaction: &mut Transaction<'_>,
     (object_ref, state): (ObjectRef<'_>, &BucketState),
     row: Row<Object>,
@@ -181,7 +181,7 @@ fn store(
     old_attributes: &VersionAttributes,
 ) -> ApplyResult<()> {
     named_keys::postpone_key_deletion_if_locked(transaction, state.owner, object)?;
-    restrictions::objects::record_withdrawn_access(
+    restrictions::objects::record_bucket_restrictions(
         transaction,
         state,
         restrictions::objects::withdrawn_access_kinds(old_attributes, &object.attributes),
@@ -190,7 +190,7 @@ fn store(
     if !VersionLocks::from_attributes(old_attributes, transaction.time())
         .covers(VersionLocks::from_attributes(&object.attributes, transaction.time()))
     {
-        restrictions::objects::record_withdrawn_access(transaction, state, [ConfigItemKind::LostObjectProtection])?;
+        restrictions::objects::record_bucket_restrictions(transaction, state, [ConfigItemKind::LostObjectProtection])?;
     }
 
     transaction.put(row, object);

@@ -170,7 +170,7 @@ impl BucketWriter<'_, '_> {
 
     /// Runs a write for a rewind or restore without destroying a noncurrent `null` version. If versioning is suspended
     /// and the key has such a version, the write is made as if versioning were enabled.
-    pub fn write_preserving_history<T>(
+    pub fn write_preserving_null_version<T>(
         &mut self,
         key: &str,
         write: impl FnOnce(&mut Self) -> ApplyResult<T>,
@@ -207,7 +207,7 @@ impl BucketWriter<'_, '_> {
         };
         check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
 
-        let is_newest = versions::prepare_replica_version(
+        let is_newest = versions::prepare_version_with_given_id(
             self.transaction,
             &mut self.bucket_state,
             object_ref,
@@ -225,7 +225,7 @@ impl BucketWriter<'_, '_> {
 
     /// Adds a delete marker that is replicated from another bucket. The marker keeps its version id.
     pub fn put_replica_delete_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
-        versions::prepare_replica_version(
+        versions::prepare_version_with_given_id(
             self.transaction,
             &mut self.bucket_state,
             ObjectRef { bucket: self.bucket, key },
@@ -335,7 +335,7 @@ impl BucketWriter<'_, '_> {
             && let Err(apply_error) = blobs::store_content(self.transaction, object_ref, object, body)
         {
             // If the quota or capacity is exceeded too, report that instead. Rejections are stored in the replicated
-            // state, so all builds must choose the same one.
+            // state, so all builds must choose the same rejection.
             return self.check_limit(self.usage_change).and(Err(apply_error));
         }
 
@@ -377,7 +377,8 @@ fn with_default_retention(
     }
 }
 
-/// Returns the replication status of a new or changed version: pending if a rule selects it, otherwise `None`.
+/// Returns the replication status of a new or changed version: pending if a replication rule selects it, otherwise
+/// `None`.
 fn replication_status(
     transaction: &Transaction<'_>,
     (bucket, state): (BucketId, &BucketState),

@@ -6,7 +6,7 @@
 
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
-    identity::IdentitiesRevision,
+    identity::AccountConfigRevision,
     keys,
     named_key::KeyState,
     record::Object,
@@ -19,7 +19,7 @@ pub(super) fn postpone_key_deletion_if_locked(
     owner: AccountId,
     object: &Object,
 ) -> ApplyResult<()> {
-    let Some((id, locked_until)) = object.compliance_locked_key() else { return Ok(()) };
+    let Some((id, locked_until)) = object.kms_key_and_compliance_retention_end() else { return Ok(()) };
     let row = keys::named_keys::key(owner, id);
     let Some(mut key) = transaction.get(&row)? else { return Ok(()) };
     if let KeyState::PendingDeletion(deletion) = &mut key.state
@@ -27,11 +27,11 @@ pub(super) fn postpone_key_deletion_if_locked(
     {
         deletion.locked_until = Some(locked_until);
         transaction.put(row, &key);
-        // Increment the revision, so that any pending command based on the key's previous state, such as its
-        // destruction, is rejected.
-        let row = keys::identities::revision(owner);
-        let IdentitiesRevision(revision) = transaction.get(&row)?.unwrap_or_default();
-        transaction.put(row, &IdentitiesRevision(revision + 1));
+        // Increment the revision of the account's configuration, so that any pending command that is based on the key's
+        // previous state, such as its destruction, is rejected.
+        let row = keys::identities::config_revision(owner);
+        let AccountConfigRevision(revision) = transaction.get(&row)?.unwrap_or_default();
+        transaction.put(row, &AccountConfigRevision(revision + 1));
     }
 
     Ok(())

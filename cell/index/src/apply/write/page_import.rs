@@ -1,8 +1,8 @@
 //! Imports a page of a bucket's rows from another cell into the bucket's copy in this cell.
 //!
-//! The rows keep their ids, dates and locks, because the copy is verified by comparing its digest with the source's.
-//! Locks and conditions are not checked again, because the source checked them. Capacity, usage and blob references are
-//! local to this cell, and are handled as for any other write.
+//! The rows keep their ids, dates and locks, because the copy is verified by comparing a hash of its rows with that of
+//! the source. Locks and conditions are not checked again, because the source checked them. Capacity, usage and blob
+//! references are local to this cell, and are handled as for any other write.
 
 use super::{BucketWriter, ObjectRef};
 use crate::{
@@ -38,7 +38,7 @@ impl BucketWriter<'_, '_> {
             old_references: vec![],
             new_references: vec![],
         };
-        rows.into_iter().try_for_each(|row| page_changes.put(self.transaction, row))?;
+        rows.into_iter().try_for_each(|row| page_changes.import_row(self.transaction, row))?;
         page_changes.update_references(self.transaction, self.bucket_state.owner, page_blobs)
     }
 }
@@ -58,17 +58,17 @@ struct PageChanges<'w> {
     new_references: Vec<(BlobId, BlobReference)>,
 }
 
-/// A reference to a blob from the object or part with this key.
+/// A reference to a blob from an object or part. `key` is the S3 key of the object or upload.
 struct BlobReference {
     key: Rc<str>,
     /// `None` for an inline body.
     segment: Option<Segment>,
-    source: SourceBlob,
+    source_blob: SourceBlob,
     is_encrypted: bool,
 }
 
 impl PageChanges<'_> {
-    fn put(
+    fn import_row(
         &mut self,
         transaction: &mut Transaction<'_>,
         RowChange { family_index, key, value }: RowChange,
@@ -108,7 +108,9 @@ impl PageChanges<'_> {
             }
             _ => match versions::parse_key(row_key).map_err(decode_error_to_rejection)? {
                 (key, versions::VersionRowKind::DeleteMarker(id)) => (key, Some(id)),
-                (key, versions::VersionRowKind::Object(_) | versions::VersionRowKind::NullVersion) => (key, None),
+                (key, versions::VersionRowKind::Object(_) | versions::VersionRowKind::NullVersionPointer) => {
+                    (key, None)
+                }
             },
         };
 
@@ -117,9 +119,9 @@ impl PageChanges<'_> {
             None => {
                 let object: Object = format::decode(value).map_err(decode_error_to_rejection)?;
                 let origin_blob_ids = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
-                let sources =
+                let source_blobs =
                     import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origin_blob_ids)?;
-                self.collect_blobs(is_new_value, &key, (&object.layout, sources), origin_blob_ids.is_some());
+                self.collect_blobs(is_new_value, &key, (&object.layout, source_blobs), origin_blob_ids.is_some());
                 (object.version().id, object.version().is_null, object.len)
             }
         };
@@ -156,8 +158,8 @@ impl PageChanges<'_> {
         let layout = Layout::Segments(part.segments);
         let manifest = part.manifest.filter(|_| is_new_value);
         let origin_blob_ids = upload.and_then(|upload| upload.encryption).map(|_| &part.origin_blob_ids);
-        let sources = import::source_blobs((&layout, part.len), manifest.as_deref(), origin_blob_ids)?;
-        self.collect_blobs(is_new_value, &key, (&layout, sources), origin_blob_ids.is_some());
+        let source_blobs = import::source_blobs((&layout, part.len), manifest.as_deref(), origin_blob_ids)?;
+        self.collect_blobs(is_new_value, &key, (&layout, source_blobs), origin_blob_ids.is_some());
         Ok(())
     }
 
@@ -169,18 +171,18 @@ impl PageChanges<'_> {
         &mut self,
         is_new_value: bool,
         key: &str,
-        (layout, sources): (&Layout, Vec<SourceBlob>),
+        (layout, source_blobs): (&Layout, Vec<SourceBlob>),
         is_encrypted: bool,
     ) {
         let blobs = if is_new_value { &mut self.new_references } else { &mut self.old_references };
         let key = Rc::<str>::from(key);
-        for ((blob, segment), source) in ref_counts::blob_refs(layout).into_iter().zip(sources) {
-            blobs.push((blob, BlobReference { key: Rc::clone(&key), segment, source, is_encrypted }));
+        for ((blob, segment), source_blob) in ref_counts::blob_refs(layout).into_iter().zip(source_blobs) {
+            blobs.push((blob, BlobReference { key: Rc::clone(&key), segment, source_blob, is_encrypted }));
         }
     }
 
-    /// Adds the references of the new rows, and drops those of the old ones. A version that moved to another row keeps
-    /// its references.
+    /// Adds the blob references of the new rows, and drops those of the old ones. A version that only changes rows, for
+    /// example by becoming noncurrent, keeps its references.
     fn update_references(
         self,
         transaction: &mut Transaction<'_>,
@@ -192,14 +194,14 @@ impl PageChanges<'_> {
             .into_iter()
             .for_each(|(blob, reference)| dropped_references.entry(blob).or_default().push(reference));
 
-        for (blob, BlobReference { key, segment, source, is_encrypted }) in &self.new_references {
+        for (blob, BlobReference { key, segment, source_blob, is_encrypted }) in &self.new_references {
             match segment {
                 _ if dropped_references.get_mut(blob).and_then(Vec::pop).is_some() => {}
                 _ if page_blobs.may_share_blobs && *is_encrypted => {
                     import::add_reference(
                         transaction,
                         (account, ObjectRef { bucket: self.bucket, key }),
-                        *source,
+                        *source_blob,
                         page_blobs.inline_bodies.remove(blob),
                     )?;
                 }
@@ -213,7 +215,7 @@ impl PageChanges<'_> {
             dropped_references
                 .into_values()
                 .flatten()
-                .map(|reference| (reference.source.segment.blob, reference.segment)),
+                .map(|reference| (reference.source_blob.segment.blob, reference.segment)),
         );
 
         if !page_blobs.may_share_blobs {
@@ -234,7 +236,7 @@ fn update_null_version_row(
     id: VersionId,
     is_new_value: bool,
 ) -> ApplyResult<()> {
-    let row: Row<VersionId> = versions::null_version(bucket, key);
+    let row: Row<VersionId> = versions::null_version_pointer(bucket, key);
     if is_new_value {
         transaction.put(row, &id);
     } else if transaction.get(&row)? == Some(id) {

@@ -1,12 +1,14 @@
-//! Changes the storage class of versions that a lifecycle pass has found to be due for a transition.
+//! Changes the storage class of versions that a lifecycle pass (the daily scan that evaluates lifecycle rules) has
+//! found to be due for a transition.
 //!
 //! A version keeps its id, modification time and bytes, so locks do not prevent a transition and usage does not change.
-//! As in S3, a transition is not replicated. It has no undo record, because a rewind would then rewrite intact objects.
+//! As in S3, a transition is not replicated. It has no undo record, because a rewind would then rewrite objects whose
+//! contents have not changed.
 
 use super::{ObjectRef, row_and_object};
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
-    command::{CommandResponse, ExpirationOutcome, Rejection},
+    command::{CommandResponse, LifecycleActionOutcome, Rejection},
     keys,
     lifecycle::{FilterInput, Lifecycle},
     notification::{Kind, ObjectEvent},
@@ -14,7 +16,7 @@ use crate::{
     transition::DueTransition,
     version_lookup::{self, StoredVersion},
 };
-use bulkhead_cell_limits::EXPIRATIONS_PER_PAGE;
+use bulkhead_cell_limits::LIFECYCLE_ACTIONS_PER_PAGE;
 
 pub(in crate::apply) fn run(
     transaction: &mut Transaction<'_>,
@@ -22,21 +24,26 @@ pub(in crate::apply) fn run(
     revision: u64,
     items: &[DueTransition],
 ) -> ApplyResult {
-    if items.len() > EXPIRATIONS_PER_PAGE {
-        return Err(Rejection::TooManyDeletes { keys: items.len() as u64, max: EXPIRATIONS_PER_PAGE as u64 }.into());
+    if items.len() > LIFECYCLE_ACTIONS_PER_PAGE {
+        return Err(
+            Rejection::TooManyKeysInBatch { keys: items.len() as u64, max: LIFECYCLE_ACTIONS_PER_PAGE as u64 }.into()
+        );
     }
 
     let lifecycle =
         transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|lifecycle| lifecycle.revision == revision);
     let Some(lifecycle) = lifecycle else {
-        return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; items.len()]));
+        return Ok(CommandResponse::LifecycleActionsApplied(vec![
+            LifecycleActionOutcome::ChangedConcurrently;
+            items.len()
+        ]));
     };
     // Mark the change feed entry as not containing tenant writes, so that a failover does not try to recover these
     // versions as unsent writes.
-    transaction.is_relocation = true;
+    transaction.is_storage_maintenance = true;
 
     let outcomes = items.iter().map(|item| transition(transaction, bucket, &lifecycle, item));
-    Ok(CommandResponse::Expired(outcomes.collect::<ApplyResult<Vec<_>>>()?))
+    Ok(CommandResponse::LifecycleActionsApplied(outcomes.collect::<ApplyResult<Vec<_>>>()?))
 }
 
 fn transition(
@@ -44,7 +51,7 @@ fn transition(
     bucket: BucketId,
     lifecycle: &Lifecycle,
     item: &DueTransition,
-) -> ApplyResult<ExpirationOutcome> {
+) -> ApplyResult<LifecycleActionOutcome> {
     let key = item.key.as_str();
     let stored_version = if item.is_current {
         transaction.get(&keys::objects::row(bucket, key))?.map(StoredVersion::Current)
@@ -55,12 +62,12 @@ fn transition(
     let stored_version =
         stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key }, stored_version));
     let Some((row, object)) = stored_version.filter(|(_, object)| is_still_due(lifecycle, item, object)) else {
-        return Ok(ExpirationOutcome::ChangedConcurrently);
+        return Ok(LifecycleActionOutcome::ChangedConcurrently);
     };
     let object = Object { headers: object.headers.with_storage_class(item.storage_class), ..object };
     transaction.put(row, &object);
     transaction.record_event(bucket, || ObjectEvent::for_object(Kind::Transitioned, key, &object));
-    Ok(ExpirationOutcome::Applied { freed_bytes: 0 })
+    Ok(LifecycleActionOutcome::Applied { freed_bytes: 0 })
 }
 
 /// Returns whether the transition still applies, since the lifecycle pass may have read an old state. As in S3, a

@@ -37,8 +37,8 @@ pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, 
 
     let created_at = transaction.time();
     let encryption = BucketEncryption::default();
-    // Enable object lock, because purges and the destruction of KMS keys look for locked versions only in buckets that
-    // have it.
+    // Enable object lock, because the purge of an account and the destruction of KMS keys look for locked versions only
+    // in buckets that have it.
     let mode = BucketMode { object_lock: Some(ObjectLockConfig::default()), ..BucketMode::default() };
     let bucket = Bucket { id: BucketId(0), owner, created_at, claim_id: ClaimId(0), location: None, mode, encryption };
     let id = buckets::insert_with_new_id(
@@ -118,7 +118,8 @@ pub(in crate::apply) fn merge(
 
     let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, unsent_metadata.version.id)?;
     if let Some(existing) = existing.filter(|existing| existing.etag == object.etag) {
-        // Keep the saved version if its KMS key was lost, because it may be the only copy that can still be decrypted.
+        // Keep the version in the hidden bucket if its KMS key was lost, because it may be the only copy that can still
+        // be decrypted.
         if unsent_metadata.has_lost_kms_key && transaction.cell_format >= V15 && existing.named_key_id().is_some() {
             return Err(Rejection::InvalidImport.into());
         }
@@ -140,18 +141,24 @@ pub(in crate::apply) fn merge(
     } else {
         reassign_blobs(transaction, object_ref, &object)?;
         let state = usage::load_bucket_state(transaction, object_ref.bucket)?;
-        restrictions::objects::remove_blocked_grants(
+        restrictions::objects::remove_blocked_public_grants(
             transaction,
             &state,
             &mut object.attributes,
             unsent_metadata.modified_at,
         )?;
 
-        let kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_access_kinds(&object.attributes));
+        let access_kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_access_kinds(&object.attributes));
         let failed_over_at = unsent_metadata.failed_over_at.unwrap_or(unsent_metadata.modified_at);
         let lost_periods = lost_periods_before(transaction.view_before_command(), state.owner, failed_over_at)?;
-        let since = lost_periods.iter().map(|period| *period.start()).fold(failed_over_at, Timestamp::min);
-        restrictions::objects::pause_restored_object_access(transaction, state.owner, &bucket, &kinds, since)?;
+        let changes_lost_since = lost_periods.iter().map(|period| *period.start()).fold(failed_over_at, Timestamp::min);
+        restrictions::objects::pause_restored_object_access(
+            transaction,
+            state.owner,
+            &bucket,
+            &access_kinds,
+            changes_lost_since,
+        )?;
         run_batch(transaction, (object_ref.bucket, state), UsageLimit::CapacityOnly, |writer| {
             match writer.bucket_state.mode.versioning {
                 Versioning::Enabled => insert_into_history(writer, object_ref, unsent_metadata, object),
@@ -173,7 +180,7 @@ pub(in crate::apply) fn merge(
 }
 
 /// Inserts a version at its original position in the key's history, so that a newer write stays current. A `null`
-/// version gets an id.
+/// version becomes an ordinary version with a version id.
 fn insert_into_history(
     writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
@@ -195,7 +202,8 @@ fn insert_into_history(
     }
 
     object.replication_status = replica_status.or(pending_status);
-    let is_newest = versions::prepare_replica_version(writer.transaction, &mut writer.bucket_state, object_ref, id)?;
+    let is_newest =
+        versions::prepare_version_with_given_id(writer.transaction, &mut writer.bucket_state, object_ref, id)?;
     writer.on_new_object(object_ref, &object, ContentSource::Unsent)?;
     if is_newest {
         writer.transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
@@ -221,8 +229,8 @@ fn had_replication_destination(
 }
 
 /// Repeats an unsent PUT in a bucket without versioning or with suspended versioning. Rejects it unless the object that
-/// it replaces is certainly older and was known to the cell that accepted the PUT. That cell did not have the writes
-/// made during `lost_periods`.
+/// it replaces is certainly older and was known to the cell that accepted the PUT. `lost_periods` are the periods whose
+/// writes that cell was missing because of earlier failovers or recoveries.
 fn overwrite_if_older(
     writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
@@ -260,15 +268,15 @@ fn overwrite_if_older(
     Ok(())
 }
 
-/// Adds the retention and legal hold of `other` to the stored version `existing`.
+/// Adds the retention and legal hold of `unsent_object` to the stored version `existing`.
 fn add_locks(
     transaction: &mut Transaction<'_>,
     object_ref: ObjectRef<'_>,
     existing: &Object,
-    other: &Object,
+    unsent_object: &Object,
 ) -> ApplyResult<()> {
     let [existing_locks, other_locks] =
-        [existing, other].map(|object| VersionLocks::from_attributes(&object.attributes, transaction.time()));
+        [existing, unsent_object].map(|object| VersionLocks::from_attributes(&object.attributes, transaction.time()));
     let combined_locks = existing_locks
         .union(other_locks)
         .ok_or(Rejection::ObjectLocked { until: existing_locks.retention.map(|retention| retention.until) })?;
@@ -291,7 +299,8 @@ fn add_locks(
     Ok(())
 }
 
-/// Points the object's blob rows at its new bucket and key, which repair uses to find the account and key of a blob.
+/// Points the object's blob rows at its new bucket and key, from which the repair of chunks finds the account and S3
+/// key of a blob.
 fn reassign_blobs(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, object: &Object) -> ApplyResult<()> {
     for (blob, _) in ref_counts::blob_refs(&object.layout) {
         let row = keys::blobs::row(blob);

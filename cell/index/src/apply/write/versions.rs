@@ -66,9 +66,10 @@ pub(super) fn prepare_new_version(
     Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed_usage })
 }
 
-/// Prepares a key for a replica with this id, and ensures that later writes get higher ids. Returns whether the replica
-/// is the newest version of its key. If so, the current object has become noncurrent.
-pub(super) fn prepare_replica_version(
+/// Prepares a key for a version that already has an id (a replica or an unsent write), and ensures that later writes
+/// get higher ids. Returns whether it is the newest version of its key. If so, the current object has become
+/// noncurrent.
+pub(super) fn prepare_version_with_given_id(
     transaction: &mut Transaction<'_>,
     state: &mut BucketState,
     object_ref: ObjectRef<'_>,
@@ -128,7 +129,7 @@ pub(super) fn delete_current(
     );
 
     if version.is_null {
-        transaction.put(versions::null_version(object_ref.bucket, object_ref.key), &version.id);
+        transaction.put(versions::null_version_pointer(object_ref.bucket, object_ref.key), &version.id);
     }
     Ok((DeleteResult { version: Some(version.client_version_id()), is_delete_marker: true }, 1, removed_usage))
 }
@@ -173,7 +174,7 @@ pub(super) fn delete_version(
             check_preconditions(Some(&object))?;
             let removed_usage = check_locks_and_release(transaction, &object, bypass_governance)?;
             transaction.delete(versions::object(object_ref.bucket, object_ref.key, object.version().id));
-            clear_null_version_row(transaction, object_ref, object.version());
+            clear_null_version_pointer(transaction, object_ref, object.version());
             Ok((delete_result(false), removed_usage))
         }
         Some(StoredVersion::DeleteMarker(version)) => {
@@ -191,7 +192,7 @@ fn remove_delete_marker(
     version: Version,
 ) -> ApplyResult<()> {
     transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, version.id));
-    clear_null_version_row(transaction, object_ref, version);
+    clear_null_version_pointer(transaction, object_ref, version);
     if transaction.get(&objects::row(object_ref.bucket, object_ref.key))?.is_none() {
         promote_to_current(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
     }
@@ -206,7 +207,7 @@ fn promote_to_current(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'
     let row = versions::object(object_ref.bucket, object_ref.key, id);
     if let Some(object) = transaction.get(&row)? {
         transaction.delete(row);
-        clear_null_version_row(transaction, object_ref, object.version());
+        clear_null_version_pointer(transaction, object_ref, object.version());
         transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     }
 
@@ -218,15 +219,15 @@ pub(super) fn store_noncurrent(transaction: &mut Transaction<'_>, object_ref: Ob
     let version = object.version();
     transaction.put(versions::object(object_ref.bucket, object_ref.key, version.id), object);
     if version.is_null {
-        transaction.put(versions::null_version(object_ref.bucket, object_ref.key), &version.id);
+        transaction.put(versions::null_version_pointer(object_ref.bucket, object_ref.key), &version.id);
     }
 }
 
 /// Deletes the key's `null` version if it is noncurrent, and returns the freed usage.
 fn remove_noncurrent_null_version(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> ApplyResult<Usage> {
-    let null_row = versions::null_version(object_ref.bucket, object_ref.key);
-    let Some(id) = transaction.get(&null_row)? else { return Ok(Usage::default()) };
-    transaction.delete(null_row);
+    let pointer_row = versions::null_version_pointer(object_ref.bucket, object_ref.key);
+    let Some(id) = transaction.get(&pointer_row)? else { return Ok(Usage::default()) };
+    transaction.delete(pointer_row);
     match version_lookup::find_noncurrent(transaction, object_ref.bucket, object_ref.key, id)? {
         Some(StoredVersion::Noncurrent(object) | StoredVersion::Current(object)) => {
             let removed_usage = check_locks_and_release(transaction, &object, false)?;
@@ -241,9 +242,9 @@ fn remove_noncurrent_null_version(transaction: &mut Transaction<'_>, object_ref:
     }
 }
 
-fn clear_null_version_row(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
+fn clear_null_version_pointer(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
     if version.is_null {
-        transaction.delete(versions::null_version(object_ref.bucket, object_ref.key));
+        transaction.delete(versions::null_version_pointer(object_ref.bucket, object_ref.key));
     }
 }
 
@@ -254,7 +255,7 @@ fn check_locks_and_release(
     object: &Object,
     bypass_governance: bool,
 ) -> ApplyResult<Usage> {
-    locks::check_deletion(&object.attributes, transaction.time(), bypass_governance)?;
+    locks::check_deletion_allowed(&object.attributes, transaction.time(), bypass_governance)?;
     blobs::drop_references(transaction, &object.layout)?;
     Ok(Usage { bytes: object.len, objects: 1 })
 }

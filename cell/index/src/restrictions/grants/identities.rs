@@ -9,7 +9,7 @@ use crate::{
         ConfigItemKind, LOST_NEW_NAME_TAG, RESTRICTIONS_POLICY_NAME,
         attributes::{self, PRINCIPAL_ATTRIBUTES_SUFFIX, SESSION_DURATION_SUFFIX},
         inherited::{StatementSource, identity_denials, policy_and_group_scopes},
-        requests,
+        request_restrictions,
         revocations::TRUST_SUFFIX,
         statements::{self, PolicyDocument},
     },
@@ -20,8 +20,8 @@ use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
-/// Like `DENY_ALL`, but for an identity whose change of name or path was lost in a restore or failover. It is spelled
-/// differently, so that [`remove_lockout_denial`] can tell the two apart.
+/// Like `DENY_ALL`, but for an identity whose change of name or path was lost in a restore or failover. Its JSON text
+/// differs from that of `DENY_ALL`, so that [`remove_lockout_denial`] can tell the two apart.
 const LOCKOUT_DENIAL: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
@@ -89,8 +89,8 @@ impl RestrictionFilter {
         let lockout = self.lockout_denial(account, kind, &lost_name_and_path_changes);
         denials_to_add.extend(lockout.filter(|statement| !present_denials.contains(statement)));
 
-        // Record duplicate denials under a separate scope, so that the denial stays in force if only one of its
-        // instances is removed.
+        // Record duplicate denials under a separate scope (the string that identifies a resource in a restriction), so
+        // that the denial stays in force if only one of its instances is removed.
         let mut distinct_denials = BTreeSet::new();
         let repeated_denials =
             present_denials.iter().filter(|statement| !distinct_denials.insert(*statement)).cloned().collect();
@@ -129,16 +129,20 @@ impl RestrictionFilter {
             // Also apply the withdrawals that were recorded for this specific inline policy. Those are derived from
             // requests and never from stored rows, so discard what this call adds to `observed_restrictions`.
             let saved_restrictions = std::mem::take(&mut self.observed_restrictions);
-            self.filter_statements(&requests::inline_policy_scope(id, &policy.name), &mut policy.document, &[]);
+            self.filter_statements(
+                &request_restrictions::inline_policy_scope(id, &policy.name),
+                &mut policy.document,
+                &[],
+            );
             self.observed_restrictions = saved_restrictions;
         }
 
         policies.retain(|policy| !policy.document.is_empty());
     }
 
-    /// Handles the managed policies and groups with denials that the identity should have, but is missing. Such a
-    /// policy or group is attached again if it consists only of denials that are still in force. Returns the denials in
-    /// force from all of the missing policies and groups.
+    /// Finds the managed policies and groups that contain denials and that the identity should have according to the
+    /// restrictions, but lacks. Attaches such a policy or group again if it consists only of denials that are still in
+    /// force. Returns the denials that are still in force from all of them, whether attached again or not.
     fn restore_missing_policies_and_groups(
         &mut self,
         rows: &impl RowReader,
@@ -149,7 +153,7 @@ impl RestrictionFilter {
         for (source, names) in
             [(StatementSource::Policy, &mut identity.attached_policies), (StatementSource::Group, &mut identity.groups)]
         {
-            let scope = source.scope(&identity.id);
+            let scope = source.restriction_scope(&identity.id);
             let mut present_references = Vec::new();
             for name in names.iter() {
                 let reference = source.name_in_restrictions(rows, account, name)?;
@@ -208,8 +212,8 @@ impl RestrictionFilter {
         Ok(denials)
     }
 
-    /// Filters a managed policy. Policies and their attachments are identified by name, because tools replace a policy
-    /// in order to edit it.
+    /// Applies the restrictions to a managed policy. Policies and their attachments are identified by name, because
+    /// client tools edit a policy by deleting it and creating it again.
     pub(super) fn filter_managed_policy(&mut self, scope: &str, policy: &mut ManagedPolicy) {
         let ManagedPolicy { versions, default_version, path, tags, .. } = policy;
         self.restore_latest_tags(scope, tags);
@@ -226,8 +230,8 @@ impl RestrictionFilter {
         }
     }
 
-    /// Filters a user's group memberships. Groups are identified by id, because they can be renamed. The name is used
-    /// only if a rewind restores a member before its group.
+    /// Returns the group memberships of a user that were not withdrawn. Groups are identified by id, because they can
+    /// be renamed. The name is used only if a rewind restores a member before its group.
     fn filter_memberships(
         &mut self,
         rows: &impl RowReader,

@@ -21,10 +21,10 @@ use super::{
 };
 use crate::{
     access::{BucketAccess, Grant, Grantee, ObjectOwnership, Permission, PublicAccessBlock},
+    access_logging::LoggingConfig,
     format::{self, Record},
     identity::{Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
     keys,
-    logging::LoggingConfig,
     named_key::{KeyAlias, KeyState, NamedKey},
     notification::NotificationRules,
     queue::{
@@ -64,7 +64,7 @@ const WILDCARD_GRANTS_BY_KIND: [(ConfigItemKind, &str, &str); 5] = [
 #[derive(Default)]
 pub struct RestrictionFilter {
     pub withdrawals: Withdrawals,
-    /// The account's withdrawals up to this time were dropped for lack of space, so any older grant may have been
+    /// The account's withdrawals up to this time were evicted for lack of space, so any older grant may have been
     /// withdrawn.
     evicted_until: Option<Timestamp>,
     /// Whether the row being filtered may be older than `evicted_until`, so that all of its grants are treated as
@@ -82,10 +82,10 @@ pub struct RestrictionFilter {
     /// The grants and denials of the rows that were processed so far. Each grant is represented by the `RevokedGrant`
     /// entry that would withdraw it.
     pub observed_restrictions: BTreeSet<Restriction>,
-    /// The texts of those rows' policies, except for inline policies.
+    /// The policy texts in the rows that were processed so far, except for inline policies.
     pub policy_texts: Vec<String>,
-    /// Wildcard grants that cover everything that the policies, ACLs and rules of those rows could allow. They are
-    /// listed even for rows that currently allow nothing.
+    /// Wildcard grants that cover everything that the policies, ACLs and rules in the processed rows could allow. They
+    /// are listed even for rows that currently allow nothing.
     pub wildcard_grants: BTreeSet<Restriction>,
 }
 
@@ -108,9 +108,9 @@ impl RestrictionFilter {
         value: Option<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
-        for (_, resource, grant) in WILDCARD_GRANTS_BY_KIND.into_iter().filter(|(kind, ..)| *kind == item.kind) {
+        for (_, resource_kind, grant) in WILDCARD_GRANTS_BY_KIND.into_iter().filter(|(kind, ..)| *kind == item.kind) {
             self.wildcard_grants
-                .insert(Restriction::RevokedGrant { scope: scope(resource), description: grant.into() });
+                .insert(Restriction::RevokedGrant { scope: scope(resource_kind), description: grant.into() });
         }
 
         let stored_value = match &value {
@@ -150,7 +150,7 @@ impl RestrictionFilter {
                 let withdrawn_aliases = self.withdrawn_aliases(rows, account, &format::decode(&stored_value)?)?;
                 edit_row(&stored_value, |key| {
                     self.filter_kms_key(key, is_missing_alias);
-                    tags::save_earlier_aliases(&mut key.tags, withdrawn_aliases);
+                    tags::save_former_aliases(&mut key.tags, withdrawn_aliases);
                 })?
             }
             ConfigItemKind::Queue if item.is_webhook() => {
@@ -190,8 +190,8 @@ impl RestrictionFilter {
         Ok(new_value.or(value))
     }
 
-    /// Filters an alias. An alias that was reassigned points to its new key, or is removed if the account does not have
-    /// that key.
+    /// Applies the restrictions to a KMS alias. An alias that was reassigned points to its new key, or is removed if
+    /// the account does not have that key.
     fn filter_alias(
         &mut self,
         rows: &impl RowReader,
@@ -209,8 +209,8 @@ impl RestrictionFilter {
 
         let is_alias_target_allowed = self
             .observe_grant_and_check_allowed(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key_id.to_string());
-        let latest_value = self.newer_recorded_value(&alias.name, Some(alias.key_id.to_string()));
-        Ok(match latest_value.and_then(|key| key.parse().ok()) {
+        let latest_key_id = self.newer_recorded_value(&alias.name, Some(alias.key_id.to_string()));
+        Ok(match latest_key_id.and_then(|key| key.parse().ok()) {
             Some(key) if rows.get_row(&keys::named_keys::key(account, key))?.is_some() => {
                 Some(format::encode(&KeyAlias { key_id: key, ..alias }).into())
             }
@@ -308,8 +308,8 @@ impl RestrictionFilter {
         let original_count = rules.len();
         for rule in std::mem::take(rules) {
             let grant = rule.is_enabled.then(|| rules::replication_statement(role, &rule));
-            match grant.and_then(|grant| self.remaining_parts(scope, grant)) {
-                Some(parts) => rules.extend(rules::narrow_replication(&rule, &parts)),
+            match grant.and_then(|grant| self.allowed_parts_if_withdrawn(scope, grant)) {
+                Some(parts) => rules.extend(rules::narrow_replication_rule(&rule, &parts)),
                 None => rules.push(rule),
             }
         }
@@ -318,10 +318,10 @@ impl RestrictionFilter {
             rules::make_priorities_unique(rules);
         }
 
-        for exception in
+        for replication_exception in
             self.observe_denials_and_find_missing(&format!("{scope} exceptions"), rules::replication_exceptions(rules))
         {
-            rules::apply_replication_exception(&exception, rules);
+            rules::apply_replication_exception(&replication_exception, rules);
         }
     }
 
@@ -335,16 +335,16 @@ impl RestrictionFilter {
 
     fn filter_notifications(&mut self, scope: &str, NotificationRules(rules): &mut NotificationRules) {
         for rule in std::mem::take(rules) {
-            match self.remaining_parts(scope, rules::notification_statement(&rule)) {
+            match self.allowed_parts_if_withdrawn(scope, rules::notification_statement(&rule)) {
                 _ if self.treats_all_grants_as_withdrawn => {}
-                Some(parts) => rules.extend(rules::narrow_notification(&rule, &parts)),
+                Some(parts) => rules.extend(rules::narrow_notification_rule(&rule, &parts)),
                 None => rules.push(rule),
             }
         }
     }
 
-    /// Returns the parts of a grant that remain, or `None` if no part of it was withdrawn.
-    fn remaining_parts(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
+    /// Returns the parts of a grant that are still allowed, or `None` if no part of it was withdrawn.
+    fn allowed_parts_if_withdrawn(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
         (!self.observe_grant_and_check_allowed(scope, grant.to_string()))
             .then(|| self.withdrawals.still_allowed_parts(scope, &[grant]))
     }

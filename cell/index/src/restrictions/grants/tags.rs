@@ -1,5 +1,5 @@
 //! Restores the latest tags of resources from the account's restrictions (recorded changes that a restore or failover
-//! must not undo). The replaced values are saved in reserved tags, which [`restore_point_tags`] defines.
+//! must not undo). The replaced values are saved in tags with reserved keys, which [`restore_point_tags`] defines.
 
 use super::{ALIAS_PREFIX, RestrictionFilter};
 use crate::{
@@ -34,8 +34,8 @@ impl RestrictionFilter {
         latest_tags.iter().for_each(|(key, value)| set_tag(tags, key, value));
         let filtered_tags = tags.clone();
 
-        // Several resources may have had this name, each with its own value for the tag. Only one value can be set, so
-        // save the others.
+        // Several resources may have had the same name one after another, each with its own value for the tag. Only one
+        // value can be set, so save the others in reserved tags.
         for (key, value) in latest_tags.iter().filter(|(key, value)| tag_value(&filtered_tags, key) != Some(value)) {
             save_earlier_value(tags, key, value);
         }
@@ -55,7 +55,7 @@ impl RestrictionFilter {
         }
     }
 
-    /// Returns the aliases that still point to the key, but that the restrictions will remove from it.
+    /// Returns the aliases that still point to the KMS key, but that the restrictions will remove from it.
     pub(super) fn withdrawn_aliases(
         &self,
         rows: &impl RowReader,
@@ -76,7 +76,7 @@ impl RestrictionFilter {
 /// Saves an earlier value of a tag under the first reserved prefix that is unused. If all prefixes are in use, the last
 /// one gets the value `UNKNOWN_TAG_VALUE`.
 fn save_earlier_value(tags: &mut Tags, key: &str, value: &str) {
-    let reserved_keys = restore_point_tags::EARLIER_TAG_PREFIXES.map(|prefix| format!("{prefix}{key}"));
+    let reserved_keys = restore_point_tags::RESTORE_POINT_TAG_PREFIXES.map(|prefix| format!("{prefix}{key}"));
     let [.., last_reserved_key] = &reserved_keys;
     match reserved_keys
         .iter()
@@ -87,7 +87,7 @@ fn save_earlier_value(tags: &mut Tags, key: &str, value: &str) {
     }
 }
 
-pub(super) fn save_earlier_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
+pub(super) fn save_former_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
     if !aliases.is_empty() {
         aliases.extend(tag_value(tags, restore_point_tags::FORMER_ALIASES_TAG).map(String::from));
         set_tag(tags, restore_point_tags::FORMER_ALIASES_TAG, &aliases.join(" "));
@@ -103,7 +103,8 @@ fn tag_value<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
     tags.iter().find(|(tag_key, _)| tag_key == key).map(|(_, value)| value.as_str())
 }
 
-/// Whether the tag holds an earlier value. Changes of such tags are not recorded.
+/// Whether this is a reserved tag that holds a replaced tag value or the former aliases of a KMS key. Changes of such
+/// tags are not recorded as restrictions.
 fn is_earlier_value_tag(key: &str) -> bool {
     restore_point_tags::original_tag_key(key).is_some() || key == restore_point_tags::FORMER_ALIASES_TAG
 }

@@ -15,7 +15,7 @@ use super::{
     inherited::StatementSource,
     predecessors,
     statements::{
-        WILDCARD_PREFIX, allows_part_of, canonical_text, differences, grant_covers, intersection, parse_grant,
+        WILDCARD_PREFIX, allows_part_of, canonical_text, grant_covers, intersection, parse_grant, parts_not_in,
     },
 };
 use bulkhead_model::{
@@ -53,14 +53,14 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
 
     // If an identity's groups or managed policies have changed, record its unchanged denials again. It may now get them
     // from a different group or policy, and they must stay in force even if a recovery loses that one.
-    let mut identities = BTreeSet::new();
+    let mut changed_identity_ids = BTreeSet::new();
     for restriction in before.symmetric_difference(after) {
         if let Restriction::Denial { scope, .. } = restriction {
-            identities.extend(StatementSource::parse_identity_id(scope));
+            changed_identity_ids.extend(StatementSource::parse_identity_id(scope));
         }
     }
 
-    let is_of_changed_identity = |restriction: &&Restriction| matches!(restriction, Restriction::Denial { scope, .. } if identities.contains(&scope[..]));
+    let is_of_changed_identity = |restriction: &&Restriction| matches!(restriction, Restriction::Denial { scope, .. } if changed_identity_ids.contains(&scope[..]));
     changes.extend(
         before.intersection(after).filter(is_of_changed_identity).map(|restriction| (restriction.clone(), true)),
     );
@@ -83,15 +83,15 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
         }
 
         changes.push((removed_restriction.clone(), true));
-        let parts = other_grants().filter(|(_, other)| {
+        let overlapping_grants = other_grants().filter(|(_, other)| {
             grant_covers(&grant, other) || grant_covers(other, &grant) || !intersection(other, &grant).is_empty()
         });
-        let mut parts: Vec<_> = parts.map(|(description, _)| description.as_str()).collect();
+        let mut kept_grant_texts: Vec<_> = overlapping_grants.map(|(description, _)| description.as_str()).collect();
 
-        // For queues and topics, keep every new statement, even without a provable overlap. Any of them may allow the
-        // same buckets and topics to send messages.
+        // For queues and topics, record every new statement as still allowed, even without a provable overlap with the
+        // withdrawn one. Any of them may allow the same buckets and topics to send messages.
         if grant.is_object() && (scope.starts_with("queue ") || scope.starts_with("topic ")) {
-            parts.extend(
+            kept_grant_texts.extend(
                 other_grants()
                     .filter(|(description, other)| other.is_object() && is_new(description))
                     .map(|(description, _)| description.as_str()),
@@ -99,10 +99,13 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
         }
 
         if is_concrete_statement(&grant) {
-            changes.push((statement_withdrawal(scope, withdrawn_text, parts.into_iter().map(String::from)), true));
+            changes.push((
+                statement_withdrawal(scope, withdrawn_text, kept_grant_texts.into_iter().map(String::from)),
+                true,
+            ));
         } else {
             changes.extend(
-                BTreeSet::from_iter(parts)
+                BTreeSet::from_iter(kept_grant_texts)
                     .into_iter()
                     .map(|description| (still_allowed_part(scope, withdrawn_text, description), true)),
             );
@@ -113,7 +116,7 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
 }
 
 /// Applies `changes`, which are the restrictions to impose (true) or lift (false). A new statement is also recorded as
-/// an exception to the overlapping statements that were removed entirely, because tenants often edit a policy by
+/// an exception to the earlier removal of any statement that it overlaps, because tenants often edit a policy by
 /// deleting it and setting another.
 pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], now: Timestamp) {
     let mut added_grants = BTreeMap::<_, Vec<_>>::new();
@@ -130,7 +133,7 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
         }
     }
 
-    // Granting or withdrawing a statement again replaces its recorded withdrawals.
+    // If a statement is granted or withdrawn again, lift the entries that recorded its earlier withdrawals.
     let change_by_restriction =
         BTreeMap::from_iter(changes.iter().map(|(restriction, is_imposed)| (restriction, *is_imposed)));
     let replaced_withdrawals = restrictions.imposed().filter(|restriction| {
@@ -193,7 +196,8 @@ fn replacement_statements(
     })
 }
 
-/// The list of kept statements for a statement that was removed entirely.
+/// The description of the `StillAllowedPart` entry for a statement that was removed entirely: an empty list of kept
+/// statements.
 const NO_KEPT_STATEMENTS: &str = "[]";
 
 /// A wildcard grant that covers every `Allow` statement. Withdrawing it removes all statements of a scope, except those
@@ -252,7 +256,7 @@ pub(super) fn still_allowed_part(scope: &str, withdrawn_text: &str, description:
 pub fn resolve_mutual_removals(merged: &Restrictions, received: &Restrictions) -> BTreeSet<Restriction> {
     let merged = Withdrawals::new(merged);
     let mut resolved_withdrawals = BTreeSet::new();
-    for (scope, withdrawals) in &Withdrawals::new(received).grants {
+    for (scope, withdrawals) in &Withdrawals::new(received).withdrawals_by_scope {
         for remote in withdrawals.iter().filter(|remote| is_concrete_statement(&remote.grant)) {
             let (removed_parts, kept_parts): (Vec<_>, Vec<_>) = remote.still_allowed_parts.iter().partition(|part| {
                 merged
@@ -272,9 +276,9 @@ pub fn resolve_mutual_removals(merged: &Restrictions, received: &Restrictions) -
     resolved_withdrawals
 }
 
-/// Handles statements that two cells have both removed, so that the later entry has replaced the earlier one. For each
-/// removal in `repeated` that has replacement statements in `received`, returns a withdrawal that keeps only those
-/// replacements.
+/// Handles statements that two cells have both removed, so that the later entry has replaced the earlier one.
+/// `repeated` holds this cell's entries for such removals, and `received` the entries from the other cell. For each
+/// removal that has replacement statements in `received`, returns a withdrawal that keeps only those replacements.
 pub fn resolve_repeated_removals(repeated: &Restrictions, received: &Restrictions) -> Vec<Restriction> {
     let mut resolved_withdrawals = Vec::new();
     for restriction in repeated.imposed() {
@@ -312,8 +316,8 @@ impl Withdrawal {
 /// The withdrawn grants and the imposed denials that are in force, by scope.
 #[derive(Default)]
 pub struct Withdrawals {
-    grants: BTreeMap<String, Vec<Withdrawal>>,
-    denials: BTreeMap<String, Vec<String>>,
+    withdrawals_by_scope: BTreeMap<String, Vec<Withdrawal>>,
+    denials_by_scope: BTreeMap<String, Vec<String>>,
     /// The denials that were removed, each with the scopes that had it.
     lifted_denials: BTreeMap<String, BTreeSet<String>>,
 }
@@ -349,17 +353,17 @@ impl Withdrawals {
             !withdrawn_statements.contains(restriction) && !is_outdated_exception(restrictions, restriction)
         }) {
             if let Restriction::RevokedGrant { scope, description } = restriction {
-                withdrawals.grants.entry(scope.clone()).or_default().push(new_withdrawal(
+                withdrawals.withdrawals_by_scope.entry(scope.clone()).or_default().push(new_withdrawal(
                     description,
                     Vec::new(),
                     true,
                 ));
             } else if let Restriction::Denial { scope, description } = restriction {
-                withdrawals.denials.entry(scope.clone()).or_default().push(description.clone());
+                withdrawals.denials_by_scope.entry(scope.clone()).or_default().push(description.clone());
             } else if let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } =
                 restriction
             {
-                let scope_withdrawals = withdrawals.grants.entry(scope.clone()).or_default();
+                let scope_withdrawals = withdrawals.withdrawals_by_scope.entry(scope.clone()).or_default();
                 match (
                     parse_grant(description),
                     scope_withdrawals
@@ -394,7 +398,7 @@ impl Withdrawals {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.grants.is_empty() && self.denials.is_empty()
+        self.withdrawals_by_scope.is_empty() && self.denials_by_scope.is_empty()
     }
 
     pub fn withdrawn_grants(&self, scope: &str) -> impl Iterator<Item = &String> {
@@ -410,8 +414,9 @@ impl Withdrawals {
     }
 
     pub fn imposed_denials(&self, scope: &str) -> impl Iterator<Item = &String> {
-        let scope_denials = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
-        let predecessor_denials = self.denials.get(&predecessors::predecessor_scope(scope)).into_iter().flatten();
+        let scope_denials = self.denials_by_scope.get(scope).map_or(&[][..], Vec::as_slice);
+        let predecessor_denials =
+            self.denials_by_scope.get(&predecessors::predecessor_scope(scope)).into_iter().flatten();
         scope_denials.iter().chain(predecessor_denials.filter(|denial| !scope_denials.contains(denial)))
     }
 
@@ -482,11 +487,15 @@ impl Withdrawals {
                 intersection(grant, allowed_part)
             }
         });
-        kept_parts.chain(differences(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
+        kept_parts.chain(parts_not_in(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
     }
 
     fn withdrawals_in_scope(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
-        self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::predecessor_scope(scope))).flatten()
+        self.withdrawals_by_scope
+            .get(scope)
+            .into_iter()
+            .chain(self.withdrawals_by_scope.get(&predecessors::predecessor_scope(scope)))
+            .flatten()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Edits policies, and checks which parts of the original policy are still allowed when a recovery restores it.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
 use serde_json::json;
@@ -125,7 +125,7 @@ fn replaced_statement_recovers_as_the_common_part() {
 const OBJECT_KEYS: [&str; 4] = ["a/1", "a/2", "b/1", "b/2"];
 
 /// Returns all policies that list up to two of the test patterns, in one statement or in two.
-fn policies() -> Vec<Vec<Value>> {
+fn all_test_policies() -> Vec<Vec<Value>> {
     let patterns = ["*", "a/*", "b/*", "*1", "a/1", "b/2"];
     let allow = |resources: &[&str]| json!({ "Effect": "Allow", "Resource": resources });
     let mut policies = vec![Vec::new()];
@@ -144,8 +144,8 @@ fn allows(policy: &[Value], key: &str) -> bool {
 }
 
 /// Calls `check` for every fifth sequence of three policies.
-fn for_each_history(mut check: impl FnMut([Vec<Value>; 3])) {
-    let all_policies = policies();
+fn for_each_policy_history(mut check: impl FnMut([Vec<Value>; 3])) {
+    let all_policies = all_test_policies();
     for number in (0..all_policies.len().pow(3)).step_by(5) {
         check(
             [0, 1, 2]
@@ -156,7 +156,7 @@ fn for_each_history(mut check: impl FnMut([Vec<Value>; 3])) {
 
 #[test]
 fn recovered_policy_keeps_common_access_and_drops_revoked_access() {
-    for_each_history(|history| {
+    for_each_policy_history(|history| {
         let result = apply_restrictions(&history[0], &record_edits(&history, 1));
         for key in OBJECT_KEYS {
             let [first, second, last] = history.each_ref().map(|policy| allows(policy, key));
@@ -168,7 +168,7 @@ fn recovered_policy_keeps_common_access_and_drops_revoked_access() {
 
 #[test]
 fn concurrent_edits_in_two_cells_both_apply() {
-    for_each_history(|history| {
+    for_each_policy_history(|history| {
         let [original, local, remote] = &history;
         let is_narrowed = local.iter().all(|part| original.iter().any(|statement| grant_covers(statement, part)));
         for remote_edit_time_ms in [1, 3] {

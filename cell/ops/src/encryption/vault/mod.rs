@@ -60,7 +60,7 @@ impl VaultKeyConfig {
 
     /// # Errors
     /// Returns a message that gives the invalid value and the allowed values.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn validate_fields(&self) -> Result<(), String> {
         let address = &self.address;
         if !is_tls_or_loopback(&address.parse().unwrap_or_default()) {
             return Err(format!(
@@ -83,15 +83,15 @@ impl VaultKeyConfig {
     }
 }
 
-/// Whether a token that is sent to this address is encrypted in transit or stays on this machine.
+/// Whether a Vault token that is sent to this address is encrypted in transit or stays on this machine.
 fn is_tls_or_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_local)
 }
 
-/// Returns the target of a redirect from `from`, if the connection to it protects the token equally well. Redirects
-/// occur because a standby Vault server sends clients to the active one.
+/// Returns the target of a redirect from `from`, if the connection to that target protects the Vault token equally
+/// well. Redirects occur because a standby Vault server sends clients to the active one.
 fn redirect_target(from: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let to: Uri = headers.get(header::LOCATION)?.to_str().ok()?.parse().ok()?;
     let to = match to.authority() {
@@ -118,7 +118,7 @@ enum AttemptOutcome {
     Rejected(String),
 }
 
-/// The client for one key.
+/// A Vault client for one root key.
 pub struct VaultClient {
     config: VaultKeyConfig,
     pool: Pool<client::Body>,
@@ -160,7 +160,7 @@ impl VaultClient {
         BASE64.decode(plaintext).map_err(|_| format!("{} returned invalid base64", self.config.address))
     }
 
-    /// Extends the lease of the token, and returns its new duration.
+    /// Extends the lease of the Vault token, and returns its new duration.
     ///
     /// # Errors
     /// Fails if Vault returns an error or cannot be reached. Not every token can be renewed.

@@ -13,12 +13,12 @@ use std::{collections::VecDeque, sync::Arc};
 
 const CIPHERTEXT: &str = "vault:v12:AAAA";
 
-/// A status with its headers.
+/// An HTTP status code and the response headers.
 type ScriptedResponse = (u16, HeaderMap);
 
 struct MockVault {
     address: String,
-    /// The token of each request.
+    /// The Vault token that each request carried.
     received_tokens: Arc<Mutex<Vec<HeaderValue>>>,
     env: Env,
     _server_handle: ServerHandle,

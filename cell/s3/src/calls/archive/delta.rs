@@ -1,5 +1,6 @@
 //! Decodes the body of a delta upload, so that PutObject and UploadPart receive ordinary bytes. A delta is a sequence
-//! of steps, each of which holds new bytes or refers to data that is already stored.
+//! of steps, each of which holds new bytes or refers to data that is already stored. Each step is encoded as one frame,
+//! which may be compressed.
 
 use super::{byte_count_parameter, run_blocking, signed_caller};
 use crate::{
@@ -17,7 +18,7 @@ use bulkhead_cell_ops::{
 use bulkhead_pieces::{
     delta::{DELTA_QUERY_PARAMETER, DeltaStep},
     frame::{FrameError, FrameHeader, HEADER_BYTES},
-    limits::{BASE_DELTA_STEPS_MAX, BYTES_PER_DELTA_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX},
+    limits::{BASE_DELTA_STEPS_MAX, BYTES_PER_DELTA_STEP, DELTA_STEP_OVERHEAD_BYTES_MAX, LITERAL_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures::{
@@ -31,9 +32,9 @@ use std::sync::Arc;
 /// Stores the reason why a delta could not be decoded, so that the handler can report it. The upload operation sees
 /// only an incomplete body.
 #[derive(Default)]
-pub struct DecodeErrorSlot(Option<Arc<Mutex<Option<Error>>>>);
+pub struct SharedDecodeError(Option<Arc<Mutex<Option<Error>>>>);
 
-impl DecodeErrorSlot {
+impl SharedDecodeError {
     pub fn take_or_convert(&self, error: OpError) -> Error {
         self.0.as_ref().and_then(|slot| slot.lock().take()).unwrap_or_else(|| error.into())
     }
@@ -43,12 +44,12 @@ impl DecodeErrorSlot {
 pub fn decoded_object_body(
     cx: &mut RequestContext,
     declaration: BodyDeclaration,
-) -> Result<(Body, DecodeErrorSlot), Error> {
+) -> Result<(Body, SharedDecodeError), Error> {
     let Some(len) = byte_count_parameter(cx, DELTA_QUERY_PARAMETER)? else {
-        return Ok((cx.take_object_body(declaration)?, DecodeErrorSlot::default()));
+        return Ok((cx.take_object_body(declaration)?, SharedDecodeError::default()));
     };
     let caller = signed_caller(cx)?;
-    if !declaration.has_digest() {
+    if !declaration.has_md5_or_checksum_header() {
         let message = "A delta upload requires Content-MD5 or an x-amz-checksum- header for the decoded bytes.";
         return Err(Error::new(Code::InvalidRequest, message));
     }
@@ -57,20 +58,20 @@ pub fn decoded_object_body(
     let decoder = Decoder {
         node: cx.node().clone(),
         caller,
-        meter: cx.meter()?,
+        meter: cx.traffic_meter()?,
         input: input.fuse().boxed(),
         buffered: Bytes::new(),
         sha256: declared_digests.sha256.take().map(|expected_hash| (expected_hash, Sha256::new())),
         remaining_bytes: len,
         remaining_steps: BASE_DELTA_STEPS_MAX + len / BYTES_PER_DELTA_STEP,
         current_step_stream: stream::empty().boxed(),
-        error_slot: Arc::default(),
+        shared_error: Arc::default(),
     };
 
-    let error_slot = DecodeErrorSlot(Some(Arc::clone(&decoder.error_slot)));
+    let shared_error = SharedDecodeError(Some(Arc::clone(&decoder.shared_error)));
     Ok((
         Body { stream: stream::try_unfold(decoder, Decoder::next).boxed(), len: Some(len), declared_digests },
-        error_slot,
+        shared_error,
     ))
 }
 
@@ -81,13 +82,13 @@ struct Decoder {
     input: BodyStream,
     /// Input bytes that have been received but not yet decoded.
     buffered: Bytes,
-    /// The SHA-256 of the encoded body that the client signed, and the hasher for the input so far.
+    /// The SHA-256 that the client signed for the encoded body, and a hasher of the input that has been read so far.
     sha256: Option<([u8; 32], Sha256)>,
     remaining_bytes: u64,
     remaining_steps: u64,
     /// The stream of the current step's remaining bytes.
     current_step_stream: BoxStream<'static, Result<Bytes, ArchiveError>>,
-    error_slot: Arc<Mutex<Option<Error>>>,
+    shared_error: Arc<Mutex<Option<Error>>>,
 }
 
 impl Decoder {
@@ -98,7 +99,7 @@ impl Decoder {
         };
 
         let is_reference_error = matches!(error.code, Code::InvalidPiece | Code::DamagedPiece | Code::AccessDenied);
-        *self.error_slot.lock() = Some(error);
+        *self.shared_error.lock() = Some(error);
         // If a reference to stored data is invalid, read the rest of the body so that the client receives the error. A
         // client that is still sending would otherwise see only a closed connection, and retry with the same reference.
         while is_reference_error && self.input.try_next().await?.is_some() {}
@@ -127,13 +128,13 @@ impl Decoder {
             OpError::InvalidRequest("The delta has too many steps for its length. Use larger pieces.");
         self.remaining_steps = self.remaining_steps.checked_sub(1).ok_or(too_many_steps_error)?;
 
-        // Limit a frame to the remaining decoded length, because the memory that is reserved for the upload depends on
-        // that length.
+        // Limit the size of a step's frame to the remaining decoded length, because the memory that is reserved for the
+        // upload depends on that length.
         let literal_bytes_max = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX).min(LITERAL_BYTES_MAX);
-        let header = FrameHeader::read(&header_bytes, literal_bytes_max + STEP_OVERHEAD_BYTES_MAX)?;
+        let header = FrameHeader::read(&header_bytes, literal_bytes_max + DELTA_STEP_OVERHEAD_BYTES_MAX)?;
         let payload = self.read(header.payload_len).await?;
         let mut sha256 = self.sha256.take();
-        self.meter.charge_decompressed(header.message_len.saturating_sub(header.payload_len) as u64).await;
+        self.meter.charge_decompressed_bytes(header.message_len.saturating_sub(header.payload_len) as u64).await;
 
         let decode = move || {
             if let Some((_, hasher)) = &mut sha256 {

@@ -23,7 +23,7 @@ use bulkhead_cell_ops::{
         batch::{self, WriteOptions},
         copy, foreign_bucket_error, pieces,
     },
-    budget::MemoryReservation,
+    memory_budget::MemoryReservation,
 };
 use bulkhead_model::names::KEY_BYTES_MAX;
 use bulkhead_pieces::{
@@ -65,7 +65,7 @@ pub async fn find_pieces(cx: &mut RequestContext) -> Result<Reply, Error> {
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     let write_options = write_options(cx)?;
     let (PutObjects { objects }, message_context) = decode_request(cx).await?;
-    start_batch(cx, objects.iter().map(|(key, _)| key))?;
+    admit_and_record_batch(cx, objects.iter().map(|(key, _)| key))?;
     let results = batch::put(cx.node(), &message_context.caller, &write_options, objects).await?;
     let outcomes = to_outcomes(cx, results, None);
     encode_reply(cx, outcomes, message_context.encoding, Some(message_context.memory_reservation)).await
@@ -75,9 +75,9 @@ pub async fn copy(cx: &mut RequestContext) -> Result<Reply, Error> {
     let write_options = write_options(cx)?;
     let (message, message_context) = decode_request::<CopyObjects>(cx).await?;
     let key_pairs = copy::key_pairs(&message)?;
-    start_batch(cx, key_pairs.iter().map(|[_, to]| to))?;
+    admit_and_record_batch(cx, key_pairs.iter().map(|[_, to]| to))?;
 
-    let copy_result =
+    let copy_outcome =
         match copy::run(cx.node(), &message_context.caller, &write_options, key_pairs, message.expected_etags_digest)
             .await?
         {
@@ -87,12 +87,12 @@ pub async fn copy(cx: &mut RequestContext) -> Result<Reply, Error> {
             }
         };
 
-    encode_reply(cx, copy_result, message_context.encoding, Some(message_context.memory_reservation)).await
+    encode_reply(cx, copy_outcome, message_context.encoding, Some(message_context.memory_reservation)).await
 }
 
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (GetObjects { keys }, message_context) = decode_request(cx).await?;
-    start_batch(cx, keys.iter())?;
+    admit_and_record_batch(cx, keys.iter())?;
     let (results, memory_reservation) = batch::get(cx.node(), &message_context.caller, &cx.bucket(), keys).await?;
     let outcomes = to_outcomes(cx, results, None);
     encode_reply(cx, outcomes, message_context.encoding, Some(memory_reservation)).await
@@ -112,8 +112,9 @@ fn signed_caller(cx: &RequestContext) -> Result<Caller, Error> {
         return Err(Error::new(Code::AccessDenied, message));
     }
 
-    // Reject requests to another account's bucket. A delta upload there would read the signer's objects, but only the
-    // bucket owner's epoch is checked, so this cell may no longer serve the signer's account.
+    // Reject requests to another account's bucket. Such a request could read the signer's own objects, for example
+    // through references in a delta upload. Only the epoch of the bucket's owner is checked, so this cell might no
+    // longer serve the signer's account.
     match (&cx.identity, cx.routed_account_epoch) {
         (bulkhead_policy::Caller::Authenticated(signer), Some((owner, _))) if signer.account() != owner => {
             Err(foreign_bucket_error(&cx.bucket()).into())
@@ -147,7 +148,7 @@ fn write_options(cx: &RequestContext) -> Result<WriteOptions, Error> {
 struct MessageContext {
     caller: Caller,
     encoding: Encoding,
-    /// The memory that is reserved for the message and one copy of its contents.
+    /// The memory that is reserved for the decoded request message and one copy of its contents.
     memory_reservation: MemoryReservation,
 }
 
@@ -159,8 +160,8 @@ async fn decode_request<T: DeserializeOwned + Send + 'static>(
     let body = std::mem::take(&mut cx.buffered_body);
     let caller = signed_caller(cx)?;
     let header = FrameHeader::read(&body, MESSAGE_BYTES_MAX)?;
-    cx.admission.iter().for_each(|admitted| admitted.release_permit());
-    cx.meter()?.charge_decompressed(header.message_len.saturating_sub(body.len()) as u64).await;
+    cx.admitted_request.iter().for_each(|admitted| admitted.release_permit());
+    cx.traffic_meter()?.charge_decompressed_bytes(header.message_len.saturating_sub(body.len()) as u64).await;
 
     let memory_reservation = cx
         .node()
@@ -176,16 +177,16 @@ async fn decode_request<T: DeserializeOwned + Send + 'static>(
     Ok((message, MessageContext { caller, encoding: header.encoding, memory_reservation }))
 }
 
-/// Counts the objects of a batch against the account's limits, and records them for the logs.
-fn start_batch<'k>(cx: &mut RequestContext, keys: impl Iterator<Item = &'k String>) -> Result<(), Error> {
+/// Counts the objects of a batch against the account's rate limits, and records them for the audit and access logs.
+fn admit_and_record_batch<'k>(cx: &mut RequestContext, keys: impl Iterator<Item = &'k String>) -> Result<(), Error> {
     let items: Vec<_> = keys.map(|key| (key.chars().take(KEY_BYTES_MAX).collect(), None)).collect();
     cx.api.apply_limits_to_batch(cx, items.len() as u64)?;
     cx.affected_resources = AffectedResources::ArchiveBatch(items);
     Ok(())
 }
 
-/// Converts the results of a batch into outcomes for the client, and records their error codes for the logs. Items
-/// without an error of their own are logged with `default_code`.
+/// Converts the results of a batch into outcomes for the client, and records their error codes for the audit and access
+/// logs. Items without an error of their own are logged with `default_code`.
 fn to_outcomes<T>(cx: &mut RequestContext, results: BatchResults<T>, default_code: Option<Code>) -> BatchOutcomes<T> {
     let is_internal_error = |error: &&ArchiveError| matches!(error, ArchiveError::Op(OpError::Internal(_)));
     if let Some(error) = results.iter().filter_map(|result| result.as_ref().err()).find(is_internal_error) {
@@ -216,14 +217,15 @@ async fn encode_reply<T: Serialize + Send + 'static>(
     encoding: Encoding,
     memory_reservation: Option<MemoryReservation>,
 ) -> Result<Reply, Error> {
-    cx.admission.iter().for_each(|admitted| admitted.release_permit());
+    cx.admitted_request.iter().for_each(|admitted| admitted.release_permit());
     let body = run_blocking(cx.node(), move || frame::encode(&message, encoding)).await?;
     let memory_reservation = match memory_reservation {
         Some(memory_reservation) => memory_reservation,
         None => cx.node().memory_budgets.outgoing.for_account(cx.account()?).acquire_up_to(body.len() as u64).await?,
     };
 
-    cx.meter()?.record_sent(FrameHeader::read(&body, usize::MAX)?.message_len.saturating_sub(body.len()) as u64);
+    cx.traffic_meter()?
+        .record_sent(FrameHeader::read(&body, usize::MAX)?.message_len.saturating_sub(body.len()) as u64);
     let reply =
         Reply { content: ReplyContent::Buffered(memory_reservation.attach_to(body)), ..Reply::empty(StatusCode::OK) };
     Ok(reply.with_header(header::CONTENT_TYPE, "application/octet-stream"))

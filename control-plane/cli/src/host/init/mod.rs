@@ -6,10 +6,10 @@
 mod options;
 
 use super::{
+    agent_service::{self, run_as_agent_user},
     describe_progress,
     join::{self, EnrolmentClient},
     join_command, poll_hosts_until,
-    system::{self, run_as_agent_user},
 };
 use crate::{
     CliError, Connection, GlobalOptions, Output, blueprint,
@@ -22,8 +22,8 @@ use crate::{
 use bulkhead_agent::check::PlannedHost;
 use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
-    authority,
-    hosts::{endpoints::InviteRequest, rules::fit},
+    certificate_authority,
+    hosts::{endpoints::InviteRequest, rules::blueprint_proposal},
     limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
     secrets,
 };
@@ -72,7 +72,7 @@ impl Init {
         let host_dir = HostDir::new(&global_options.data)?;
         let wait = self.wait;
         let identity = host_dir.load_identity()?;
-        let saved_options = InitOptions::read(&host_dir.file_path(SAVED_OPTIONS_FILE))?;
+        let saved_options = InitOptions::read_if_exists(&host_dir.file_path(SAVED_OPTIONS_FILE))?;
         if let (Some(identity), None) = (&identity, &saved_options) {
             return Err(CliError::Failed(format!(
                 "this machine is host {} of an existing fleet; run `bulkhead init` only on the fleet's first host",
@@ -101,13 +101,14 @@ impl Init {
             requirements: None,
         };
 
-        let machine = identity.is_none().then(|| join::require_checks_pass(&host_dir, planned_host)).transpose()?;
+        let machine_hardware =
+            identity.is_none().then(|| join::require_checks_pass(&host_dir, planned_host)).transpose()?;
         let program = builds::open_running_program()?;
         run_as_agent_user(&host_dir, || match identity {
             None => create_fleet(&host_dir, &plan, program),
             Some(_) => Ok(write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?),
         })?;
-        system::start_agent(&host_dir)?;
+        agent_service::start_agent(&host_dir)?;
 
         let api = global_options.connect()?;
         if poll_hosts_until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
@@ -115,7 +116,7 @@ impl Init {
                 &api,
                 &host_dir,
                 &plan,
-                machine.map_or_else(|| join::require_checks_pass(&host_dir, planned_host), Ok)?,
+                machine_hardware.map_or_else(|| join::require_checks_pass(&host_dir, planned_host), Ok)?,
             )
             .await?;
         }
@@ -142,12 +143,12 @@ impl Init {
 fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> Result<(), CliError> {
     let clock = Clock::system();
     let rng = Rng::from_os();
-    let tls = host_dir.tls();
+    let tls = host_dir.mutual_tls_files();
     let (_, key) = join::load_or_create_credentials(host_dir, &plan.name)?;
     builds::install_running_program(host_dir, program)?;
 
-    let ca = authority::create_ca(INIT_CA_VALIDITY_DAYS, &clock)?;
-    let certificate = authority::issue_for_public_key(
+    let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &clock)?;
+    let certificate = certificate_authority::issue_for_public_key(
         &ca.key,
         plan.name.as_str(),
         plan.address,
@@ -168,14 +169,14 @@ fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> 
         write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
     }
 
-    let control_plane = vec![plan.address];
+    let control_plane_addresses = vec![plan.address];
     host_dir.save_desired_state(&HostDesiredState {
         version: 0,
         mode: HostMode::Serve,
         default_build: build::current_build().into(),
         builds: Default::default(),
-        control_plane_addresses: control_plane.clone(),
-        control_plane_node: Some(NodeId(1)),
+        control_plane_addresses: control_plane_addresses.clone(),
+        control_plane_node_id: Some(NodeId(1)),
         runs_router: roles.router,
         routers_serve_only_plain_http: None,
         worker: None,
@@ -192,7 +193,7 @@ fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> 
         name,
         az,
         address,
-        control_plane_addresses: control_plane,
+        control_plane_addresses,
         region,
         domains,
         serves_cell_endpoint: true,
@@ -213,7 +214,7 @@ async fn enrol_first_host(
             &InviteRequest { az, roles, lifetime_seconds: INVITATION_VALIDITY_SECONDS, worker: None },
         )
         .await?;
-    let client = EnrolmentClient::new(&[plan.address], invitation.token.0, &invitation.fingerprint)?;
+    let client = EnrolmentClient::new(&[plan.address], invitation.token.0, &invitation.ca_fingerprint)?;
     client.enrol(host_dir, &plan.name, plan.address, machine).await.map(drop)
 }
 
@@ -236,7 +237,7 @@ async fn invite_missing_hosts(api: &Connection, plan: &InitPlan, wait: operation
         );
     }
 
-    let pending_status = |hosts: &[Host]| {
+    let waiting_reason = |hosts: &[Host]| {
         let missing_machines: Vec<_> =
             plan.missing_machines(hosts).iter().map(|(number, ..)| number.to_string()).collect();
         if !missing_machines.is_empty() {
@@ -265,7 +266,7 @@ async fn invite_missing_hosts(api: &Connection, plan: &InitPlan, wait: operation
         })
     };
 
-    poll_hosts_until(api, wait, pending_status).await.map(drop)
+    poll_hosts_until(api, wait, waiting_reason).await.map(drop)
 }
 
 async fn stamp_first_cell(api: &Connection, plan: &InitPlan, wait: operation::WaitOption) -> Result<(), CliError> {
@@ -285,9 +286,12 @@ async fn stamp_first_cell(api: &Connection, plan: &InitPlan, wait: operation::Wa
             (existing.blueprint, None)
         }
         Some(_) | None if plan.blueprint == options::GENERATED_BLUEPRINT_NAME => {
-            let fitted_blueprint =
-                fit::propose_blueprint(options::GENERATED_BLUEPRINT_NAME, &api.call(hosts::LIST).await?, Some(1))
-                    .map_err(CliError::Failed)?;
+            let fitted_blueprint = blueprint_proposal::propose_blueprint(
+                options::GENERATED_BLUEPRINT_NAME,
+                &api.call(hosts::LIST).await?,
+                Some(1),
+            )
+            .map_err(CliError::Failed)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));
             (fitted_blueprint.name.clone(), Some(to_toml(&fitted_blueprint)))
         }
@@ -305,7 +309,7 @@ fn next_steps_text(host_dir: &HostDir, hosts: &[Host]) -> String {
     let routers = hosts
         .iter()
         .filter(|host| host.roles.router)
-        .map(|host| format!("http://{}", SocketAddr::new(host.address, ports::S3)));
+        .map(|host| format!("http://{}", SocketAddr::new(host.address, ports::ROUTER_S3)));
 
     let [fleet_key, ca_key] = [FleetSecret::FleetKey, FleetSecret::CaKey].map(|secret| host_dir.secret_file(secret));
     let command_prefix = if host_dir.dir == std::path::Path::new(host_dir::DEFAULT_DIR) {

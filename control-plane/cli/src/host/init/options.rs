@@ -15,7 +15,8 @@ use std::{
     path::Path,
 };
 
-/// The name of the blueprint that is generated to fit the machines that have joined.
+/// The blueprint name that tells `init` to generate a blueprint that fits the machines that have joined. The generated
+/// blueprint also has this name.
 pub const GENERATED_BLUEPRINT_NAME: &str = "fit";
 const AZ_NAMES: [&str; 3] = ["az-a", "az-b", "az-c"];
 /// Used to look up this machine's address on the default route. It is in a range reserved for documentation, so no more
@@ -70,14 +71,14 @@ fn fail<T>(message: String) -> Result<T, CliError> {
 }
 
 impl InitOptions {
-    pub fn read(file: &Path) -> Result<Option<Self>, CliError> {
+    pub fn read_if_exists(file: &Path) -> Result<Option<Self>, CliError> {
         let parsed =
             host_dir::read_text(file)?.map(|text| toml::from_str(text.trim_start_matches('\u{feff}'))).transpose();
         parsed.or_else(|error| fail(format!("{} is not valid: {error}", file.display())))
     }
 
     pub fn from_file(file: &Path) -> Result<Self, CliError> {
-        Self::read(file)?.map_or_else(|| fail(format!("file {} not found", file.display())), Ok)
+        Self::read_if_exists(file)?.map_or_else(|| fail(format!("file {} not found", file.display())), Ok)
     }
 
     /// Fills in missing options from `other`.

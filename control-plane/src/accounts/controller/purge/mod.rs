@@ -1,12 +1,12 @@
 //! Purges accounts: has the cell delete an account's data, then deletes the account. A purge resumes after a crash.
 
-mod due;
 mod through_s3;
+mod undelete_expiry;
 
 use crate::{
-    accounts::plan::deliver,
+    accounts::plan::account_sync,
     cell_client::{CellAdminClient, CellError},
-    context::rounds::{CellSteps, PerCellController},
+    context::per_cell_controller::{CellSteps, PerCellController},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterRecoveryCommand},
@@ -25,7 +25,6 @@ use bulkhead_model::{
     text,
 };
 use bulkhead_service::{Env, client::Client};
-use due::DeletionSchedule;
 use futures::FutureExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -34,6 +33,7 @@ use std::{
     sync::Arc,
 };
 use tokio::time::Instant;
+use undelete_expiry::UndeleteDeadlines;
 
 /// The reasons that a purge can be interrupted.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub struct Purger {
     cell_admin: CellAdminClient,
     env: Env,
     client: Client,
-    deletion_schedule: Mutex<DeletionSchedule>,
+    undelete_deadlines: Mutex<UndeleteDeadlines>,
     /// The S3 credentials of each account that is purged through S3 requests, because its cell runs an older build.
     signers: Mutex<HashMap<AccountId, Signer>>,
     /// The time at which to retry each purge that was blocked by a locked version or could not start.
@@ -71,7 +71,7 @@ impl PerCellController for Arc<Purger> {
     fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let now = self.env.clock.now();
         self.retry_times.lock().retain(|_, retry_at| *retry_at > now);
-        let mut accounts = self.deletion_schedule.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
+        let mut accounts = self.undelete_deadlines.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
         for item in self.directory.local_pending_items()? {
             if let PendingItem::Account(id) = item {
                 accounts.insert(id);
@@ -88,7 +88,7 @@ impl PerCellController for Arc<Purger> {
 
         Ok(accounts_by_cell
             .into_iter()
-            .map(|(cell, accounts)| (cell, Self::clone(self).advance(accounts).boxed()))
+            .map(|(cell, accounts)| (cell, Self::clone(self).advance_purges(accounts).boxed()))
             .collect())
     }
 }
@@ -96,25 +96,25 @@ impl PerCellController for Arc<Purger> {
 impl Purger {
     pub fn new(directory: Directory, cell_admin: CellAdminClient, env: Env) -> Arc<Self> {
         let client = cell_admin.s3_client();
-        let deletion_schedule = Mutex::new(DeletionSchedule::new());
+        let undelete_deadlines = Mutex::new(UndeleteDeadlines::new());
         Arc::new(Self {
             directory,
             cell_admin,
             env,
             client,
-            deletion_schedule,
+            undelete_deadlines,
             signers: Mutex::default(),
             retry_times: Mutex::default(),
         })
     }
 
     /// Starts the purges of these accounts that are due, and advances those that are already running.
-    async fn advance(self: Arc<Self>, accounts: Vec<AccountId>) -> Result<(), DirectoryError> {
+    async fn advance_purges(self: Arc<Self>, accounts: Vec<AccountId>) -> Result<(), DirectoryError> {
         for id in accounts {
             self.start_if_due(id).await?;
             let record = read::account(&self.directory.linearizable_view().await?, id)?;
             let Some(record) = record.filter(|record| record.state == AccountState::Purging) else { continue };
-            if let Err(error) = self.purge(id, &record).await {
+            if let Err(error) = self.run_purge_step(id, &record).await {
                 tracing::info!(account = %id, %error, "purge interrupted, will be retried");
                 self.handle_interruption(id, &record, &error).await?;
             }
@@ -165,11 +165,11 @@ impl Purger {
         }
     }
 
-    async fn purge(&self, id: AccountId, record: &Account) -> Result<(), PurgeError> {
+    async fn run_purge_step(&self, id: AccountId, record: &Account) -> Result<(), PurgeError> {
         if record.confirmed_settings_version < record.settings_version {
-            // Send the pending settings first, so that the tenant's keys are disabled before any data is deleted. The
-            // purge continues in the next round.
-            return Ok(deliver::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?);
+            // Send the account's pending settings to the cell first, so that the tenant's keys are disabled before any
+            // data is deleted. The purge continues in the controller's next round.
+            return Ok(account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?);
         }
 
         let is_account_empty = match self.cell_admin.purge(&record.cell, id, record.epoch).await {
@@ -184,13 +184,13 @@ impl Purger {
             self.record_step(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
-            deliver::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
+            account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
         }
 
         Ok(())
     }
 
-    /// Records the cell's progress in the operation. Returns whether the account is now empty.
+    /// Records the cell's progress as steps of the purge's operation record. Returns whether the account is now empty.
     async fn record_progress(&self, record: &Account, progress: &AccountPurgeStatus) -> Result<bool, PurgeError> {
         let AccountPurgeStatus { deleted_versions, last_bucket, remaining_buckets, locked_versions } = progress;
 

@@ -24,22 +24,22 @@ impl Purger {
     /// Deletes a portion of an account's data. Returns whether the account is empty.
     pub(super) async fn purge_through_s3(&self, id: AccountId, record: &Account) -> Result<bool, PurgeError> {
         let Some(cell) = self.directory.local_cell(&record.cell)? else { return Ok(false) };
-        let signer = self.signer(id, record, &cell).await?;
+        let signer = self.get_or_create_signer(id, record, &cell).await?;
         let buckets = self.list_buckets(&signer, &cell).await?;
         for bucket in &buckets {
-            self.empty_bucket(id, record, &signer, &cell, bucket).await?;
+            self.purge_bucket_pages(id, record, &signer, &cell, bucket).await?;
         }
         Ok(buckets.is_empty())
     }
 
     /// Returns the credentials with which to delete the account's data, creating them if necessary.
-    async fn signer(&self, id: AccountId, record: &Account, cell: &Cell) -> Result<Signer, PurgeError> {
+    async fn get_or_create_signer(&self, id: AccountId, record: &Account, cell: &Cell) -> Result<Signer, PurgeError> {
         if let Some(cached) = self.signers.lock().get(&id) {
             return Ok(cached.clone());
         }
 
-        // Delete the tenant's keys to make room for the purge's key. They are already disabled, but count towards the
-        // cell's limit on keys per account.
+        // Delete the tenant's access keys to make room for the one that the purge uses. They are already disabled, but
+        // count towards the cell's limit on keys per account.
         for key in &record.keys {
             self.cell_admin.delete_key(&record.cell, id, key).await?;
         }
@@ -61,7 +61,7 @@ impl Purger {
     }
 
     /// Deletes up to [`PURGE_PAGES_PER_ROUND`] pages of a bucket's versions, and then the bucket if it is empty.
-    async fn empty_bucket(
+    async fn purge_bucket_pages(
         &self,
         id: AccountId,
         record: &Account,

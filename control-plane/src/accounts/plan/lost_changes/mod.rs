@@ -2,9 +2,9 @@
 //! example in a failover. All code that deletes or replaces a copy checks this first.
 //!
 //! Each loss is recorded in the account's restrictions, a set of timestamped entries that the control plane's database
-//! (the directory), the account's cell and each copy all store. If the entry identifies a change feed (a cell's ordered
-//! list of changes), the copy is compared by its position in that feed. Otherwise its versions and messages are
-//! scanned.
+//! (the directory), the account's cell and each copy all store. If the entry says which cell's change feed (ordered
+//! list of changes) lost the changes, the copy is compared by its position in that feed. Otherwise the copy's object
+//! versions and queued messages are scanned.
 //!
 //! A *safe-to-discard marker* is an entry that records that earlier losses are no longer a reason to keep a copy. A
 //! *deposed* cell is one that lost the account in a failover but still holds its data.
@@ -70,9 +70,9 @@ pub async fn check_safe_to_discard(
     mark_safe_to_discard(cx, *account, cell, started_at).await.map_err(transient_failure)
 }
 
-/// Returns whether the copy of a purged account may have object-locked versions that the account had lost before it was
+/// Returns whether the copy of a purged account may hold object-locked versions that the account had lost before it was
 /// purged.
-pub async fn may_have_lost_locked_versions(cx: &Context, copy: &CellClient) -> Result<bool, TransferFailure> {
+pub async fn may_hold_lost_locked_versions(cx: &Context, copy: &CellClient) -> Result<bool, TransferFailure> {
     let CellClient { account, cell, .. } = copy;
     let locks = cx.cell_admin.find_object_locks(cell, *account).await.map_err(transient_failure)?;
     if locks == AccountLocks::default() {
@@ -107,14 +107,14 @@ pub async fn may_hold_lost_writes(
 
     let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
     let all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
-    // Check the directory's failover records too, because directory formats before 13 do not record losses in
-    // restrictions.
+    // Check the directory's failover records too, because the directory does not record losses as restrictions before
+    // version 13 of its data format.
     let failovers = read::moves::failovers(&view, *account).map_err(transient_failure)?;
     let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= copy_start_epoch);
 
-    // A copy without a feed position may be in a deposed cell, which has no position even after it has been prepared
-    // for rebuilding. Such a copy counts as holding lost writes even if those writes were saved: they were saved to the
-    // account's current cell, which this copy is about to replace.
+    // A copy without a feed position may be in a deposed cell, whose copy has no position even after it has been
+    // prepared for being rebuilt. Such a copy counts as holding lost writes even if those writes were saved: they were
+    // saved to the account's current cell, which this copy is about to replace.
     let has_position = feed_position > Some(0);
     let marker_entry = all_restrictions.get(&safe_to_discard_marker(cell));
     let were_writes_saved = marker_entry > copy_restrictions.get(&safe_to_discard_marker(cell));
@@ -229,7 +229,8 @@ pub async fn find_possible_loss(
         add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
     }
 
-    // Directory formats before 13 did not record losses, so infer a loss from the state of the copy's source cell.
+    // Before version 13 of its data format, the directory did not record losses, so infer a loss from the state of the
+    // copy's source cell.
     let is_source_lost = !has_recorded_losses
         && is_source_lost_with_unsent_writes(&view, copy, copy_start_epoch, source_cell.clone(), &current_cell.cell)
             .map_err(transient_failure)?;
@@ -257,7 +258,8 @@ pub async fn find_possible_loss(
             .then_some(PossibleLoss { needs_scan: true, lost_at: None });
     }
 
-    // Ignore a copy that is still being filled: it cannot serve the account, whatever its feed position.
+    // Ignore a copy that is incomplete or was restored from a backup: it cannot serve the account, whatever its feed
+    // position.
     let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsDeletableWithoutProof).await == Ok(true);
     Ok(possible_loss.filter(|_| !is_incomplete))
 }

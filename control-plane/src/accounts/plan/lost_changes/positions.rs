@@ -12,7 +12,7 @@ use bulkhead_model::{
 /// Indicates that a copy may still contain changes that its account has lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PossibleLoss {
-    /// Whether the copy's contents must be scanned, because the positions cannot be compared.
+    /// Whether the copy's contents must be scanned, because its feed position cannot be compared with that of the loss.
     pub(super) needs_scan: bool,
     pub lost_at: Option<Timestamp>,
 }
@@ -31,8 +31,8 @@ pub(super) fn safe_to_discard_marker(cell: &CellId) -> Restriction {
     Restriction::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
 }
 
-/// Compares the position of the copy in `cell` with the account's losses. Losses that the copy has recorded itself are
-/// ignored, because the copy has been updated from the account since they occurred.
+/// Compares the feed position of the copy in `cell` with the account's losses. Losses that are in the copy's own
+/// restrictions are ignored, because the copy has been updated from the account since they occurred.
 pub(super) fn compare_with_losses(
     all_restrictions: &Restrictions,
     copy_restrictions: &Restrictions,
@@ -55,8 +55,8 @@ pub(super) fn compare_with_losses(
     let first_missed_at = recorded_losses(&missed_restrictions).map(|(_, lost_at)| lost_at).min();
 
     let possible_losses = unresolved_restrictions.entries().filter_map(|(restriction, entry)| {
-        // If the copy has also missed an earlier loss, it stopped being updated before this one, so its position refers
-        // to an earlier feed and cannot be compared.
+        // If the copy has also missed an earlier loss, it stopped being updated before this loss. Its position then
+        // refers to the feed of a cell that served the account earlier, and cannot be compared.
         let has_missed_earlier_loss = first_missed_at.is_some_and(|lost_at| lost_at < entry.imposed_at);
         let needs_scan = match restriction {
             Restriction::LostChanges { cell: Some(source), position }
@@ -70,7 +70,8 @@ pub(super) fn compare_with_losses(
             {
                 true
             }
-            // Old entries were evicted to save space. A loss may have been among them, so the copy must be scanned.
+            // Old restrictions were evicted to save space. A loss may have been among them, so the copy must be
+            // scanned.
             Restriction::EvictionMarker if entry.imposed_at > copy_restrictions.last_revocation_at() => true,
             _ => return None,
         };

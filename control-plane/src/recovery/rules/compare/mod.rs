@@ -1,7 +1,7 @@
-//! Compares the directory with the accounts, keys and buckets that a cell contains. Performs no I/O.
+//! Compares the directory with the accounts, access keys and buckets that a cell contains. Performs no I/O.
 //!
-//! The fleet keeps running during the comparison, so the directory is read both before and after the cell. A record
-//! that is missing from only one of the two reads was created or deleted in between, and is ignored.
+//! The fleet keeps running during the comparison, so the directory is read both before and after the cells are queried.
+//! A record that is missing from only one of these two views was created or deleted in between, and is ignored.
 
 use crate::{
     directory::{
@@ -74,7 +74,8 @@ impl DirectoryDiff {
     }
 }
 
-/// Computes the counts and the digest of the directory's records for each cell, to be compared with the cell's own.
+/// Computes, for each cell, a hash and counts of the accounts, keys and buckets that the directory has for it. The cell
+/// computes the same from its own records.
 pub fn inventory_digests(view: &dyn StateReader) -> Result<BTreeMap<CellId, InventoryDigest>, StoreError> {
     let (mut hashers, mut cell_by_account): (BTreeMap<CellId, InventoryHasher>, HashMap<AccountId, CellId>) =
         Default::default();
@@ -144,31 +145,32 @@ pub fn read_directory_records(
     Ok(records)
 }
 
-/// Returns the differences from one cell, which was read between the directory states `view_before` and `view_after`.
-/// `directory_records` was read from `view_before`.
+/// Returns how the directory differs from the contents of one cell. `directory_records` must have been read from
+/// `view_before_cell_queries`.
 pub fn diff_against_cell(
     cell: &CellId,
     cell_contents: &CellContents,
     directory_records: &DirectoryRecords,
-    view_before: &dyn StateReader,
-    view_after: &dyn StateReader,
+    view_before_cell_queries: &dyn StateReader,
+    view_after_cell_queries: &dyn StateReader,
 ) -> Result<DirectoryDiff, StoreError> {
     let mut differences = DirectoryDiff::default();
     let mut superseded_accounts = BTreeSet::new();
     for account in &cell_contents.accounts {
-        if is_superseded(cell, account, view_after, &mut differences.conflicts)? {
+        if is_superseded(cell, account, view_after_cell_queries, &mut differences.conflicts)? {
             superseded_accounts.insert(account.account_id);
         } else {
-            compare_account(cell, account, view_before, view_after, &mut differences)?;
+            compare_account(cell, account, view_before_cell_queries, view_after_cell_queries, &mut differences)?;
         }
     }
 
     for bucket in cell_contents.buckets.iter().filter(|bucket| !superseded_accounts.contains(&bucket.account)) {
-        compare_bucket(cell, bucket, view_before, view_after, &mut differences)?;
+        compare_bucket(cell, bucket, view_before_cell_queries, view_after_cell_queries, &mut differences)?;
     }
 
     differences.conflicts.truncate(RECOVERY_CONFLICTS_MAX);
-    let RemovedRecords { keys, buckets } = find_removed_records(cell_contents, directory_records, view_after)?;
+    let RemovedRecords { keys, buckets } =
+        find_removed_records(cell_contents, directory_records, view_after_cell_queries)?;
     differences.removed.keys = keys;
     differences.removed.buckets.extend(buckets);
     Ok(differences)
@@ -190,8 +192,8 @@ fn is_superseded(
         return Ok(true);
     }
 
-    // An account that was deleted before version 12 of the directory's format has no tombstone. If the directory
-    // records that the cell lost the account in a failover, do not import it, and report a conflict instead.
+    // An account that was deleted before directory format 12 has no tombstone. If the directory records that the cell
+    // lost the account in a failover, do not import it, and report a conflict instead.
     let is_deposed = read::moves::account_copy(view, id, cell)?
         .is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed));
     if is_deposed && read::written_off_account(view, id)?.is_none() {
@@ -212,14 +214,14 @@ pub fn unserved_account_message(account: AccountId, cell: &CellId) -> String {
 fn compare_account(
     cell: &CellId,
     cell_account: &StoredAccount,
-    view_before: &dyn StateReader,
-    view_after: &dyn StateReader,
+    view_before_cell_queries: &dyn StateReader,
+    view_after_cell_queries: &dyn StateReader,
     differences: &mut DirectoryDiff,
 ) -> Result<(), StoreError> {
     let id = cell_account.account_id;
     let mut missing_keys = Vec::new();
     for key in &cell_account.keys {
-        match read::access_key(view_after, key)? {
+        match read::access_key(view_after_cell_queries, key)? {
             Some(record) if record.account != id => {
                 let other_account = record.account;
                 differences.conflicts.push(format!(
@@ -227,17 +229,18 @@ fn compare_account(
                 ));
             }
             Some(_) => {}
-            None if read::access_key(view_before, key)?.is_none() => missing_keys.push(key.clone()),
+            None if read::access_key(view_before_cell_queries, key)?.is_none() => missing_keys.push(key.clone()),
             None => {}
         }
     }
 
-    let Some(record) = read::account(view_after, id)? else {
-        if read::account(view_before, id)?.is_some() {
+    let Some(record) = read::account(view_after_cell_queries, id)? else {
+        if read::account(view_before_cell_queries, id)?.is_some() {
             return Ok(());
         }
 
-        match read::account_id_by_email(view_after, &normalize_email(&cell_account.email))?.filter(|owner| *owner != id)
+        match read::account_id_by_email(view_after_cell_queries, &normalize_email(&cell_account.email))?
+            .filter(|owner| *owner != id)
         {
             Some(other_account) => differences.conflicts.push(format!(
                 "e-mail address {} is claimed by both account {other_account} and account {id} in cell {cell}; the \
@@ -250,7 +253,8 @@ fn compare_account(
         return Ok(());
     };
 
-    let has_newer_epoch = assigned_cell_and_epoch(view_after, id)?.is_some_and(|(_, epoch)| cell_account.epoch > epoch);
+    let has_newer_epoch =
+        assigned_cell_and_epoch(view_after_cell_queries, id)?.is_some_and(|(_, epoch)| cell_account.epoch > epoch);
     if record.cell != *cell && !has_newer_epoch {
         differences
             .conflicts
@@ -285,19 +289,20 @@ fn assigned_cell_and_epoch(view: &dyn StateReader, account: AccountId) -> Result
 fn compare_bucket(
     cell: &CellId,
     cell_bucket: &StoredBucket,
-    view_before: &dyn StateReader,
-    view_after: &dyn StateReader,
+    view_before_cell_queries: &dyn StateReader,
+    view_after_cell_queries: &dyn StateReader,
     differences: &mut DirectoryDiff,
 ) -> Result<(), StoreError> {
     let StoredBucket { bucket, account, claim } = cell_bucket;
-    match read::bucket(view_after, bucket)? {
+    match read::bucket(view_after_cell_queries, bucket)? {
         // The name has changed owners since the directory's state was saved. If the earlier owner still has the bucket,
         // the comparison with its cell reports the conflict.
         Some(record)
             if record.account != *account
                 && record.claim < *claim
-                && read::account(view_after, *account)?.is_some()
-                && read::bucket(view_before, bucket)?.is_some_and(|earlier| earlier.claim == record.claim) =>
+                && read::account(view_after_cell_queries, *account)?.is_some()
+                && read::bucket(view_before_cell_queries, bucket)?
+                    .is_some_and(|earlier| earlier.claim == record.claim) =>
         {
             differences.removed.buckets.push((bucket.clone(), record.claim));
             differences.buckets_to_import.push(to_imported_bucket(cell_bucket));
@@ -311,7 +316,7 @@ fn compare_bucket(
         Some(record) if record.claim >= *claim => {}
         // The name was released and claimed again, but the directory has lost that change.
         Some(_) => differences.buckets_to_import.push(to_imported_bucket(cell_bucket)),
-        None if read::bucket(view_before, bucket)?.is_none() => {
+        None if read::bucket(view_before_cell_queries, bucket)?.is_none() => {
             differences.buckets_to_import.push(to_imported_bucket(cell_bucket))
         }
         None => {}
@@ -327,7 +332,7 @@ fn to_imported_bucket(cell_bucket: &StoredBucket) -> ImportedBucket {
 fn find_removed_records(
     cell_contents: &CellContents,
     directory_records: &DirectoryRecords,
-    view_after: &dyn StateReader,
+    view_after_cell_queries: &dyn StateReader,
 ) -> Result<RemovedRecords, StoreError> {
     let accounts: BTreeSet<AccountId> = cell_contents.accounts.iter().map(|account| account.account_id).collect();
     let keys: BTreeSet<&AccessKeyId> = cell_contents.accounts.iter().flat_map(|account| &account.keys).collect();
@@ -335,14 +340,14 @@ fn find_removed_records(
     let mut removed = RemovedRecords::default();
     for (_, key) in directory_records.keys.iter().filter(|(owner, key)| accounts.contains(owner) && !keys.contains(key))
     {
-        if read::access_key(view_after, key)?.is_some_and(|record| record.state == KeyState::Active) {
+        if read::access_key(view_after_cell_queries, key)?.is_some_and(|record| record.state == KeyState::Active) {
             removed.keys.push(key.clone());
         }
     }
 
     for (owner, name, claim) in &directory_records.buckets {
         let is_missing = accounts.contains(owner) && !buckets.contains(name.as_str());
-        if is_missing && read::bucket(view_after, name)?.is_some_and(|record| record.claim == *claim) {
+        if is_missing && read::bucket(view_after_cell_queries, name)?.is_some_and(|record| record.claim == *claim) {
             removed.buckets.push((name.clone(), *claim));
         }
     }

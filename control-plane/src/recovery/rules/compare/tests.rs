@@ -32,11 +32,16 @@ fn bucket(name: &str, n: u64, claim: u64) -> StoredBucket {
     StoredBucket { bucket: name.into(), account: account_id(n), claim: ClaimId(claim) }
 }
 
-fn compare_with(before: &DirectoryFixture, cell_contents: &CellContents, after: &DirectoryFixture) -> DirectoryDiff {
+fn compare_with(
+    directory_before: &DirectoryFixture,
+    cell_contents: &CellContents,
+    directory_after: &DirectoryFixture,
+) -> DirectoryDiff {
     let c1 = cell_id("c1");
-    let records =
-        read_directory_records(&before.store, &[(c1.clone(), CellContents::default())].into()).expect("readable");
-    diff_against_cell(&c1, cell_contents, &records[&c1], &before.store, &after.store).expect("readable")
+    let records = read_directory_records(&directory_before.store, &[(c1.clone(), CellContents::default())].into())
+        .expect("readable");
+    diff_against_cell(&c1, cell_contents, &records[&c1], &directory_before.store, &directory_after.store)
+        .expect("readable")
 }
 
 fn fixture() -> DirectoryFixture {
@@ -114,7 +119,7 @@ fn records_added_and_removed_in_cell_are_found() {
 }
 
 #[test]
-fn cell_holding_purged_account_does_not_restore_it() {
+fn purged_account_is_not_imported_from_cell_that_still_has_it() {
     let mut fixture = fixture();
     fixture.apply_ok(DisasterRecoveryCommand::AddTombstones(vec![Tombstone {
         account: account_id(2),
@@ -136,19 +141,23 @@ fn cell_holding_purged_account_does_not_restore_it() {
 
 #[test]
 fn concurrent_creations_and_deletions_are_not_differences() {
-    let before = DirectoryFixture::with_cells(&["c1"], 10);
-    let mut after = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-    import_bucket(&mut after, "a");
+    let directory_before = DirectoryFixture::with_cells(&["c1"], 10);
+    let mut directory_after = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+    import_bucket(&mut directory_after, "a");
 
     let cell_contents = || CellContents { accounts: vec![stored_account(1)], buckets: vec![bucket("a", 1, 5)] };
-    assert_eq!(compare_with(&before, &cell_contents(), &after), DirectoryDiff::default(), "created meanwhile");
     assert_eq!(
-        compare_with(&after, &cell_contents(), &before),
+        compare_with(&directory_before, &cell_contents(), &directory_after),
+        DirectoryDiff::default(),
+        "created meanwhile"
+    );
+    assert_eq!(
+        compare_with(&directory_after, &cell_contents(), &directory_before),
         DirectoryDiff::default(),
         "deleted after the cell was read"
     );
     assert_eq!(
-        compare_with(&after, &CellContents::default(), &before),
+        compare_with(&directory_after, &CellContents::default(), &directory_before),
         DirectoryDiff::default(),
         "deleted before the cell was read"
     );

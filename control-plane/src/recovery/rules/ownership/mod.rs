@@ -1,9 +1,10 @@
-//! Decides during a recovery which cell owns each account, based on the accounts and copies that the cells report. The
-//! cell with the highest epoch (a counter that increases when an account changes cells) wins. Performs no I/O.
+//! Decides during a recovery which cell owns each account, based on the accounts and account copies (standbys and kept
+//! copies) that the cells report. The cell with the highest epoch (a counter that increases when an account changes
+//! cells) wins. Performs no I/O.
 //!
-//! This runs after all served accounts have been imported. It handles the remaining cases: accounts that no cell
-//! reported, cells with an outdated epoch, and copies. An account is removed from the directory only if it has a
-//! tombstone, or if every cell confirms that it has no data for the account.
+//! This runs after every account that some cell serves has been imported. It handles the remaining cases: accounts that
+//! no cell reported, cells with an outdated epoch, and copies. An account is removed from the directory only if it has
+//! a tombstone, or if every cell confirms that it has no data for the account.
 
 use super::compare::unserved_account_message;
 use crate::{
@@ -48,8 +49,8 @@ pub struct OwnershipPlan {
 /// The cells' reports about one account.
 #[derive(Default)]
 struct AccountReports<'r> {
-    /// The account's epoch in each cell that serves it or has fenced it. Omits cells whose digest matches the
-    /// directory's.
+    /// The account's epoch in each cell that serves it or has fenced it. Omits cells that did not list their accounts
+    /// because they have exactly those that the directory expects.
     reported_epochs: BTreeMap<&'r CellId, Epoch>,
     fenced_epochs: BTreeMap<&'r CellId, Epoch>,
     copies: BTreeMap<&'r CellId, &'r StoredCopy>,
@@ -113,7 +114,7 @@ pub fn plan(
     }
 
     planner.drop_accounts()?;
-    planner.activate_keys()?;
+    planner.activate_pending_access_keys()?;
     Ok(planner.plan)
 }
 
@@ -197,7 +198,7 @@ impl Planner<'_> {
         }
 
         // If an account that is being deleted has moved to another cell, update its location here, because the
-        // comparison skips such accounts.
+        // `compare` module does not import such accounts.
         if matches!(account.state, AccountState::Purging | AccountState::Deleting)
             && let Some((cell, epoch)) =
                 account_reports.reported_epochs.iter().find(|(_, epoch)| **epoch > account.epoch)
@@ -291,8 +292,8 @@ impl Planner<'_> {
             || account_reports.copies.get(&state.to).is_some_and(|copy| copy.account.epoch <= state.epoch)
     }
 
-    /// Returns the unreachable cell that most likely has the account. A wrong guess is corrected when the right cell
-    /// responds, because that cell has a higher epoch.
+    /// Returns the unreachable cell that most likely has the account. If this guess is wrong, it is corrected when the
+    /// actual owner responds, because that cell has a higher epoch.
     fn likely_owning_cell(
         &mut self,
         account_reports: &AccountReports<'_>,
@@ -335,7 +336,8 @@ impl Planner<'_> {
     ) -> Result<(), StoreError> {
         let deletion_epoch = read::tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
         let newest_copy = account_reports.newest_copy().filter(|copy| Some(copy.account.epoch) > deletion_epoch);
-        // If a cell serves the account at a later epoch, a separate conflict is already reported for it.
+        // If a cell serves the account at an epoch after its deletion, the comparison with that cell has already
+        // reported a conflict.
         let is_served_after_deletion =
             account_reports.reported_epochs.values().any(|epoch| Some(*epoch) > deletion_epoch);
         if let Some(copy) = newest_copy.filter(|_| !is_served_after_deletion)
@@ -388,12 +390,12 @@ impl Planner<'_> {
         cell: &CellId,
         reported_copy: &StoredCopy,
     ) -> Result<(), StoreError> {
-        let first_epoch = reported_copy.account.epoch;
+        let copy_start_epoch = reported_copy.account.epoch;
         // While the account's cell is unreachable, this may be the last copy. Keep it even if the directory has marked
         // it for deletion.
         let may_be_last_copy = is_usable(reported_copy) && recorded_account.is_some_and(|(_, is_served)| !is_served);
         let existing =
-            read::moves::account_copy(self.view, id, cell)?.filter(|record| record.start_epoch >= first_epoch);
+            read::moves::account_copy(self.view, id, cell)?.filter(|record| record.start_epoch >= copy_start_epoch);
 
         let is_outdated = |record: &CopyRecord| match record.state {
             CopyState::Following => !reported_copy.is_complete,
@@ -417,14 +419,14 @@ impl Planner<'_> {
 
             let error = other_source.map(|source| format!("the standby has been following cell {source}"));
             let phase = if reported_copy.is_complete { StandbyPhase::Following } else { StandbyPhase::Copying };
-            CopyRecord { last_error: error, ..CopyRecord::for_standby(first_epoch, phase, None) }
+            CopyRecord { last_error: error, ..CopyRecord::for_standby(copy_start_epoch, phase, None) }
         } else {
             let has_just_moved = reported_copy.source_cell.is_none()
-                && recorded_account.is_some_and(|(account, _)| account.epoch.0 == first_epoch.0 + 1);
+                && recorded_account.is_some_and(|(account, _)| account.epoch.0 == copy_start_epoch.0 + 1);
             let is_following = existing.is_none() && is_usable(reported_copy) && (may_be_last_copy || has_just_moved);
             let state = if is_following { CopyState::Following } else { CopyState::Stale };
             CopyRecord {
-                start_epoch: first_epoch,
+                start_epoch: copy_start_epoch,
                 expires_at: self.kept_copy_expires_at,
                 state,
                 last_error: None,
@@ -505,9 +507,9 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Activates keys that were being created when the snapshot was taken. Such a key may be in use now, so its
+    /// Activates access keys that were being created when the snapshot was taken. Such a key may be in use now, so its
     /// creation must not be undone. If its cell does not have the key, the next comparison removes it.
-    fn activate_keys(&mut self) -> Result<(), StoreError> {
+    fn activate_pending_access_keys(&mut self) -> Result<(), StoreError> {
         let mut pending_keys = Vec::new();
         crate::recovery::read::for_each_access_key(self.view, |key, record| {
             pending_keys.extend((record.state == KeyState::Creating).then_some((key, record.account)));

@@ -90,13 +90,13 @@ fn account_moved_to_lost_cell_keeps_copies_and_fails_over_at_higher_epoch() {
 #[test]
 fn account_with_only_a_standby_is_recorded_in_followed_cell() {
     let mut fixture = recovering_fixture();
-    let standby_of = |name| reports([("c3", report(None, copy(CopyKind::Standby, 4, Some(name))))]);
+    let reports_with_standby_following = |name| reports([("c3", report(None, copy(CopyKind::Standby, 4, Some(name))))]);
     assert_eq!(
-        plan(&fixture.store, &standby_of("c9"), Timestamp(9)).expect("readable").unknown_cells,
+        plan(&fixture.store, &reports_with_standby_following("c9"), Timestamp(9)).expect("readable").unknown_cells,
         [cell_id("c9")].into()
     );
 
-    apply_plans(&mut fixture, &standby_of("c2"));
+    apply_plans(&mut fixture, &reports_with_standby_following("c2"));
     assert_eq!(
         (cell_and_epoch(&fixture), copy_record(&fixture, "c3").standby_phase()),
         (Some((cell_id("c2"), 4)), Some(StandbyPhase::Following))
@@ -203,11 +203,11 @@ fn stale_kept_copy_is_never_recorded_as_current() {
     for state in [CopyState::Stale, CopyState::Unwanted] {
         let account = account_id(1);
         let cell = cell_id("c2");
-        let first_epoch = Epoch(1);
+        let copy_start_epoch = Epoch(1);
         fixture.apply_ok(MoveCommand::RecordCopyState {
             account,
             cell,
-            copy_epoch: first_epoch,
+            copy_epoch: copy_start_epoch,
             state,
             last_error: None,
         });

@@ -16,8 +16,8 @@ use crate::{
         extract::{JsonBody, PageQuery, PathId, QueryParams},
         routes::Routes,
     },
-    limits::backups::{ACCOUNTS_PER_COMMAND, STORED_ACCOUNTS_PER_RESPONSE},
-    transfers::moves::rules::move_blocker,
+    limits::backups::{BACKED_UP_ACCOUNTS_PER_RESPONSE, BACKUP_ACCOUNTS_PER_COMMAND},
+    transfers::moves::rules::transfer_rejection_reason,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{
@@ -31,13 +31,13 @@ use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::LIST, overview)
+        .add(endpoints::OVERVIEW, overview)
         .add(endpoints::SET_TARGET, set_target)
         .add(endpoints::TAKE_OVER_TARGET, take_over_target)
         .add(endpoints::START, start)
         .add(endpoints::STOP, stop)
         .add(endpoints::LIST_STORED, list_stored)
-        .add(endpoints::LIST_STORED_FOR_ACCOUNT, show_stored)
+        .add(endpoints::LIST_STORED_FOR_ACCOUNT, list_stored_for_account)
         .add(endpoints::PROGRESS, progress)
         .add(endpoints::DELETE_ACCOUNT_BACKUPS, delete_backups)
         .add(endpoints::START_RESTORE, start_restore)
@@ -103,7 +103,7 @@ async fn take_over_target(State(cx): State<Context>) -> ApiResult<BackupOverview
     overview(State(cx)).await
 }
 
-/// The accounts of a scope that can be backed up.
+/// Returns the accounts in `scope` that can be backed up.
 async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let mut accounts = Vec::new();
@@ -118,13 +118,16 @@ async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<Acco
     };
 
     read::for_each_account(&view, |id, account| {
-        accounts
-            .extend((cell.is_none_or(|cell| *cell == account.cell) && move_blocker(&account).is_none()).then_some(id));
+        accounts.extend(
+            (cell.is_none_or(|cell| *cell == account.cell) && transfer_rejection_reason(&account).is_none())
+                .then_some(id),
+        );
     })?;
     Ok(accounts)
 }
 
-/// Starts backups for a scope. The response lists only the accounts in that scope.
+/// Starts backups of the accounts in `scope` (one account, one cell or the whole fleet). The response lists only those
+/// accounts.
 async fn start(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
     target::claim_ownership(&cx, &mut open_repository(&cx).await?).await?;
     let accounts = accounts_in_scope(&cx, &scope).await?;
@@ -166,7 +169,7 @@ async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>)
     for scope in enabled_scopes.into_iter().filter(|existing| *existing == scope || scope == BackupScope::All) {
         propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: false }).await?;
     }
-    for batch in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+    for batch in accounts.chunks(BACKUP_ACCOUNTS_PER_COMMAND) {
         propose(&cx, BackupCommand::StopBackups { accounts: batch.to_vec() }).await?;
     }
     overview(State(cx)).await
@@ -182,15 +185,15 @@ async fn list_stored(
         .await?
         .into_iter()
         .filter(|account| Some(*account) > after)
-        .take(STORED_ACCOUNTS_PER_RESPONSE);
+        .take(BACKED_UP_ACCOUNTS_PER_RESPONSE);
     Ok(Json(try_join_all(accounts.map(|account| stored_backups(&cx, &repository, account))).await?))
 }
 
-async fn show_stored(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<StoredBackups> {
+async fn list_stored_for_account(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<StoredBackups> {
     Ok(Json(stored_backups(&cx, &open_repository(&cx).await?, id).await?))
 }
 
-/// Combines an account's backups in the target with the directory's information about the account.
+/// Combines an account's backups in the backup target with the directory's information about the account.
 async fn stored_backups(
     cx: &Context,
     repository: &BackupRepository,
@@ -202,8 +205,8 @@ async fn stored_backups(
     let account = read::account(&view, id)?;
     let written_off = read::written_off_account(&view, id)?;
 
-    // Prefer the directory's tombstones to the target's record, because the directory also knows whether the account
-    // has been restored since its purge.
+    // To decide whether the account is purged, prefer the directory's tombstones to the `purged` flag in the backup
+    // target, because the directory also knows whether the account has been restored since its purge.
     let is_purged = match read::tombstones::account(&view, id)? {
         _ if read::tombstones::was_deleted_before_write_off(&view, id)? => true,
         // A backup with a higher epoch than the tombstone shows that the account was restored after its purge. A

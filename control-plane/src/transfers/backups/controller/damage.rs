@@ -1,15 +1,16 @@
-//! Repairs chunks that are damaged on all nodes of a cell, using the account's copies and backups. See
-//! [`bulkhead_transfer::damage`]. Runs only on the leader and keeps no durable state.
+//! Repairs chunks that are damaged on all nodes of a cell, using the account's copies in other cells and its backups.
+//! See [`bulkhead_transfer::lost_chunks`]. Runs only on the leader and keeps no durable state.
 //!
-//! Invariant: a chunk is declared unrecoverable only after every source has confirmed that it has no intact copy.
+//! Invariant: a chunk is declared unrecoverable only after every such cell and backup is confirmed to have no intact
+//! copy of it.
 
 use super::jobs::{cell_access, to_unavailable_error};
 use crate::{
     context::{Context, controller::Controller},
-    directory::{read, record::deleted_or_lost::WriteRecoveryState, rules::cell},
+    directory::{read, record::disaster_recovery::WriteRecoveryState, rules::cell},
     limits::{
         CELL_CALL_TIMEOUT,
-        damage::{INTACT_COPY_SEARCH_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX, LOST_CHUNKS_POLL_INTERVAL},
+        lost_chunks::{INTACT_COPY_SEARCH_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX, LOST_CHUNKS_POLL_INTERVAL},
     },
 };
 use bulkhead_api::BackupTarget;
@@ -55,8 +56,8 @@ impl Job for ObjectRepairController {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let started_at = self.cx.env.clock.now();
         repair_all(&self.cx, &mut self.last_unrecoverable_search).boxed().await?;
-        // Pause for about as long as the search took, so that a search that keeps failing does not read the backups
-        // continuously.
+        // Pause for about as long as this search for intact copies took, so that a search that keeps failing does not
+        // read the backups continuously.
         Ok((self.cx.env.clock.now() - started_at).clamp(LOST_CHUNKS_POLL_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX))
     }
 }
@@ -153,7 +154,8 @@ fn cells_with_data(view: &dyn StateReader, account: AccountId) -> Result<BTreeSe
     Ok(cells)
 }
 
-/// Searches all sources for the lost chunks of one account in one cell, and reports the result to the cell's nodes.
+/// Searches the other cells and the backups for the lost chunks of one account in `cell`, and reports the result to the
+/// nodes of `cell`.
 async fn repair(
     cx: &Context,
     account: AccountId,
@@ -168,7 +170,7 @@ async fn repair(
     };
 
     let mut repair = Repair { cx, cell_client: &cell_client, lost_chunks: chunks, repaired_ids: Vec::new() };
-    // An unresponsive source must not prevent the others from being searched.
+    // An unresponsive cell or backup target must not prevent the others from being searched.
     let mut search_result = Ok(());
     for other_cell in cells.iter().filter(|other_cell| *other_cell != cell) {
         if let Some(source) = cx.cell_admin.transfer_client(other_cell, account).await? {
@@ -204,7 +206,7 @@ async fn repair(
 struct Repair<'r> {
     cx: &'r Context,
     cell_client: &'r CellClient,
-    /// The chunks that have not been found yet.
+    /// The chunks for which no intact copy has been found yet.
     lost_chunks: Vec<LostChunk>,
     repaired_ids: Vec<(u128, u32)>,
 }
@@ -227,7 +229,7 @@ impl Repair<'_> {
         let source = cell.map(|source| cell_access(source, TicketGrant::ReadChunksForRepair));
         let accesses =
             source.into_iter().chain([cell_access(self.cell_client, TicketGrant::RepairLostChunks)]).collect();
-        let job = self.cx.dispatcher.create_job(
+        let job = self.cx.transfer_dispatcher.create_job(
             self.cell_client.account,
             accesses,
             RepairChunks { lost_chunks: self.lost_chunks.clone(), chain },
@@ -239,8 +241,9 @@ impl Repair<'_> {
         report.result.map(|()| report.missing_files)
     }
 
-    /// Searches another cell for the lost chunks. Succeeds only if that cell itself confirms that it does not have the
-    /// remaining chunks, because declaring them unrecoverable allows its copy of the account to be deleted.
+    /// Searches the cell `source` for the lost chunks. Succeeds only if `source` itself confirms that it lacks the
+    /// chunks that were not found, because once they are declared unrecoverable, the account's copy in `source` may be
+    /// deleted.
     async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
         self.search(Some(source), None).await?;
         for chunk in &self.lost_chunks {
@@ -296,7 +299,8 @@ mod tests {
     };
     use bytes::Bytes;
 
-    /// Simulates a cell in which the worker finds nothing.
+    /// Responds as a cell from which the transfer worker can read no chunk, and which answers `HasChunk` with
+    /// `has_chunk`.
     fn respond(call: &Call, has_chunk: &Result<bool, TransferFailure>) -> Bytes {
         if matches!(call, Call::Damage(DamageCall::HasChunk(_))) {
             call::encode(has_chunk)
@@ -314,7 +318,7 @@ mod tests {
     async fn check_missing_chunk_confirmation(public_key: Option<PublicKey>) {
         let fixture = ControlPlaneFixture::start().await;
         let account_id = AccountId::PROBE;
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         fixture.fake_cell.lock().public_key = public_key;
 
         let cell_client =

@@ -1,4 +1,4 @@
-//! Runs the [tasks](bulkhead_worker::backups::task) of backups and restores on workers.
+//! Runs the [tasks](bulkhead_worker::backups::task) of backups and restores on transfer workers.
 
 use crate::{
     cell_client::tickets::TransferAccess,
@@ -26,8 +26,9 @@ pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant) -> Trans
     TransferAccess { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer_cell: None }
 }
 
-/// Creates a job whose task needs the key that encrypts the secrets in a backup chain. If the cell cannot seal
-/// (encrypt) that key for a worker, the job runs only on the control plane's built-in worker.
+/// Creates a job whose task needs the key that encrypts the secrets in a backup chain. The cell normally seals
+/// (encrypts) that key, so that a transfer worker never sees it. If the cell cannot, the job runs only on the control
+/// plane's built-in worker.
 pub(super) async fn create_job_with_secrets_key<T: Task>(
     cx: &Context,
     (repository, chain): (&BackupRepository, ChainHandle),
@@ -38,15 +39,15 @@ pub(super) async fn create_job_with_secrets_key<T: Task>(
     let sealed_key =
         cx.cell_admin.seal_backup_key(&access.cell, access.account, &key).await.map_err(to_unavailable_error)?;
     let create_job =
-        |secrets_key| cx.dispatcher.create_job(access.account, vec![access], build_task(chain, secrets_key));
+        |secrets_key| cx.transfer_dispatcher.create_job(access.account, vec![access], build_task(chain, secrets_key));
     Ok(match sealed_key {
         Some(sealed_key) => create_job(SecretsKey::Sealed(sealed_key)),
         None => create_job(SecretsKey::Plain(key)).require_built_in_worker(),
     })
 }
 
-/// Adds a backup to a chain. Gives up at the worker's first failure, so that the failure is recorded and other accounts
-/// can be backed up.
+/// Adds a backup to a chain. Does not retry if the worker fails, so that the failure is recorded and other accounts can
+/// be backed up.
 pub(super) async fn write_backup(
     cx: &Context,
     (repository, chain): (&BackupRepository, ChainHandle),
@@ -85,7 +86,7 @@ pub(super) async fn verify_chain(
     let access =
         cell_access(cell_client, TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
     let report = cx
-        .dispatcher
+        .transfer_dispatcher
         .create_job(cell_client.account, vec![access], VerifyChain { chain })
         .run_to_completion()
         .await

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     accounts::plan::restrictions,
-    context::{Context, workers::WorkerPool},
+    context::{Context, task_pool::TaskPool},
     directory::{DirectoryError, read},
     limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
 };
@@ -38,7 +38,7 @@ pub enum Work {
     Restore(AccountId),
     /// Enables backups for new accounts, and starts a drill if one is due.
     Maintenance,
-    /// Records in the target which accounts were purged or have left their cells.
+    /// Records in the backup target which accounts were purged, failed over or written off.
     RecordHistory,
 }
 
@@ -53,7 +53,7 @@ pub struct BackupController {
     current_round: Option<(u64, Instant)>,
 }
 
-impl WorkerPool for BackupController {
+impl TaskPool for BackupController {
     const NAME: &'static str = "backups";
     type Work = Work;
     type Error = BackupError;
@@ -75,14 +75,14 @@ impl WorkerPool for BackupController {
             self.current_round = Some((config.revision, now));
         }
 
-        // New events are recorded at once, and failures are retried in the next round.
+        // New history events are recorded at once. Those that could not be recorded are retried in the next round.
         let recorder = self.history_recorder.try_lock().ok().filter(|_| !running.contains(&Work::RecordHistory));
-        let has_events = recorder.map_or(Ok(false), |mut recorder| recorder.update(&cx.directory))?;
+        let has_events = recorder.map_or(Ok(false), |mut recorder| recorder.queue_changed_accounts(&cx.directory))?;
         let history_work = (is_new_round || has_events).then_some(Work::RecordHistory);
         Ok(select_work(cx, running, &mut self.due_backups)?.into_iter().chain(history_work).collect())
     }
 
-    fn create_worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
+    fn create_task(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
         let history_recorder = Arc::clone(&self.history_recorder);
         let maintenance = Arc::clone(&self.maintenance);
         Box::pin(async move {
@@ -106,7 +106,7 @@ fn select_work(
     running: &BTreeSet<Work>,
     due_backups: &mut DueBackups,
 ) -> Result<Vec<Work>, DirectoryError> {
-    let worker_count = cx.dispatcher.worker_count().max(1);
+    let worker_count = cx.transfer_dispatcher.worker_count().max(1);
     let mut selected = vec![Work::Maintenance];
     let free_backup_capacity = (CONCURRENT_BACKUPS_PER_WORKER * worker_count)
         .saturating_sub(running.iter().filter(|work| matches!(work, Work::Backup(_))).count());
@@ -114,27 +114,30 @@ fn select_work(
         .take_due(cx.env.clock.wall_time(), free_backup_capacity, |account| running.contains(&Work::Backup(account)));
     selected.extend(accounts.into_iter().map(Work::Backup));
 
-    let mut waiting = read::backups::running_restores(&cx.directory.local_view())?;
-    waiting.retain(|(account, _)| !running.contains(&Work::Restore(*account)));
-    let running_count = running.iter().filter(|work| matches!(work, Work::Restore(_))).count();
-    let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
-    selected.extend(select_restores_to_start(waiting, running_count, worker_count).into_iter().map(Work::Restore));
+    let mut waiting_restores = read::backups::running_restores(&cx.directory.local_view())?;
+    waiting_restores.retain(|(account, _)| !running.contains(&Work::Restore(*account)));
+    let running_restore_count = running.iter().filter(|work| matches!(work, Work::Restore(_))).count();
+    let waiting_restores =
+        waiting_restores.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
+    selected.extend(
+        select_restores_to_start(waiting_restores, running_restore_count, worker_count).into_iter().map(Work::Restore),
+    );
     Ok(selected)
 }
 
-/// Selects the restores to start. Cancelled and failed restores only need cleanup, so they skip the queue. Stalled
-/// restores go last, so that they do not block others.
+/// Selects the restores to start. Cancelled and failed restores only need cleanup, so they go first and may exceed the
+/// normal limit. Restores whose last attempt hit an error go last, so that they do not block others.
 fn select_restores_to_start(
-    mut waiting: Vec<(AccountId, &RestoreOutcome)>,
-    running_count: usize,
+    mut waiting_restores: Vec<(AccountId, &RestoreOutcome)>,
+    running_restore_count: usize,
     worker_count: usize,
 ) -> Vec<AccountId> {
-    waiting.sort_by_key(|(_, outcome)| (outcome.last_error.is_some(), outcome.failure_reason.is_none()));
+    waiting_restores.sort_by_key(|(_, outcome)| (outcome.last_error.is_some(), outcome.failure_reason.is_none()));
     let mut selected = Vec::new();
-    for (account, outcome) in waiting {
+    for (account, outcome) in waiting_restores {
         let limit = CONCURRENT_RESTORES_PER_WORKER * worker_count
             + if outcome.failure_reason.is_some() { CONCURRENT_RESTORE_CLEANUPS } else { 0 };
-        selected.extend((running_count + selected.len() < limit).then_some(account));
+        selected.extend((running_restore_count + selected.len() < limit).then_some(account));
     }
     selected
 }
@@ -161,8 +164,9 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let Some((account_record, cell_client)) = account_record.zip(cell_client.clone()).filter(|_| !record.is_stopped)
     else {
         if let Some(cell_client) = cell_client {
-            // Remove the backup's change feed consumer. Its name is not known here, but a cell keeps only one consumer
-            // for backups, so replace it with a new one and then remove that.
+            // Remove the change feed consumer that backups of this account have used. Its name is not known here.
+            // However, a cell keeps only one backup consumer per account, so adding a new one replaces it, and the new
+            // one can then be removed by name.
             let feed_consumer = || backup::feed_consumer_name("stopped");
             cell_client.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: feed_consumer() }).await?;
             cell_client.call::<()>(&Call::RemoveFeedConsumer { feed_consumer: feed_consumer() }).await?;
@@ -184,8 +188,8 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         AccountInfo { name: account_record.display_name, epoch: account_record.epoch, regions, read_at: started_at };
     let result = tokio::select! {
         biased;
-        // Abandon the backup if it becomes obsolete. The record stays due, so the next run removes or replaces the
-        // change feed consumer.
+        // Abandon the backup if it becomes obsolete. The backup stays due, so the next call of this function removes or
+        // replaces its change feed consumer.
         stop_result = wait_until_backup_is_obsolete(cx, account, &source.cell_client.cell, &target.location) => return stop_result,
         result = run_backup(cx, target.clone(), &source, &account_info).boxed() => result.map_err(|error| error.to_string()),
     };
@@ -246,7 +250,7 @@ async fn run_backup(
     }
 
     let mut repository = BackupRepository::open(target, &cx.env).await?;
-    target::protect_backup_with_lost_changes(cx, &repository, account).boxed().await?;
+    target::retain_backup_if_ahead_of_account(cx, &repository, account).boxed().await?;
     target::claim_ownership(cx, &mut repository).await?;
     repository.check_conditional_writes().await?;
 
@@ -277,7 +281,7 @@ async fn run_backup(
         .await
     {
         Ok(()) => {}
-        // Fail the backup, because it depends on the damaged file.
+        // Fail the backup, because it depends on a file that the verification before pruning found to be damaged.
         Err(damage @ BackupError::Damaged { .. }) => return Err(damage),
         Err(error) => tracing::warn!(%account, %error, "could not remove expired backups"),
     }
@@ -299,15 +303,15 @@ mod tests {
         let reason = Some("why".to_owned());
         let stalled = RestoreOutcome { last_error: reason.clone(), ..not_started.clone() };
         let cancelled = RestoreOutcome { failure_reason: reason, ..not_started.clone() };
-        let waiting = vec![(account(1), &stalled), (account(2), &not_started), (account(3), &cancelled)];
-        assert_eq!(select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER, 1), [account(3)]);
-        assert_eq!(select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER, 2).len(), 3);
+        let waiting_restores = vec![(account(1), &stalled), (account(2), &not_started), (account(3), &cancelled)];
+        assert_eq!(select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER, 1), [account(3)]);
+        assert_eq!(select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER, 2).len(), 3);
         assert_eq!(
-            select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER - 2, 1),
+            select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER - 2, 1),
             [account(3), account(2)]
         );
         assert_eq!(
-            select_restores_to_start(waiting, CONCURRENT_RESTORES_PER_WORKER + CONCURRENT_RESTORE_CLEANUPS, 1),
+            select_restores_to_start(waiting_restores, CONCURRENT_RESTORES_PER_WORKER + CONCURRENT_RESTORE_CLEANUPS, 1),
             []
         );
     }

@@ -1,11 +1,12 @@
 //! Runs a restore from a backup, or a drill (a test restore that is verified and then deleted).
 //!
-//! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts
-//! serving it and the directory records it. The restore can be cancelled until the cell serves the account.
+//! An account is first restored as a copy that tenants cannot see. Once the copy's digests (checksums of the account's
+//! metadata and of each bucket) match those in the backup, the cell starts serving the account and the directory
+//! records it. The restore can be cancelled until the cell serves the account.
 
 use super::jobs::{self, cell_access, to_unavailable_error};
 use crate::{
-    accounts::plan::{deliver::deliver_account_state, restrictions},
+    accounts::plan::{account_sync::deliver_account_state, restrictions},
     context::Context,
     directory::{
         command::{
@@ -20,7 +21,7 @@ use crate::{
     dispatch::{Job, JobUpdate},
     limits::{
         RECONCILE_INTERVAL,
-        backups::{ACCOUNTS_PER_COMMAND, RESTORE_PROGRESS_INTERVAL},
+        backups::{BACKUP_ACCOUNTS_PER_COMMAND, RESTORE_PROGRESS_INTERVAL},
     },
     transfers::{
         backups::{
@@ -39,8 +40,8 @@ use bulkhead_api::{BackupRestore, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, Epoch, error_text::TransferErrorCode};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
-    AccountPresence, CellClient, PresenceOrder,
-    call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceOrderParams, TransferFailure},
+    AccountPresence, CellClient, PresenceCommand,
+    call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceCommandParams, TransferFailure},
     damage::DamageCall,
     kept_copy, standby,
     ticket::TicketGrant,
@@ -60,9 +61,9 @@ use futures::FutureExt as _;
 
 /// The name of the change feed consumer that is registered during a restore. While it exists, the cell maintains the
 /// account's digests.
-const FEED_CONSUMER: &str = bulkhead_transfer::discard::RESTORE_FEED_CONSUMER;
+const FEED_CONSUMER: &str = bulkhead_transfer::copy_deletion::RESTORE_FEED_CONSUMER;
 
-/// Makes one attempt. A restore that has not finished is retried.
+/// Makes one attempt at the account's restore. The controller calls this again until the restore has finished.
 pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let Some(record) = read::backups::running_restore(&cx.directory.linearizable_view().await?, account)? else {
         return Ok(());
@@ -103,7 +104,8 @@ fn check_not_cancelled(cx: &Context, account: AccountId) -> Result<(), BackupErr
         .map_or(Ok(()), |reason| Err(BackupError::Refused(reason)))
 }
 
-/// Abandons `work` when the restore is cancelled, even if the target or a cell does not respond.
+/// Runs `work`, but abandons it as soon as the restore is cancelled, even if the backup target or a cell does not
+/// respond.
 async fn unless_cancelled<T>(
     cx: &Context,
     account: AccountId,
@@ -152,7 +154,7 @@ async fn attempt_restore(
     if has_failed {
         // Delete the copy so that it cannot be activated later. This has no effect if the cell already serves the
         // account.
-        standby::delete_provisional_copy(&cell_client).await?;
+        standby::delete_incomplete_or_restored_copy(&cell_client).await?;
     }
 
     if is_served(cell_client.status().await?) {
@@ -162,9 +164,10 @@ async fn attempt_restore(
         return Ok(());
     }
 
-    let presence_params = PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
+    let presence_params =
+        PresenceCommandParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceCommandParams::default() };
     cell_client
-        .change_presence(PresenceOrder::Prepare { start_epoch: copy_epoch, kept_copy_epoch: None }, presence_params)
+        .change_presence(PresenceCommand::Prepare { start_epoch: copy_epoch, kept_copy_epoch: None }, presence_params)
         .await?;
     // Make the feed consumer permanent. Otherwise it would expire during a long outage, and the copy could then be
     // neither compared nor deleted.
@@ -173,7 +176,7 @@ async fn attempt_restore(
     let restore_future = restore_from_backup(cx, record, &cell_client, outcome);
     let (chain, conflicting_buckets) = unless_cancelled(cx, account, restore_future.boxed()).await?;
     if is_drill {
-        return Ok(standby::delete_provisional_copy(&cell_client).await?);
+        return Ok(standby::delete_incomplete_or_restored_copy(&cell_client).await?);
     }
 
     let events = history::history_events(&cx.directory.linearizable_view().await?, account)?;
@@ -188,7 +191,7 @@ async fn attempt_restore(
     add_to_directory(
         cx,
         &cell_client,
-        chain.index_summaries.last().map(|(last_index_summary, _)| last_index_summary),
+        chain.index_file_summaries.last().map(|(last_index_file_summary, _)| last_index_file_summary),
         outcome,
     )
     .await
@@ -255,13 +258,15 @@ async fn restore_from_backup(
     let result = restore_future.await;
     let should_mark_chain_damaged = match &result {
         Err(BackupError::Damaged { .. }) => true,
-        // An unknown call means that the worker and the cell run different builds, which says nothing about the chain.
-        // The error code is parsed from the text, because a worker's `BackupError` has no field for it.
+        // An unknown call means that the transfer worker and the cell run different builds, which does not indicate
+        // that the chain is damaged. The error code is parsed from the text, because a worker's `BackupError` has no
+        // field for it.
         Err(BackupError::Refused(reason)) if TransferErrorCode::from_text(reason) == TransferErrorCode::UnknownCall => {
             restore_attempt.has_found_damage
         }
-        // Chunks that the backup had to skip are no reason to mark the chain as damaged, because a new full backup
-        // would skip them too. The next backup checks whether they are readable again.
+        // Chunks that were unreadable when the backup was taken, and were therefore skipped, are no reason to mark the
+        // chain as damaged, because a new full backup would skip them too. The next backup checks whether they are
+        // readable again.
         Err(BackupError::Refused(_)) if outcome.skipped_count > 0 && !chain.skipped_chunks().is_empty() => {
             restore_attempt.has_found_damage
         }
@@ -277,7 +282,7 @@ async fn restore_from_backup(
         if is_drill {
             return Err(error);
         }
-        // A target that cannot be written must not hold up a real restore.
+        // Unlike a drill, a real restore must not fail because the backup target is not writable.
         tracing::warn!(%account, chain = chain.name, %error, "could not mark a backup chain as damaged");
     }
 
@@ -303,17 +308,19 @@ impl RestoreAttempt<'_> {
         let bucket = task.selection.destination_bucket.clone();
         if preserves_object_locks {
             let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket });
-            let job = self.cx.dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
+            let job =
+                self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
             self.track_job(job, outcome).await.map(drop)
         } else {
             let access = cell_access(cell_client, TicketGrant::RestoreObjects { bucket });
-            let job = self.cx.dispatcher.create_job(cell_client.account, vec![access], task);
+            let job = self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], task);
             self.track_job(job, outcome).await.map(drop)
         }
     }
 
-    /// Imports the backup into the copy. If the job stops at damaged blobs, its outcome is recorded first, because each
-    /// page is imported only once. The job is then restarted to skip those blobs.
+    /// Imports the backup into the copy. If the job stops at damaged blobs, it is restarted with instructions to skip
+    /// them. The list of skipped objects is recorded in the directory before that, because each page of the backup is
+    /// imported only once, so the list could not be rebuilt after a crash.
     async fn import(
         &mut self,
         (cell_client, chain): (&CellClient, &Chain),
@@ -386,8 +393,8 @@ async fn finish_activated_restore(
 ) -> Result<(), BackupError> {
     let account = restore.account_id;
     let chain = async { open_repository(cx).await?.load_chain(account, &restore.backup_point).await }.await;
-    let last_index_summary = match chain {
-        Ok(mut chain) => chain.index_summaries.pop().map(|(last_index_summary, _)| last_index_summary),
+    let last_index_file_summary = match chain {
+        Ok(mut chain) => chain.index_file_summaries.pop().map(|(last_index_file_summary, _)| last_index_file_summary),
         Err(error) if outcome.failure_reason.is_some() => {
             record_skipped(
                 outcome,
@@ -398,7 +405,7 @@ async fn finish_activated_restore(
         Err(error) => return Err(error),
     };
 
-    add_to_directory(cx, cell_client, last_index_summary.as_ref(), outcome).await?;
+    add_to_directory(cx, cell_client, last_index_file_summary.as_ref(), outcome).await?;
     outcome.failure_reason = None;
     Ok(())
 }
@@ -410,8 +417,10 @@ async fn compare_with_backup(
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
 ) -> Result<Vec<String>, BackupError> {
-    let backup_digests =
-        chain.index_summaries.last().and_then(|(last_index_summary, _)| last_index_summary.backup_point.as_ref());
+    let backup_digests = chain
+        .index_file_summaries
+        .last()
+        .and_then(|(last_index_file_summary, _)| last_index_file_summary.backup_point.as_ref());
     let backup_digests =
         &backup_digests.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.digests;
     let copy_digests: AccountDigests = cell_client.call(&Call::GetDigests).await?;
@@ -448,8 +457,8 @@ async fn compare_with_backup(
     }
 
     if differing_buckets.is_empty() {
-        // All digests match, so the skipped objects had been replaced or deleted by the time of the backup. Do not
-        // report them.
+        // All digests match, so the objects that the restore skipped were already replaced or deleted in the selected
+        // backup. Do not report them as skipped.
         outcome.skipped_count = 0;
         outcome.skipped_examples = Vec::new();
     }
@@ -531,11 +540,11 @@ async fn activate(
     Ok(())
 }
 
-/// Adds the restored account to the directory, as a recovery does.
+/// Adds the restored account to the directory, using the same commands as a recovery of the directory.
 async fn add_to_directory(
     cx: &Context,
     cell_client: &CellClient,
-    last_index_summary: Option<&IndexFileSummary>,
+    last_index_file_summary: Option<&IndexFileSummary>,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = cell_client.account;
@@ -555,14 +564,16 @@ async fn add_to_directory(
         )));
     }
 
-    for batch in inventory.buckets.chunks(ACCOUNTS_PER_COMMAND) {
+    for batch in inventory.buckets.chunks(BACKUP_ACCOUNTS_PER_COMMAND) {
         let buckets = batch.iter().cloned().map(|(bucket, claim)| ImportedBucket { bucket, account, claim }).collect();
         cx.directory.propose(Command::Recover(RecoveryStep::ImportBuckets { buckets })).await?;
     }
 
     let restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let mut regions = restrictions.apply_to_regions(
-        last_index_summary.map(|last_index_summary| last_index_summary.regions.clone()).unwrap_or_default(),
+        last_index_file_summary
+            .map(|last_index_file_summary| last_index_file_summary.regions.clone())
+            .unwrap_or_default(),
     );
     let cell_region = cx
         .directory
@@ -577,8 +588,8 @@ async fn add_to_directory(
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
 
-    let names = last_index_summary
-        .and_then(|last_index_summary| last_index_summary.backup_point.as_ref())
+    let names = last_index_file_summary
+        .and_then(|last_index_file_summary| last_index_file_summary.backup_point.as_ref())
         .into_iter()
         .flat_map(|point| point.digests.buckets.keys());
 

@@ -1,16 +1,16 @@
 //! Imports an account's restrictions (such as revocations and deletions) and bucket names from the backup target, after
 //! a failover or recovery has lost recent changes to the account or the directory.
 //!
-//! A failover or the recovery of a cell first attempts this import itself, but does not wait for a target that may be
-//! lost as well. A recovered directory stays on hold (deletes nothing and assigns no names) until the target has been
-//! read or replaced.
+//! A failover or the recovery of a cell also attempts this import, but continues without it if the backup target does
+//! not respond, because the target may have been lost too. A recovered directory stays on hold (deletes nothing and
+//! assigns no bucket names) until the backup target has been read or replaced.
 
 use crate::{
     context::{Context, controller::Controller},
     directory::{
-        changes::{ChangeTracker, TableChange},
+        change_tracking::{ChangeTracker, TableChange},
         format, keys, read,
-        record::deleted_or_lost::StoredRestrictions,
+        record::disaster_recovery::StoredRestrictions,
         rules::cell::is_routed,
     },
     limits::{RECONCILE_INTERVAL, RECOVERY_ENTRIES_PER_COMMAND},
@@ -32,12 +32,12 @@ pub struct RestrictionImporter {
     /// For each account, the latest time at which a failover or recovery lost some of its changes.
     last_loss_times: BTreeMap<AccountId, Timestamp>,
     pending_accounts: VecDeque<AccountId>,
-    stage: RecoveryStage,
-    /// Whether the accounts in the target still have to be listed and queued.
+    recovery_stage: RecoveryStage,
+    /// Whether the accounts in the backup target still have to be listed and added to `pending_accounts`.
     needs_account_listing: bool,
-    /// The location of the backup target whose accounts were last listed. A different target may have the backups of
-    /// another fleet's accounts.
-    listed_target: Option<String>,
+    /// The location of the backup target whose accounts were last listed. They are listed again when the target
+    /// changes, because the new target may have the backups of another fleet's accounts.
+    listed_target_location: Option<String>,
 }
 
 /// The progress of the directory's recovery.
@@ -51,7 +51,7 @@ enum RecoveryStage {
 
 impl RecoveryStage {
     fn load(view: &dyn StateReader) -> Result<Self, StoreError> {
-        Ok(match read::recovery_hold(view)? {
+        Ok(match read::directory_hold(view)? {
             Some(_) => Self::WaitingForCells,
             None if read::is_on_hold(view)? => Self::ComparingWithCells,
             None => Self::Complete,
@@ -67,9 +67,9 @@ impl RestrictionImporter {
             restrictions_tracker,
             last_loss_times: BTreeMap::new(),
             pending_accounts: VecDeque::new(),
-            stage: RecoveryStage::Complete,
+            recovery_stage: RecoveryStage::Complete,
             needs_account_listing: false,
-            listed_target: None,
+            listed_target_location: None,
         }
     }
 
@@ -110,15 +110,19 @@ impl RestrictionImporter {
 
     async fn import_next(&mut self) -> Result<Duration, BackupError> {
         self.queue_accounts_with_lost_changes()?;
-        let stage = RecoveryStage::load(&self.cx.directory.local_view())?;
-        self.needs_account_listing |= stage != self.stage && stage != RecoveryStage::Complete;
-        self.stage = stage;
+        let recovery_stage = RecoveryStage::load(&self.cx.directory.local_view())?;
+        self.needs_account_listing |=
+            recovery_stage != self.recovery_stage && recovery_stage != RecoveryStage::Complete;
+        self.recovery_stage = recovery_stage;
 
         let target_location =
             read::backups::backup_config(&self.cx.directory.local_view())?.target.map(|target| target.location);
-        if !self.needs_account_listing && self.pending_accounts.is_empty() && target_location != self.listed_target {
+        if !self.needs_account_listing
+            && self.pending_accounts.is_empty()
+            && target_location != self.listed_target_location
+        {
             self.queue_accounts_not_in_directory().boxed().await?;
-            self.listed_target = target_location;
+            self.listed_target_location = target_location;
         }
 
         if self.needs_account_listing {
@@ -128,8 +132,9 @@ impl RestrictionImporter {
                 self.pending_accounts
                     .extend(repository.list_accounts().await?.into_iter().filter(|account| !queued.contains(account)));
             }
-            // If there is no target yet, list again later, because the recovery may still find one.
-            self.needs_account_listing = repository.is_none() && stage != RecoveryStage::Complete;
+            // If no backup target is known yet, list the accounts again later, because the recovery may still learn of
+            // a target from a cell.
+            self.needs_account_listing = repository.is_none() && recovery_stage != RecoveryStage::Complete;
         }
 
         let Some(&account) = self.pending_accounts.front() else { return Ok(RECONCILE_INTERVAL) };
@@ -139,8 +144,8 @@ impl RestrictionImporter {
         if let Some(repository) = open_current_repository(&self.cx).boxed().await? {
             let stored_restrictions =
                 backups::plan::target::import_restrictions(&self.cx, &repository, account).boxed().await?;
-            backups::plan::target::protect_backup_with_lost_changes(&self.cx, &repository, account).boxed().await?;
-            if stage != RecoveryStage::ComparingWithCells
+            backups::plan::target::retain_backup_if_ahead_of_account(&self.cx, &repository, account).boxed().await?;
+            if recovery_stage != RecoveryStage::ComparingWithCells
                 && stored_restrictions.is_imposed(&Restriction::AccountDeletion) != Some(true)
             {
                 reserve_bucket_names(&self.cx, &repository, account).boxed().await?;
@@ -161,7 +166,7 @@ impl Job for RestrictionImporter {
         let has_read_all = result.is_ok() && self.pending_accounts.is_empty();
         self.cx
             .directory_verification
-            .set_has_read_backups(self.stage == RecoveryStage::WaitingForCells && has_read_all);
+            .set_has_imported_from_backups(self.recovery_stage == RecoveryStage::WaitingForCells && has_read_all);
         result
     }
 }
@@ -178,7 +183,7 @@ async fn reserve_bucket_names(
     account: AccountId,
 ) -> Result<(), BackupError> {
     let view = cx.directory.linearizable_view().await?;
-    let unresponsive_cells = read::recovery_hold(&view)?.map(|hold| hold.awaited_cells).unwrap_or_default();
+    let unresponsive_cells = read::directory_hold(&view)?.map(|hold| hold.awaited_cells).unwrap_or_default();
     let is_served = match read::account(&view, account)? {
         Some(record) if !unresponsive_cells.contains(&record.cell) => {
             read::cell(&view, &record.cell)?.is_some_and(|cell| is_routed(&cell.state))

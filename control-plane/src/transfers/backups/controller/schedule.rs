@@ -1,10 +1,10 @@
-//! Finds the backups and drills (test restores) that are due. Reads only the records that have changed.
+//! Finds the backups and drills (test restores) that are due. Reads only the directory records that have changed.
 
 use crate::{
     context::Context,
     directory::{
         Directory,
-        changes::{ChangeTracker, Schedule, TableChange},
+        change_tracking::{ChangeTracker, Schedule, TableChange},
         format, keys, read,
         record::{Account, backups::BackupConfig},
     },
@@ -16,7 +16,7 @@ use crate::{
             plan::{self, propose},
             record::BackupRecord,
         },
-        moves::rules::move_blocker,
+        moves::rules::transfer_rejection_reason,
     },
 };
 use bulkhead_api::{BackupRestoreRequest, BackupScope, RestoreKind};
@@ -28,8 +28,8 @@ use bulkhead_worker::{
 };
 use std::collections::BTreeSet;
 
-/// Returns when the account's next backup is due. The record of an account whose backups are stopped is due at once, so
-/// that it is deleted. `target_set_at` is the time at which the backup target was set.
+/// Returns when the account's next backup is due. `target_set_at` is the time at which the backup target was set. An
+/// account whose backups are stopped is due at once, so that the controller deletes its backup record.
 pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
     let is_in_old_target =
         backup.last_error.is_none() && backup.last_backup.as_ref().is_some_and(|last| last.at < target_set_at);
@@ -99,7 +99,8 @@ impl DueBackups {
 
         let accounts: Vec<_> = due.take(limit).collect();
         for &account in &accounts {
-            // Move the account to the end of the queue, in case its backup fails without changing the record.
+            // Move the account behind the other due accounts, in case its backup fails without changing its backup
+            // record.
             self.schedule.set(account, Some(now));
             self.started_this_round.insert(account);
         }
@@ -129,8 +130,8 @@ impl BackupMaintenance {
     pub(super) async fn run(&mut self, cx: &Context) -> Result<(), BackupError> {
         tokio::time::sleep(DUE_CHECK_INTERVAL).await;
         let config = read::backups::backup_config(&cx.directory.local_view())?;
-        let new_accounts = self.new_accounts(&cx.directory, &config.scopes)?;
-        plan::start_backups(cx, &new_accounts).await.inspect_err(|_| self.account_tracker.reset())?;
+        let accounts_without_backup_record = self.accounts_without_backup_record(&cx.directory, &config.scopes)?;
+        plan::start_backups(cx, &accounts_without_backup_record).await.inspect_err(|_| self.account_tracker.reset())?;
 
         let Some(account) = self.select_account_for_drill(cx, config)? else { return Ok(()) };
         let request = BackupRestoreRequest {
@@ -150,8 +151,9 @@ impl BackupMaintenance {
         Ok(())
     }
 
-    /// Returns the accounts that are now in one of the backup scopes, but have no backup record yet.
-    pub(super) fn new_accounts(
+    /// Returns the accounts that are now in one of `scopes` (the cells, or the whole fleet, for which backups are
+    /// enabled), but have no backup record yet.
+    pub(super) fn accounts_without_backup_record(
         &mut self,
         directory: &Directory,
         scopes: &[BackupScope],
@@ -164,7 +166,7 @@ impl BackupMaintenance {
         }
 
         let view = directory.local_view();
-        let mut new_accounts = Vec::new();
+        let mut accounts_without_backup_record = Vec::new();
         let mut has_stopped_record = false;
         self.account_tracker.visit_changes(directory, |change| {
             let TableChange::Row { key, value: Some(value) } = change else { return Ok(()) };
@@ -173,9 +175,9 @@ impl BackupMaintenance {
             let is_in_scope =
                 scopes.contains(&BackupScope::All) || scopes.contains(&BackupScope::Cell(account.cell.clone()));
 
-            if is_in_scope && move_blocker(&account).is_none() {
+            if is_in_scope && transfer_rejection_reason(&account).is_none() {
                 match backups::read::backup(&view, id)? {
-                    None => new_accounts.push(id),
+                    None => accounts_without_backup_record.push(id),
                     Some(record) => has_stopped_record |= record.is_stopped,
                 }
             }
@@ -184,12 +186,12 @@ impl BackupMaintenance {
         })?;
 
         if has_stopped_record {
-            // Rescan all accounts next time. A stopped backup record is about to be deleted, and the account tracker
-            // would not notice that.
+            // Rescan all accounts next time. The backup record of an account whose backups were stopped is about to be
+            // deleted, and `account_tracker` would not notice that.
             self.account_tracker.reset();
         }
 
-        Ok(new_accounts)
+        Ok(accounts_without_backup_record)
     }
 
     /// Selects a random account if a drill is due.
@@ -210,7 +212,7 @@ impl BackupMaintenance {
         let is_before_next_drill = config.last_drill.is_some_and(|(last_drill_at, failure)| {
             cx.env.clock.wall_time() < last_drill_at.plus(drill_interval(&failure))
         });
-        if is_before_next_drill || !self.backup_tracker.take_changed(&cx.directory) {
+        if is_before_next_drill || !self.backup_tracker.take_has_changed(&cx.directory) {
             return Ok(None);
         }
 
@@ -223,8 +225,9 @@ impl BackupMaintenance {
             return Ok(None);
         }
 
-        // Reset the tracker so that the next due drill searches again. Only a search that found nothing waits for a
-        // backup record to change.
+        // Reset the tracker, so that the backup records are read again when the next drill is due. The early return
+        // above does not reset it, so that when no account has a backup, the records are not read again until one of
+        // them changes.
         self.backup_tracker.reset();
         Ok(Some(records[usize::try_from(cx.env.rng.below(records.len() as u64)).unwrap_or(0)].0))
     }
@@ -247,12 +250,13 @@ mod tests {
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
         let fixture = ControlPlaneFixture::start().await;
         let mut maintenance = BackupMaintenance::default();
-        let mut new_accounts = |scope| maintenance.new_accounts(&fixture.cx.directory, &[scope]).expect("readable");
+        let mut accounts_without_backup_record =
+            |scope| maintenance.accounts_without_backup_record(&fixture.cx.directory, &[scope]).expect("readable");
         let first = create_account(&fixture, "ada").await;
-        assert_eq!(new_accounts(BackupScope::Cell("c2".parse().expect("a label"))), []);
-        assert_eq!(new_accounts(BackupScope::All), [first]);
+        assert_eq!(accounts_without_backup_record(BackupScope::Cell("c2".parse().expect("a valid name"))), []);
+        assert_eq!(accounts_without_backup_record(BackupScope::All), [first]);
         let second = create_account(&fixture, "bob").await;
-        assert_eq!(new_accounts(BackupScope::All), [second]);
+        assert_eq!(accounts_without_backup_record(BackupScope::All), [second]);
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     directory::{
         Directory,
-        changes::{ChangeTracker, TableChange},
+        change_tracking::{ChangeTracker, TableChange},
         keys, read,
     },
     limits::backups::INDIVIDUAL_HISTORY_LOOKUPS_MAX,
@@ -16,7 +16,7 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_worker::backups::repository::{BackupError, BackupRepository, HistoryEvent};
 use std::collections::BTreeSet;
 
-/// Returns the events of an account that are recorded in the directory.
+/// Returns the purge, the failovers and the write-off of an account, as far as the directory records them.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
@@ -43,12 +43,13 @@ pub fn history_events(view: &dyn StateReader, account: AccountId) -> Result<Vec<
     Ok(events)
 }
 
-/// Extracts the account id from the key of a directory row. Returns `None` for the rows of buckets and access keys.
+/// Extracts the account id from the key of a directory row. Returns `None` if the row is about a bucket or an access
+/// key instead of a whole account.
 type AccountFromKey = fn(&[u8]) -> Option<Result<AccountId, StoreError>>;
 
 pub struct HistoryRecorder {
     trackers: [(ChangeTracker, AccountFromKey); 3],
-    /// The accounts whose events this leader has yet to record.
+    /// The accounts whose history events this leader has yet to write to the backup target.
     pending_accounts: BTreeSet<AccountId>,
     target_location: String,
 }
@@ -73,11 +74,11 @@ impl Default for HistoryRecorder {
 }
 
 impl HistoryRecorder {
-    /// Reads the directory's changes, and returns whether more accounts are now pending.
+    /// Adds the accounts that have new history events to `pending_accounts`, and returns whether any were added.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn update(&mut self, directory: &Directory) -> Result<bool, StoreError> {
+    pub fn queue_changed_accounts(&mut self, directory: &Directory) -> Result<bool, StoreError> {
         let pending_before = self.pending_accounts.len();
         for (tracker, account_from_key) in &mut self.trackers {
             tracker.visit_changes(directory, |change| {
@@ -91,18 +92,18 @@ impl HistoryRecorder {
         Ok(self.pending_accounts.len() > pending_before)
     }
 
-    /// Writes the events of all pending accounts to the target.
+    /// Writes the events of all pending accounts to the backup target.
     ///
     /// # Errors
-    /// Fails if the directory or the target fails. An account that fails stays pending, and does not hold up the
-    /// others.
+    /// Fails if the directory or the backup target cannot be accessed. An account whose events cannot be written stays
+    /// pending, and does not delay the others.
     pub async fn write_pending(&mut self, cx: &Context) -> Result<(), BackupError> {
         let Some(target) = read::backups::backup_config(&cx.directory.local_view())?.target else { return Ok(()) };
         if std::mem::replace(&mut self.target_location, target.location.clone()) != target.location {
             self.trackers.iter_mut().for_each(|(tracker, _)| tracker.reset());
         }
 
-        self.update(&cx.directory)?;
+        self.queue_changed_accounts(&cx.directory)?;
         let mut repository = BackupRepository::open(target, &cx.env).await?;
         match target::claim_ownership(cx, &mut repository).await {
             Err(BackupError::NotOwner(_)) => return Ok(()),
@@ -128,7 +129,8 @@ impl HistoryRecorder {
     }
 }
 
-/// Saves the restrictions of a written-off or purged account. No cell has them, and no further backup will save them.
+/// Saves the restrictions of a written-off or purged account in the backup target. No cell has them, and no further
+/// backup will save them.
 async fn save_restrictions(cx: &Context, repository: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.local_view();
     let directory_restrictions = read::restrictions(&view, Some(account))?;

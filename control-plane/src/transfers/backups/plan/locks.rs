@@ -1,4 +1,4 @@
-//! Checks that objects can be restored with their retention and legal holds.
+//! Checks that objects can be restored with their Object Lock retention periods and legal holds.
 
 use crate::{
     context::Context,

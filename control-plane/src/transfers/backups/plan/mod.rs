@@ -13,7 +13,7 @@ use crate::{
     http::error::HttpError,
     limits::{
         EXCLUSION_REASONS_LISTED_MAX,
-        backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED_ON_RESTORE},
+        backups::{BACKUP_ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED_ON_RESTORE},
     },
     placement::{plan::cells, rules::headroom},
     transfers::moves,
@@ -39,7 +39,8 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
         locks::check_can_restore_locks(cx, id, &kind).await?;
     }
 
-    // Read the directory before the target, because a backup may finish in between.
+    // Read the last recorded backup from the directory before listing the backup target. In the opposite order, a
+    // backup that finished in between would appear to be missing from the target.
     let last_recorded_backup = last_recorded_backup_point(cx, id).await?;
     let events = history::history_events(&cx.directory.linearizable_view().await?, id)?;
     let BackupListing { backups: stored_backups, unreadable_backup_error, .. } =
@@ -80,12 +81,12 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             None
         }
         RestoreKind::Account { to } | RestoreKind::Drill { to } => {
-            let last_index_summary = repository
+            let last_index_file_summary = repository
                 .load_chain(id, &backup_point)
                 .await?
-                .index_summaries
+                .index_file_summaries
                 .pop()
-                .map(|(last_index_summary, _)| last_index_summary)
+                .map(|(last_index_file_summary, _)| last_index_file_summary)
                 .ok_or_else(not_found_error)?;
 
             let requested_cell = to.clone().or(repository.target.drill_cell.clone().filter(|_| account.is_some()));
@@ -96,26 +97,26 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
                     Box::pin(target::reimpose_restrictions_after_test_restore(cx, &mut repository, id)).await?;
                     restrictions::merge_into_directory(&cx.directory, id, None, &saved_restrictions)
                         .await?
-                        .apply_to_regions(last_index_summary.regions)
+                        .apply_to_regions(last_index_file_summary.regions)
                 }
             };
 
             let (cell, last_epoch) = choose_cell(cx, (id, &backup_point), requested_cell, &regions).await?;
             *to = Some(cell.clone());
-            // An account that was purged must return at an epoch that its tombstone does not cover.
+            // A purged account must be restored at a higher epoch than that of its tombstone.
             let view = cx.directory.linearizable_view().await?;
             let tombstone = read::tombstones::account(&view, id)?;
             let last_epoch = tombstone.map_or(last_epoch, |tombstone| last_epoch.max(tombstone.epoch));
-            let last_epoch = last_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
+            let last_epoch = last_epoch.max(read::moves::highest_copy_start_epoch(&view, id)?);
 
             // A drill uses the account's current epoch, so that the cell can still accept a later move of the account.
             // A real restore skips ahead to an epoch that no earlier copy can have.
             Some((
                 cell,
-                account
-                    .map_or(Epoch(last_index_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE), |account| {
-                        account.epoch
-                    }),
+                account.map_or(
+                    Epoch(last_index_file_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE),
+                    |account| account.epoch,
+                ),
             ))
         }
     };
@@ -133,8 +134,9 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     Ok(propose(cx, command).await?)
 }
 
-/// Returns the latest backup up to `at`. Backups are ordered by chain, not by date, because after a failover an
-/// unreachable worker may complete a backup of the deposed cell later than the first backup of the new cell.
+/// Returns the latest backup that was taken at or before `at`. Backups are ordered by chain, not by time, because after
+/// a failover a worker that the control plane cannot reach may finish a backup of the deposed cell after the new cell's
+/// first backup.
 fn latest_backup_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
     let eligible_points = points
         .into_iter()
@@ -187,8 +189,8 @@ async fn check_preconditions(
     }
 }
 
-/// Selects a cell with enough capacity and no data of the account. Also returns the account's last epoch in that cell.
-/// An explicitly requested cell may be closed.
+/// Selects a cell that has enough capacity and none of the account's data. Also returns the account's last epoch in
+/// that cell. A cell is accepted for a drill even if it is closed, provided that it was explicitly requested.
 async fn choose_cell(
     cx: &Context,
     (id, backup_point): (AccountId, &BackupPoint),
@@ -268,8 +270,8 @@ async fn choose_cell(
     Err(HttpError::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
 }
 
-/// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same
-/// cell.
+/// Returns the capacity that running restores will still use in a cell. If it were not counted, concurrent restores
+/// would all choose the same cell.
 fn pending_restore_usage(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> ResourceAmounts {
     let restores_to_cell =
         running_restores.iter().filter(|(_, record)| record.destination.as_ref().is_some_and(|(to, _)| to == cell));
@@ -289,9 +291,9 @@ pub(super) async fn open_repository(cx: &Context) -> Result<BackupRepository, Ht
     Ok(BackupRepository::open(target.ok_or_else(no_target_error)?, &cx.env).await?)
 }
 
-/// Schedules an immediate backup of each account.
+/// Enables scheduled backups of each account, and makes the first one due now.
 pub async fn start_backups(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
-    for batch in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+    for batch in accounts.chunks(BACKUP_ACCOUNTS_PER_COMMAND) {
         propose(cx, BackupCommand::StartBackups { accounts: batch.to_vec() }).await?;
     }
     Ok(())
@@ -309,7 +311,7 @@ mod tests {
     fn late_backup_in_replaced_chain_is_not_the_latest() {
         let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, last_index_number, at)| {
             let at = Timestamp(at);
-            let cell = "c1".parse().expect("a label");
+            let cell = "c1".parse().expect("a valid name");
             BackupPoint { at, chain: chain.into(), last_index_number, cell, objects: 0, bytes: 0, written_bytes: 0 }
         });
         assert_eq!(latest_backup_point(points.to_vec(), None).as_ref(), points.last());

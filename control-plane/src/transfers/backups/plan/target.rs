@@ -35,8 +35,8 @@ struct TargetInRecoveryNotes {
     backup_target_since: Timestamp,
 }
 
-/// Returns the current backup target. A directory that is being recovered may not know of a later target yet, so `cell`
-/// is queried for it.
+/// Returns the current backup target. A directory that is being recovered may not know that the target has changed
+/// since its snapshot, so in that case the target that `cell` has stored is also considered.
 pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
     let view = cx.directory.linearizable_view().await?;
     let config = read::backups::backup_config(&view).map_err(DirectoryError::from)?;
@@ -90,7 +90,8 @@ pub async fn mark_chain_damaged(
     schedule_replacement_backup(cx, account).await.and(mark_result)
 }
 
-/// Marks the backup of an account as unusable and makes the next one due now, if the account is backed up.
+/// Marks the backup of an account as unusable and makes the next one due now. Does nothing unless backups are enabled
+/// for the account.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or changed.
@@ -113,8 +114,8 @@ pub async fn schedule_replacement_backup(cx: &Context, account: AccountId) -> Re
     Ok(())
 }
 
-/// Returns the newest backup in the target. Also imports its restrictions, because a recovered directory may not know
-/// about them. Fails if there is a damaged backup that may be newer.
+/// Returns the account's newest backup in the target. Also imports the restrictions that are stored with the backups,
+/// because a recovered directory may not know about them. Fails if there is a damaged backup that may be newer.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
@@ -127,7 +128,7 @@ pub async fn last_backup(
     unreadable_backup.map_or(Ok(readable_backup), |unreadable_backup| Err(unreadable_backup.index_file_error))
 }
 
-/// Merges the target's restrictions of an account into the directory, and returns them.
+/// Merges the account's restrictions that are stored in the backup target into the directory, and returns them.
 pub async fn import_restrictions(
     cx: &Context,
     repository: &BackupRepository,
@@ -151,9 +152,9 @@ pub async fn import_restrictions(
     Ok(target_restrictions)
 }
 
-/// Prepares to take over another fleet's backup target, by imposing again the restrictions that this fleet lifted only
-/// during a test restore. A restore counts as a test if the account has since been removed from this fleet, or backed
-/// up by the other fleet.
+/// Imposes again the restrictions that this fleet lifted only while testing a restore of another fleet's account.
+/// Called before this fleet takes over that fleet's backup target, or restores the account again. An earlier restore
+/// counts as a test if the account has since been removed from this fleet, or backed up by the other fleet.
 pub async fn reimpose_restrictions_after_test_restore(
     cx: &Context,
     repository: &mut BackupRepository,
@@ -185,8 +186,8 @@ pub async fn reimpose_restrictions_after_test_restore(
     };
 
     let mut restrictions_to_impose: Vec<_> = target_restrictions.imposed().filter(was_lifted).cloned().collect();
-    if let Some((_, index_summary)) = readable_backup {
-        let allowed_regions = target_restrictions.apply_to_regions(index_summary.regions);
+    if let Some((_, index_file_summary)) = readable_backup {
+        let allowed_regions = target_restrictions.apply_to_regions(index_file_summary.regions);
         let added_regions =
             lifted.apply_to_regions(Vec::new()).into_iter().filter(|region| !allowed_regions.contains(region));
         restrictions_to_impose.extend(added_regions.map(Restriction::ForbiddenRegion));
@@ -204,9 +205,9 @@ pub async fn reimpose_restrictions_after_test_restore(
     }
 }
 
-/// Keeps the last backup from being pruned if it may have changes that the account has since lost in a failover or
-/// recovery. The protection lasts until an operator lifts it.
-pub async fn protect_backup_with_lost_changes(
+/// Prevents the account's backups from being pruned if the last one may contain changes that the account has since lost
+/// in a failover or recovery. This imposes a `NewerBackup` restriction, which lasts until an operator lifts it.
+pub async fn retain_backup_if_ahead_of_account(
     cx: &Context,
     repository: &BackupRepository,
     account: AccountId,
@@ -223,10 +224,12 @@ pub async fn protect_backup_with_lost_changes(
 
     let LastBackup { newest_readable: readable_backup, unreadable_backup } = repository.last_backup(account).await?;
     let newer_backup_time = readable_backup
-        .filter(|(point, index_summary)| backup_has_lost_changes(&directory_restrictions, point.at, index_summary))
+        .filter(|(point, index_file_summary)| {
+            is_backup_ahead_of_account(&directory_restrictions, point.at, index_file_summary)
+        })
         .map(|(point, _)| point.at);
-    // Also protect a damaged backup from before the loss. Its change feed position is unknown, so it may have the lost
-    // changes, and its files may still be repaired.
+    // Also retain a damaged backup from before the loss. Its change feed position is unknown, so it may contain the
+    // lost changes, and its files may still be repaired.
     let unreadable_backup_time = unreadable_backup
         .map(|unreadable_backup| unreadable_backup.earliest_time)
         .filter(|since| *since <= last_loss_at);
@@ -242,11 +245,11 @@ pub async fn protect_backup_with_lost_changes(
     Ok(())
 }
 
-/// Whether the backup taken at `at` has changes that the account has since lost.
-fn backup_has_lost_changes(
+/// Whether the backup taken at `at` contains changes that the account has since lost.
+fn is_backup_ahead_of_account(
     directory_restrictions: &Restrictions,
     at: Timestamp,
-    index_summary: &IndexFileSummary,
+    index_file_summary: &IndexFileSummary,
 ) -> bool {
     let later_restrictions = directory_restrictions.clone().filter(|_, entry| entry.imposed_at >= at);
     let may_have_lost_replicas = later_restrictions
@@ -254,7 +257,7 @@ fn backup_has_lost_changes(
         .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since < at));
     later_restrictions.imposed().any(|restriction| match restriction {
         Restriction::LostChanges { cell: Some(cell), position } => {
-            *cell == index_summary.cell && index_summary.next_feed_entry() > Some(*position)
+            *cell == index_file_summary.cell && index_file_summary.next_feed_entry() > Some(*position)
         }
         Restriction::LostChanges { cell: None, .. } => may_have_lost_replicas,
         _ => false,

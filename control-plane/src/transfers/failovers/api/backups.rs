@@ -1,4 +1,5 @@
-//! Compares a copy with the account's last backup before a failover that may lose changes.
+//! Compares the copy that is about to take over in a failover with the account's last backup, if the failover may lose
+//! changes.
 
 use crate::{
     context::Context,
@@ -14,8 +15,8 @@ use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::AccountPresence;
 use bulkhead_worker::backups::repository::IndexFileSummary;
 
-/// Rejects the failover if the backup may have changes that are missing from the copy in `to`. If the failover is
-/// forced, returns a warning instead.
+/// Rejects the failover if the account's last backup may have changes that are missing from the copy in cell `to`. If
+/// the failover is forced, returns a warning instead.
 pub(super) async fn check_against_last_backup(
     cx: &Context,
     account: AccountId,
@@ -35,14 +36,14 @@ pub(super) async fn check_against_last_backup(
 
     let copy_status = moves::plan::fetch_account_status(cx, to, account).await.map_err(HttpError::unavailable)?;
     let source_cell = cx.cell_admin.source_of_copy(to, account).await?.unwrap_or_else(|| current_cell.clone());
-    let is_newer_than_copy = |backup: &IndexFileSummary| {
-        if backup.cell == source_cell {
-            return backup.next_feed_entry() > copy_status.next_feed_entry;
+    let is_newer_than_copy = |index_file_summary: &IndexFileSummary| {
+        if index_file_summary.cell == source_cell {
+            return index_file_summary.next_feed_entry() > copy_status.next_feed_entry;
         }
 
-        // The backup is from a different cell than the one that the copy follows, so compare epochs instead of feed
-        // positions. This happens if a standby that has yet to be rebuilt still follows a previous cell of the account,
-        // or if the account moved to a cell that a recovered directory does not know about.
+        // The backup was not taken from the cell whose changes the copy receives, so compare epochs instead of change
+        // feed positions. This happens if a standby that has yet to be rebuilt still follows a previous cell of the
+        // account, or if the account moved to a cell that a recovered directory does not know about.
         let copy_source_epoch = match copy_status.presence {
             AccountPresence::Copy { start_epoch: copy_epoch } => {
                 epoch.filter(|_| source_cell == *current_cell).max(Some(copy_epoch))
@@ -50,13 +51,14 @@ pub(super) async fn check_against_last_backup(
             _ => epoch,
         };
 
-        backup.cell == *current_cell || copy_source_epoch.is_some_and(|epoch| backup.epoch > epoch)
+        index_file_summary.cell == *current_cell
+            || copy_source_epoch.is_some_and(|epoch| index_file_summary.epoch > epoch)
     };
 
     let backup_result = tokio::time::timeout(CELL_CALL_TIMEOUT, Box::pin(last_backup(cx, target, account))).await;
     let is_readable = matches!(backup_result, Ok(Ok(Some(_))));
     let (backup_point, comparison_text) = match (backup_result, recorded_backup) {
-        (Ok(Ok(Some((backup_point, index_summary)))), _) if is_newer_than_copy(&index_summary) => {
+        (Ok(Ok(Some((backup_point, index_file_summary)))), _) if is_newer_than_copy(&index_file_summary) => {
             (backup_point, "is newer")
         }
         (Ok(Ok(Some(_))), _) => return Ok(None),
@@ -74,8 +76,8 @@ pub(super) async fn check_against_last_backup(
     let backup_time = format_time(backup_point.at);
     let warning = format!("the backup of {backup_time} {comparison_text} than the copy in cell {to}");
     if is_forced {
-        // Suggest another bucket, because a restore into the same bucket would replace the objects that are written
-        // after the failover.
+        // Suggest restoring into another bucket, because a restore into the same bucket would replace the objects that
+        // are written after the failover.
         return Ok(Some(format!(
             "{warning}; see `bulkhead backup restore {account} --at {backup_time} --bucket NAME --into OTHER`"
         )));

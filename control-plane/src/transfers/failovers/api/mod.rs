@@ -76,8 +76,8 @@ async fn fail_over(
 
     candidate_cells.extend(switchover_target.clone());
     candidate_cells.retain(|cell| request.to.as_ref().is_none_or(|to| to == cell));
-    // Check the cells' health again. If the account's cell has just come back, a planned switchover is possible and no
-    // writes are lost.
+    // Check the cells' health again. If the account's cell has just come back, the account can be moved to its standby
+    // normally (a switchover), so that no writes are lost.
     let cells = read::cells(&cx.directory.local_view())?;
     cx.cell_monitor
         .recheck_down_cells(&cx.cell_admin, &cells, |cell| {
@@ -89,7 +89,8 @@ async fn fail_over(
     let mut no_standby_reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
     for cell in candidate_cells {
         match moves::plan::fetch_account_status(&cx, &cell, id).await {
-            // A fenced account here means that the cell was recovered to a state from before a switchover.
+            // If the standby's cell reports the account as fenced, that cell has been recovered to a time before it
+            // handed the account over and became the standby.
             Ok(status)
                 if status.next_feed_entry.is_none() || matches!(status.presence, AccountPresence::Fenced { .. }) =>
             {
@@ -103,7 +104,7 @@ async fn fail_over(
     if let Some((_, to)) = most_recent_copy {
         moves::plan::residency::check_region(&cx, id, &to).map_err(|error| copies::failover_rejection(id, error))?;
         if request.force || is_current_cell_down(&cx, &current_cell, id).await? {
-            warnings.extend(other_copies::compare_with_chosen(&cx, id, &to).await?.warnings());
+            warnings.extend(other_copies::compare_with_chosen_copy(&cx, id, &to).await?.warnings());
             warnings.extend(backups::check_against_last_backup(&cx, id, &current_cell, &to, request.force).await?);
             propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
         } else if switchover_target.is_none() {
@@ -118,7 +119,8 @@ async fn fail_over(
     Ok(Json(AccountMove { reason: warning.or(account_move.reason), ..account_move }))
 }
 
-/// Fails over an account that has no usable standby. `reason` explains why there is none. Returns the warnings.
+/// Fails over an account that has no usable standby to another copy, such as a kept copy. `reason` explains why no
+/// standby is usable. Returns the warnings for the operator.
 async fn fail_over_to_copy(
     cx: &Context,
     id: AccountId,
@@ -138,7 +140,7 @@ async fn fail_over_to_copy(
 
     let mut warnings = Vec::new();
     if !failover_copy.is_stale {
-        let mut comparison = other_copies::compare_with_chosen(cx, id, &failover_copy.cell_client.cell).await?;
+        let mut comparison = other_copies::compare_with_chosen_copy(cx, id, &failover_copy.cell_client.cell).await?;
         if request.to.is_none() && cx.directory.raft_replica().format_version() >= V13 {
             failover_copy.cell_client = comparison.newer_copy.take().unwrap_or(failover_copy.cell_client);
         }

@@ -1,5 +1,5 @@
-//! Compares the copy that is about to take over in a failover with the account's other copies that follow the same
-//! cell.
+//! Compares the copy that is about to take over in a failover with the account's other copies that receive changes from
+//! the same cell.
 
 use crate::{
     context::Context,
@@ -14,7 +14,8 @@ use futures::future::join_all;
 
 #[derive(Default)]
 pub(super) struct CopyComparison {
-    /// The complete copy that is furthest ahead of the chosen one, if any is ahead.
+    /// The complete copy that has received the most changes, if it has more than the copy that was chosen for the
+    /// failover.
     pub newer_copy: Option<CellClient>,
     unreachable_cells: Vec<CellId>,
 }
@@ -31,7 +32,7 @@ impl CopyComparison {
     }
 }
 
-pub(super) async fn compare_with_chosen(
+pub(super) async fn compare_with_chosen_copy(
     cx: &Context,
     account: AccountId,
     chosen_cell: &CellId,
@@ -69,15 +70,15 @@ pub(super) async fn compare_with_chosen(
     Ok(comparison)
 }
 
-/// Rejects the failover if the account has data in a cell that the directory recovery has not yet compared. Returns
-/// warnings about the cells that do not respond.
+/// Rejects the failover if the account has data in a cell whose contents a running recovery has not yet compared with
+/// the directory. Returns warnings about such cells that do not respond.
 pub(super) async fn check_unrecorded_copies(
     cx: &Context,
     account: AccountId,
     current_cell: &CellId,
 ) -> Result<Vec<String>, HttpError> {
     let unresponsive_cells =
-        read::recovery_hold(&cx.directory.local_view())?.map(|hold| hold.awaited_cells).unwrap_or_default();
+        read::directory_hold(&cx.directory.local_view())?.map(|hold| hold.awaited_cells).unwrap_or_default();
     let other_cells: Vec<_> = unresponsive_cells.iter().filter(|cell| *cell != current_cell).collect();
     let fetch_status =
         |cell| tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, moves::plan::fetch_account_status(cx, cell, account));

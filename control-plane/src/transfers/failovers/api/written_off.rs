@@ -1,11 +1,11 @@
 //! Fails over an account whose cell was written off (declared permanently lost): activates a copy, then adds the
 //! account to the directory as a restore does.
 //!
-//! The copy's record is removed last, so that an interrupted request can be retried.
+//! The directory's record of the copy is removed last, so that an interrupted request can be retried.
 
 use super::copies::{self, failover_rejection};
 use crate::{
-    accounts::plan::{deliver::deliver_account_state, restrictions},
+    accounts::plan::{account_sync::deliver_account_state, restrictions},
     context::Context,
     directory::{caller, read, record::moves::StandbyPhase, rules::account::normalize_email},
     http::error::HttpError,
@@ -17,7 +17,7 @@ use crate::{
         },
         standbys::plan::{
             activation::{self, ActivationSource},
-            names,
+            buckets_and_keys,
         },
     },
 };
@@ -25,9 +25,9 @@ use bulkhead_api::{AccountMove, CellState, FailoverRequest, MoveState};
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
-    AccountPresence, CellClient, PresenceOrder,
-    call::{self, AccountInventory, AccountStatus, Call, PresenceOrderParams},
-    series::ImportSeries,
+    AccountPresence, CellClient, PresenceCommand,
+    call::{self, AccountInventory, AccountStatus, Call, PresenceCommandParams},
+    import_session::ImportSession,
 };
 
 /// Activates a copy of a written-off account. Returns `None` for any other account.
@@ -40,8 +40,8 @@ pub(super) async fn fail_over(
     let current_cell = read::account(&view, id)?.map(|account| account.cell);
     let copies = read::moves::account_copies(&view, id)?;
 
-    // With `--force --to`, also accept the copy if the account was purged, or if a recovered directory has no record of
-    // its write-off. An earlier attempt may already have activated that copy.
+    // With `--force --to CELL`, also accept the copy in that cell if the account was purged, or if a recovered
+    // directory has no record of the account's write-off. An earlier attempt may already have activated that copy.
     let is_purged = read::tombstones::purged_account(&view, id)?.is_some();
     let requested_copy = copies.iter().find(|(cell, _)| request.force && request.to.as_ref() == Some(cell));
     let is_forced_copy_usable = requested_copy.is_some_and(|(cell, copy)| {
@@ -91,8 +91,9 @@ pub(super) async fn fail_over(
         }
     };
 
-    // The standby's cell retains its change feed for the account's former cell, to allow a failback. That cell is lost,
-    // so remove its feed consumer, which would prevent this cell's endpoint from serving the account.
+    // The cell that now serves the account has a change feed consumer for the account's former cell, to allow a
+    // failback. The former cell is lost, so remove the consumer. While it exists, the cell endpoint does not serve the
+    // account.
     cell_client
         .call::<()>(&Call::RemoveFeedConsumer { feed_consumer: call::feed_consumer_name(&from) })
         .await
@@ -113,7 +114,7 @@ pub(super) async fn fail_over(
         progress: None,
         expected_pause_ms: None,
         pause_ms: None,
-        is_failover: true,
+        is_forced_failover: true,
     }))
 }
 
@@ -142,9 +143,9 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
         return Err(failover_rejection(id, "the copy changed during the failover; try again"));
     };
 
-    // Start a new import series (a range of accepted page numbers), so that the cell rejects further pages from any
-    // worker that can still reach the written-off cell.
-    ImportSeries::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
+    // Start a new import session, so that the cell rejects further data from any worker that is still copying from the
+    // written-off cell.
+    ImportSession::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
 
     let inventory: AccountInventory = cell_client.call(&Call::GetInventory).await.map_err(to_rejection)?;
     let view = cx.directory.linearizable_view().await?;
@@ -159,23 +160,24 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
     let sync_point = read::moves::account_copy(&view, id, &cell_client.cell)?.and_then(|copy| copy.standby?.sync_point);
     let last_claim = read::meta(&view)?.last_claim;
     let purged_epoch = read::tombstones::purged_account(&view, id)?.map(|tombstone| tombstone.epoch);
-    let newest_epoch = copy_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
+    let newest_epoch = copy_epoch.max(read::moves::highest_copy_start_epoch(&view, id)?);
     drop(view);
 
     // If the cell lost the account in an earlier failover and has fenced it, convert that data into a copy. This has no
     // effect on any other copy.
     cell_client
-        .change_presence(PresenceOrder::KeepAsCopy { epoch: copy_epoch }, PresenceOrderParams::default())
+        .change_presence(PresenceCommand::KeepAsCopy { epoch: copy_epoch }, PresenceCommandParams::default())
         .await
         .map_err(to_rejection)?;
 
-    // Normally, remove the buckets and keys that have tombstones. Skip this for a purged account, because a purge
-    // leaves a tombstone for every bucket.
+    // Normally, remove from the copy the buckets and access keys that have tombstones. Skip this for a purged account,
+    // because a purge leaves a tombstone for every bucket.
     if purged_epoch.is_some() {
         restrictions::lift_deletion_restriction(&cx.directory, id).await?;
     } else {
-        let delete_call =
-            names::prepare_delete_call(cx, cell_client, inventory, copy_epoch).await.map_err(to_rejection)?;
+        let delete_call = buckets_and_keys::prepare_delete_call(cx, cell_client, inventory, copy_epoch)
+            .await
+            .map_err(to_rejection)?;
         cell_client.call::<AccountStatus>(&delete_call).await.map_err(to_rejection)?;
     }
 
@@ -200,7 +202,7 @@ async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), 
     let cell = cell_client.cell.clone();
     let inventory: AccountInventory =
         cell_client.call(&Call::GetInventory).await.map_err(|error| failover_rejection(account, error))?;
-    names::import_into_directory(cx, &cell, &inventory).await?;
+    buckets_and_keys::import_into_directory(cx, &cell, &inventory).await?;
     if read::account(&cx.directory.linearizable_view().await?, account)?.is_none() {
         return Err(failover_rejection(
             account,

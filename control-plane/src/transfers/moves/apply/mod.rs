@@ -108,7 +108,7 @@ fn start_move(
         None if running_moves.len() >= CONCURRENT_MOVES_MAX => {
             Some(format!("the limit of {CONCURRENT_MOVES_MAX} concurrent moves has been reached; try again later"))
         }
-        None => rules::move_blocker(&account).or_else(|| {
+        None => rules::transfer_rejection_reason(&account).or_else(|| {
             candidate
                 .rejection_reason(&account, reservation, changes.command_time())
                 .map(|reason| format!("cell {to}: {reason}"))
@@ -201,7 +201,7 @@ fn advance_move(
     let Some(old_record) = read::moves::running_move(changes.view, id)? else { return Ok(()) };
     let account = read::account(changes.view, id)?;
     let event = match event {
-        MoveEvent::Switch => switch_blocker(changes, account.as_ref(), &old_record.state)?
+        MoveEvent::Switch => switch_rejection_reason(changes, account.as_ref(), &old_record.state)?
             .map_or(MoveEvent::Switch, |reason| MoveEvent::Abort { fatal_error: Some(reason) }),
         event => event,
     };
@@ -237,7 +237,7 @@ pub fn apply_move_state(
             })?;
 
             remove_anti_affinity_entry(changes, account.as_ref(), from);
-            mark_copies_stale(changes, id)?;
+            invalidate_copies(changes, id)?;
         }
         MoveStep::Done { .. } => {
             let copy_epoch = state.epoch;
@@ -305,8 +305,8 @@ pub fn release_target_reservation(
     changes.put_or_delete_account_copy(id, to, Some(&copy))
 }
 
-/// Returns the reason, if any, why the account cannot be switched even though its copy is complete.
-fn switch_blocker(
+/// Returns the reason, if any, why the target cell cannot take over the account even though its copy is complete.
+fn switch_rejection_reason(
     changes: &ChangeSet<'_>,
     account: Option<&Account>,
     state: &Move,
@@ -320,7 +320,7 @@ fn switch_blocker(
         }
     }
 
-    Ok(rules::move_blocker(account))
+    Ok(rules::transfer_rejection_reason(account))
 }
 
 fn remove_anti_affinity_entry(changes: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId) {
@@ -329,8 +329,9 @@ fn remove_anti_affinity_entry(changes: &mut ChangeSet<'_>, account: Option<&Acco
     }
 }
 
-/// Marks copies as stale, because the change feed that they follow ends when the account leaves the cell.
-fn mark_copies_stale(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
+/// Marks the account's kept copies as stale and schedules a rebuild of its standbys, because the change feed that they
+/// follow ends when the account leaves its cell.
+fn invalidate_copies(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
     for (cell, copy) in read::moves::account_copies(changes.view, id)? {
         if let Some(phase) = copy.standby_phase() {
             if phase != StandbyPhase::Deposed {
@@ -353,8 +354,8 @@ fn mark_copies_stale(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), S
     Ok(())
 }
 
-/// Ends an outdated move after a recovery finds the account in `current_cell` at a later epoch. Returns the
-/// reservations to release, by cell.
+/// Marks a move as failed, and the account's copies as outdated, after a recovery of the directory finds the account in
+/// `current_cell` at a later epoch. Returns the capacity reservations to release, by cell.
 pub fn end_superseded_move(
     changes: &mut ChangeSet<'_>,
     id: AccountId,

@@ -1,4 +1,4 @@
-//! Tests of how the directory decides moves and drains, and how it reserves and releases capacity.
+//! Tests of how the directory applies the commands of moves and drains, and how it reserves and releases capacity.
 
 use crate::{
     directory::{

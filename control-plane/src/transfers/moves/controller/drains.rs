@@ -5,7 +5,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        changes::{CachedTable, ChangeTracker},
+        change_tracking::{CachedTable, ChangeTracker},
         format, keys,
         read::{self, moves::CopyId},
         record::moves::CopyRecord,
@@ -66,8 +66,9 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
     }
 }
 
-/// Whether the limit on accounts leaving the cell has been reached. Kept copies that cannot be deleted until their
-/// accounts are verified are limited too, because the target cells retain a change feed for each.
+/// Whether the drain must wait before it starts another move out of `cell`. Both the running moves and the kept copies
+/// that still await deletion are limited. A kept copy is deleted only after its account has been verified in the new
+/// cell, which retains a change feed for the copy until then.
 fn is_at_move_limit(
     cx: &Context,
     cell: &CellId,
@@ -86,7 +87,7 @@ fn should_start_move(cx: &Context, cell: &CellId, account: AccountId) -> Result<
     let view = cx.directory.local_view();
     let is_draining = read::cell(&view, cell)?.is_some_and(|record| rules::should_continue_drain(&record.state));
     let is_movable_from_cell = read::account(&view, account)?
-        .is_some_and(|record| record.cell == *cell && rules::move_blocker(&record).is_none());
+        .is_some_and(|record| record.cell == *cell && rules::transfer_rejection_reason(&record).is_none());
     let drain_started_at = read::moves::drain(&view, cell)?.map(|drain| drain.since);
 
     let last_move_allows_new_move =
@@ -110,8 +111,8 @@ async fn start_move(cx: &Context, account: AccountId) -> Result<(), DirectoryErr
     }
 }
 
-/// Runs one round of maintenance after a pause: deletes old move records, and starts a proposed move if automatic moves
-/// are enabled and no other move is running.
+/// Runs one round of maintenance after a pause. Deletes old move records, and starts a move that rebalances the fleet
+/// if automatic moves are enabled and no other move is running.
 pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
     tokio::time::sleep(MOVES_MAINTENANCE_INTERVAL).await;
     let (finished_moves, running_moves) = {

@@ -4,7 +4,7 @@ use crate::{
     cell_client::tickets::TransferAccess,
     context::Context,
     directory::{
-        changes::{ChangeTracker, TableChange},
+        change_tracking::{ChangeTracker, TableChange},
         keys,
         read::{self, moves::CopyId},
         record::moves::CopyRecord,
@@ -24,8 +24,8 @@ use futures::{StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Creates a job that transfers data between two cells. Each cell is told its peer, so that it can encrypt secrets for
-/// that peer.
+/// Creates a job that transfers data between two cells. Each cell is told which the other cell is, so that it can
+/// encrypt secrets for that cell.
 pub fn create_job_between_cells<T: Task>(
     cx: &Context,
     account: AccountId,
@@ -34,14 +34,14 @@ pub fn create_job_between_cells<T: Task>(
 ) -> Job<T> {
     let source = TransferAccess { cell: from.0.clone(), account, grant: from.1, peer_cell: Some(to.0.clone()) };
     let target = TransferAccess { cell: to.0.clone(), account, grant: to.1, peer_cell: Some(from.0.clone()) };
-    cx.dispatcher.create_job(account, vec![source, target], task)
+    cx.transfer_dispatcher.create_job(account, vec![source, target], task)
 }
 
 /// Creates a job that sends pages of the account's data to the copy that started at `copy_epoch`.
 ///
-/// The caller must first begin the job's import series (the range of page numbers that the copy accepts), and then
-/// check that the directory's record is unchanged. Otherwise this job's series could supersede that of a concurrent
-/// failover.
+/// The caller must first begin the job's import session, which makes the copy reject the pages of all earlier sessions,
+/// and then check that the directory's record of the copy is unchanged. Otherwise this job's session could supersede
+/// that of a concurrent failover.
 pub fn create_export_job<T: Task>(
     cx: &Context,
     account: AccountId,
@@ -64,11 +64,11 @@ pub async fn next_report<T: Task>(job: &mut Job<T>) -> Result<T::Report, Transfe
 }
 
 /// A callback that switches an account's standbys from following the first cell to following the second.
-pub type RepointStandbysFn =
+pub type ChangeStandbySourceFn =
     for<'a> fn(&'a Context, &'a CellClient, &'a CellClient) -> BoxFuture<'a, anyhow::Result<()>>;
 
 pub(super) struct MoveWorkers {
-    pub repoint_standbys: RepointStandbysFn,
+    pub change_standby_source: ChangeStandbySourceFn,
     pub cx: Context,
     pub account: AccountId,
 }
@@ -89,7 +89,7 @@ impl TransferWorkers for MoveWorkers {
 
     fn hand_over_standbys<'a>(&'a self, source: &'a CellClient, target: &'a CellClient) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            if let Err(error) = (self.repoint_standbys)(&self.cx, source, target).await {
+            if let Err(error) = (self.change_standby_source)(&self.cx, source, target).await {
                 tracing::warn!(account = %self.account, %error, "a standby cannot follow the move and will be rebuilt");
             }
         })
@@ -106,60 +106,60 @@ impl TransferWorkers for MoveWorkers {
     }
 }
 
-/// Finds the account copies that need work, without scanning all of them. A copy becomes a candidate only when its
+/// Finds the account copies that need work, without scanning all of them. A copy becomes due only when its directory
 /// record changes or the future that works on it finishes.
 pub struct DueCopies {
     tracker: ChangeTracker,
-    candidates: Arc<Mutex<BTreeSet<CopyId>>>,
+    due_ids: Arc<Mutex<BTreeSet<CopyId>>>,
 }
 
 impl Default for DueCopies {
     fn default() -> Self {
-        Self { tracker: ChangeTracker::new(keys::META, keys::COPY_PREFIX), candidates: Arc::default() }
+        Self { tracker: ChangeTracker::new(keys::META, keys::COPY_PREFIX), due_ids: Arc::default() }
     }
 }
 
 impl DueCopies {
-    /// Removes and returns the candidates for which `is_running` returns false.
+    /// Removes and returns the due copies for which `is_running` returns false.
     pub fn take_idle(
         &mut self,
         cx: &Context,
         is_running: impl Fn(CopyId) -> bool,
     ) -> Result<Vec<(CopyId, CopyRecord)>, StoreError> {
-        let mut candidates = self.candidates.lock();
+        let mut due_ids = self.due_ids.lock();
         self.tracker.visit_changes(&cx.directory, |change| {
             if let TableChange::Row { key, .. } = change {
-                candidates.extend(Some(read::moves::parse_copy_id(key)?).filter(|id| !is_running(id.clone())));
+                due_ids.extend(Some(read::moves::parse_copy_id(key)?).filter(|id| !is_running(id.clone())));
             }
             Ok(())
         })?;
 
         let view = cx.directory.local_view();
         let mut due = Vec::new();
-        for id in candidates.iter().filter(|id| !is_running((*id).clone())) {
+        for id in due_ids.iter().filter(|id| !is_running((*id).clone())) {
             due.extend(read::moves::account_copy(&view, id.0, &id.1)?.map(|record| (id.clone(), record)));
         }
 
-        candidates.retain(|id| is_running(id.clone()));
+        due_ids.retain(|id| is_running(id.clone()));
         Ok(due)
     }
 
-    /// Wraps `work`, so that the copy becomes a candidate again when `work` finishes.
+    /// Wraps `work`, so that the copy becomes due again when `work` finishes.
     pub fn requeue_when_done<T>(
         &self,
         id: CopyId,
         work: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
-        let candidates = Arc::clone(&self.candidates);
+        let due_ids = Arc::clone(&self.due_ids);
         let work = Box::pin(work);
         Box::pin(async move {
             let output = work.await;
-            candidates.lock().insert(id);
+            due_ids.lock().insert(id);
             output
         })
     }
 
-    /// Makes every copy a candidate.
+    /// Makes every copy due.
     pub fn mark_all_due(&mut self) {
         self.tracker.reset();
     }

@@ -1,12 +1,12 @@
 //! Keeps the copy that a move leaves in the source cell (the kept copy) up to date, and deletes it when it expires.
 //!
-//! A copy is deleted only after [`super::discards`] has proved that this loses no data.
+//! A copy is deleted only after [`super::discard_proofs`] has proved that this loses no data.
 
-use super::{discards::DiscardProver, jobs};
+use super::{discard_proofs::DiscardProver, jobs};
 use crate::{
     accounts::plan::lost_changes,
     cell_client::CellError,
-    context::{Context, workers::FailureStreak},
+    context::{Context, task_pool::FailureStreak},
     directory::{
         DirectoryError, read,
         record::moves::{CopyRecord, CopyState},
@@ -25,8 +25,8 @@ use bulkhead_model::{
 use bulkhead_transfer::{
     CellClient,
     call::{self, Call, TransferFailure},
-    discard::{self, DiscardProof},
-    series::ImportSeries,
+    copy_deletion::{self, DiscardProof},
+    import_session::ImportSession,
 };
 use bulkhead_worker::{limits::COPY_RETRY_PAUSE, moves::task::UpdateKeptCopy};
 use futures::FutureExt as _;
@@ -114,7 +114,7 @@ async fn wait_for_change(
     }
 }
 
-/// Maintains a copy until it is deleted.
+/// Keeps a kept copy up to date, and deletes it when it expires. Returns once the copy no longer exists.
 pub(super) async fn maintain_copy(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
@@ -133,8 +133,9 @@ pub(super) async fn maintain_copy(
                 record_state(observed.record.state, None).await?
             }
             Ok(()) => {}
-            // Mark the copy as stale only if it should still be kept up to date. A permanent failure can also occur
-            // briefly when the account starts another move.
+            // A permanent failure marks the copy as stale, but only if the directory still says that it should be kept
+            // up to date. Such a failure is also reported briefly, and harmlessly, when the account starts another
+            // move.
             Err(TransferFailure::Permanent(reason))
                 if observed.action == CopyAction::KeepUpToDate
                     && observe_copy(cx, account, cell)?
@@ -215,7 +216,7 @@ impl CopyMaintainer<'_> {
                     other_result => Ok(other_result.map(drop)),
                 };
             }
-            // The copy's cell is written off, so only the record is left.
+            // The copy's cell is written off, so only the directory's record of the copy has to be deleted.
             (CopyAction::DiscardIfSafe, _, None) => {
                 return self.discard(observed, serving_client.as_ref(), None).await;
             }
@@ -250,8 +251,8 @@ impl CopyMaintainer<'_> {
             return Ok(Err(failure));
         }
 
-        let task = match ImportSeries::begin(copy_client, copy_epoch).await {
-            Ok(series) => UpdateKeptCopy { series },
+        let task = match ImportSession::begin(copy_client, copy_epoch).await {
+            Ok(import_session) => UpdateKeptCopy { import_session },
             Err(failure) => return Ok(Err(failure)),
         };
 
@@ -297,7 +298,9 @@ impl CopyMaintainer<'_> {
                     .await?;
             }
             match copy {
-                Some((copy_client, proof)) => discard::delete_copy_up_to_epoch(copy_client, copy_epoch, proof).await,
+                Some((copy_client, proof)) => {
+                    copy_deletion::delete_copy_up_to_epoch(copy_client, copy_epoch, proof).await
+                }
                 None => Ok(()),
             }
         };
@@ -335,7 +338,8 @@ async fn check_for_lost_changes(
     Ok(result)
 }
 
-/// Waits for the next report, if there is a job. Drops the job after a failure. Cancel-safe.
+/// Waits for the next report of the job that updates the copy, or forever if there is no job. Drops the job after a
+/// failure. Cancel-safe.
 async fn next_report(job_slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), TransferFailure> {
     let Some((_, job)) = job_slot else { return std::future::pending().await };
     let outcome =

@@ -3,7 +3,7 @@
 //!
 //! Keeps no durable state. After a crash, each move resumes from the state in the directory and the cells.
 
-pub mod discards;
+pub mod discard_proofs;
 mod drains;
 pub mod jobs;
 mod kept_copies;
@@ -18,7 +18,7 @@ use crate::{
     cell_client::CellError,
     context::{
         Context,
-        workers::{FailureStreak, WorkerPool},
+        task_pool::{FailureStreak, TaskPool},
     },
     directory::{
         DirectoryError, read,
@@ -32,7 +32,7 @@ use bulkhead_transfer::{
     call::{self, Call, TransferFailure},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use jobs::{DueCopies, MoveWorkers, RepointStandbysFn};
+use jobs::{ChangeStandbySourceFn, DueCopies, MoveWorkers};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Semaphore;
 
@@ -42,7 +42,7 @@ pub enum Work {
     Move(AccountId),
     MaintainKeptCopy(AccountId, CellId),
     Drain(CellId),
-    /// Deletes the records of old moves, and starts proposed moves.
+    /// Deletes the records of old moves, and starts moves that rebalance the fleet.
     Maintenance,
 }
 
@@ -51,16 +51,16 @@ pub struct MoveController {
     /// Limits the number of accounts whose data is verified at the same time.
     verification_permits: Arc<Semaphore>,
     due_copies: DueCopies,
-    repoint_standbys: RepointStandbysFn,
+    change_standby_source: ChangeStandbySourceFn,
 }
 
 impl MoveController {
-    pub fn new(verification_permits: Arc<Semaphore>, repoint_standbys: RepointStandbysFn) -> Self {
-        Self { verification_permits, due_copies: DueCopies::default(), repoint_standbys }
+    pub fn new(verification_permits: Arc<Semaphore>, change_standby_source: ChangeStandbySourceFn) -> Self {
+        Self { verification_permits, due_copies: DueCopies::default(), change_standby_source }
     }
 }
 
-impl WorkerPool for MoveController {
+impl TaskPool for MoveController {
     const NAME: &'static str = "moves";
     type Work = Work;
     type Error = CellError;
@@ -77,11 +77,11 @@ impl WorkerPool for MoveController {
         Ok(moves.chain(due_copies).chain(drains).chain([Work::Maintenance]).collect())
     }
 
-    fn create_worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
+    fn create_task(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
         let verification_permits = Arc::clone(&self.verification_permits);
-        let repoint_standbys = self.repoint_standbys;
+        let change_standby_source = self.change_standby_source;
         match work {
-            Work::Move(account) => async move { run_move(&cx, account, repoint_standbys).boxed().await }.boxed(),
+            Work::Move(account) => async move { run_move(&cx, account, change_standby_source).boxed().await }.boxed(),
             Work::MaintainKeptCopy(account, cell) => {
                 self.due_copies.requeue_when_done((account, cell.clone()), async move {
                     kept_copies::maintain_copy(&cx, (account, &cell), &verification_permits).boxed().await
@@ -98,7 +98,11 @@ impl WorkerPool for MoveController {
 }
 
 /// Advances a move until it finishes or the node addresses of either cell change.
-async fn run_move(cx: &Context, account: AccountId, repoint_standbys: RepointStandbysFn) -> Result<(), CellError> {
+async fn run_move(
+    cx: &Context,
+    account: AccountId,
+    change_standby_source: ChangeStandbySourceFn,
+) -> Result<(), CellError> {
     let load_record = || {
         let record = read::moves::running_move(&cx.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != MovePurpose::Failover))
@@ -116,7 +120,7 @@ async fn run_move(cx: &Context, account: AccountId, repoint_standbys: RepointSta
         source,
         target,
         move_throttle(cx),
-        Box::new(MoveWorkers { cx: cx.clone(), account, repoint_standbys }),
+        Box::new(MoveWorkers { cx: cx.clone(), account, change_standby_source }),
     );
 
     let mut account_watch = cx.directory.watch_account(account);
@@ -125,8 +129,8 @@ async fn run_move(cx: &Context, account: AccountId, repoint_standbys: RepointSta
     while let Some(record) = load_record()?.filter(|record| record.state.start_epoch == copy_epoch)
         && addresses()? == initial_addresses
     {
-        // Watch the directory for a cancellation, because the worker's next report can take a long time. A change to
-        // `Fencing` is not a cancellation, because this task records it itself.
+        // Watch the directory for a cancellation of the move, because the transfer worker's next report can take a long
+        // time. A change of the step to `Fencing` is not a cancellation, because `mover` records that change itself.
         let is_still_current =
             |current: MoveRecord| current.state == record.state || current.state.step == MoveStep::Fencing;
         let cancelled = async {

@@ -1,4 +1,4 @@
-//! Tests of a cutover whose worker dies or overstates its progress.
+//! Tests of a cutover whose transfer worker dies or overstates its progress.
 
 use super::move_throttle;
 use crate::testing::ControlPlaneFixture;
@@ -49,7 +49,8 @@ fn encode_ok(response: impl serde::Serialize) -> Bytes {
     call::encode(&Ok::<_, TransferFailure>(response))
 }
 
-/// Responds to calls as both the source cell and the target cell.
+/// Responds to calls as both the source cell and the target cell. Their digests match, but the target's copy of the
+/// undo log is incomplete.
 fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     let presence = AccountPresence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
@@ -74,11 +75,11 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     }
 }
 
-/// Returns the step after a cutover attempt.
+/// Attempts a cutover after `aborted_attempts` earlier attempts, and returns the resulting step of the move.
 async fn attempt_cutover(respond: fn(&Call) -> Bytes, stage: CopyStage, aborted_attempts: u64) -> MoveStep {
     let fixture = ControlPlaneFixture::start().await;
     fixture.fake_cell.lock().transfer_handler = Some(respond);
-    let cell: CellId = "c1".parse().expect("a label");
+    let cell: CellId = "c1".parse().expect("a valid name");
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let cell_client = fixture.cx.cell_admin.transfer_client(&cell, account).await.expect("the cell exists");
 
@@ -103,7 +104,7 @@ async fn worker_death_during_fencing_only_aborts_the_attempt() {
 
 #[tokio::test]
 async fn leader_verifies_undo_log_despite_worker_report() {
-    // Only the last attempt records its reason.
+    // Simulate the last permitted cutover attempt, because only that one records why it failed.
     let step = attempt_cutover(respond_with_incomplete_undo_log, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
     assert!(
         matches!(&step, MoveStep::Resuming { fatal_error: Some(reason) } if reason.contains("undo log")),

@@ -37,13 +37,13 @@ use futures::future::join_all;
 pub struct MovePlan {
     pub source_cell: CellId,
     pub target_cell: CellId,
-    /// The account's status in the source and target cells.
+    /// The account's status in the source cell.
     pub source_status: AccountStatus,
     pub target_status: AccountStatus,
     pub observed_load: ResourceAmounts,
 }
 
-/// Starts a move to `to`, or to the cell with the most headroom if `to` is `None`.
+/// Starts a move to the cell `to`, or to the cell with the most free capacity if `to` is `None`.
 ///
 /// # Errors
 /// Fails if the account cannot move, with the reason for each cell.
@@ -81,7 +81,7 @@ pub async fn plan_move(cx: &Context, id: AccountId, to: Option<CellId>) -> Resul
     // Avoid the regions of the account's standbys, unless a target was specified.
     let excluded_regions =
         if to.is_none() { standby_regions(cx, &cx.directory.linearizable_view().await?, id)? } else { Vec::new() };
-    plan_in_regions(cx, id, to, &|region| !excluded_regions.iter().any(|other| other == region)).await
+    plan_move_in_regions(cx, id, to, &|region| !excluded_regions.iter().any(|other| other == region)).await
 }
 
 /// The regions of an account's standbys.
@@ -98,7 +98,7 @@ fn standby_regions(cx: &Context, view: &dyn StateReader, id: AccountId) -> Resul
 }
 
 /// Like [`plan_move`], restricted to certain regions.
-pub async fn plan_in_regions(
+pub async fn plan_move_in_regions(
     cx: &Context,
     id: AccountId,
     to: Option<CellId>,
@@ -115,7 +115,7 @@ pub async fn plan_in_regions(
 
     let already_moving_reason =
         read::moves::running_move(&view, id)?.map(|record| rules::already_moving_reason(id, &record.state));
-    if let Some(reason) = already_moving_reason.or_else(|| rules::move_blocker(&account)) {
+    if let Some(reason) = already_moving_reason.or_else(|| rules::transfer_rejection_reason(&account)) {
         return Err(rejection(reason));
     }
     cx.cell_monitor
@@ -141,7 +141,7 @@ pub async fn plan_in_regions(
     for (cell, record) in in_allowed_regions.filter(|(cell, record)| {
         is_requested(cell) && (to.is_some() || cell::is_routed_or_being_stamped(&record.state))
     }) {
-        match rejection_reason(cx, &view, (id, &account, required), (cell, record))? {
+        match target_rejection_reason(cx, &view, (id, &account, required), (cell, record))? {
             Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
             None => candidates.push((cell.clone(), record.capacity_usage(cx.cell_monitor.used_capacity(cell, record)))),
         }
@@ -206,8 +206,8 @@ async fn fetch_target_status(
 }
 
 /// Returns why a cell cannot accept an account that needs the `required` capacity, according to the directory and the
-/// latest observation.
-fn rejection_reason(
+/// cell monitor's latest observation of the cell.
+fn target_rejection_reason(
     cx: &Context,
     view: &dyn StateReader,
     (id, account, required): (AccountId, &Account, ResourceAmounts),
@@ -272,7 +272,7 @@ pub async fn fetch_account_status(cx: &Context, cell: &CellId, account: AccountI
 }
 
 /// Returns how far a copy has read its source's change feed. Returns `None` unless the copy is complete and started at
-/// one of `start_epochs`, because an earlier copy has read a different feed.
+/// one of `start_epochs`, because a copy that started at another epoch has read a different feed.
 pub async fn copy_feed_position(
     cell_client: &CellClient,
     start_epochs: &[Option<Epoch>],
@@ -287,8 +287,8 @@ pub fn stored_usage(status: &AccountStatus) -> ResourceAmounts {
     ResourceAmounts { bytes: status.bytes, objects: status.objects, ..ResourceAmounts::default() }
 }
 
-/// Proposes moves that rebalance the fleet: for each cell, at most one account that exceeds its share of the cell and
-/// would have more headroom elsewhere. Cells that do not respond are skipped.
+/// Proposes moves that rebalance the fleet. For each cell, proposes at most one account that uses more of the cell than
+/// one account should, and for which another cell has more free capacity. Cells that do not respond are skipped.
 pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
     let all_cells = read::cells(&cx.directory.local_view())?;
     let usage_of = |(id, cell): &(CellId, Cell)| cell.capacity_usage(cx.cell_monitor.used_capacity(id, cell));
@@ -322,7 +322,7 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
                 ..ResourceAmounts::default()
             };
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
-            if read::moves::running_move(&view, id)?.is_some() || rules::move_blocker(&account).is_some() {
+            if read::moves::running_move(&view, id)?.is_some() || rules::transfer_rejection_reason(&account).is_some() {
                 continue;
             }
 
@@ -331,7 +331,7 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
                 !excluded_regions.iter().any(|region| region == cell_record.region_or(cx.provisioner.default_region()))
             }) {
                 if let Some(reason) = rules::rebalance_reason(stored_usage, &usage_of(source), &usage_of(target))
-                    && rejection_reason(
+                    && target_rejection_reason(
                         cx,
                         &view,
                         (id, &account, rules::required_capacity(&account, stored_usage)),
@@ -386,7 +386,7 @@ pub async fn propose(cx: &Context, command: MoveCommand) -> Result<(), Directory
     cx.directory.propose(command).await.map(drop)
 }
 
-/// Logs and counts the end of a move.
+/// Logs the result of a move that has ended, and counts it in a metric.
 pub fn log_move_result(account: AccountId, Move { from, to, step, .. }: &Move) {
     let result = match step {
         MoveStep::Done { pause_ms } => {
@@ -411,7 +411,7 @@ mod tests {
     #[tokio::test]
     async fn account_with_queues_cannot_move_to_cell_before_format_14() {
         let fixture = ControlPlaneFixture::start().await;
-        let cell = "c1".parse().expect("a label");
+        let cell = "c1".parse().expect("a valid name");
         for (format_version, uses_queues, is_rejected) in [(13, true, true), (13, false, false), (14, true, false)] {
             fixture.fake_cell.lock().format_version = Some(format_version);
             let reason =

@@ -1,7 +1,7 @@
 //! Marks copies of an account for deletion at an operator's request.
 
 use crate::{
-    accounts::plan::{locks, lost_changes},
+    accounts::plan::{lost_changes, object_locks},
     context::Context,
     directory::{
         read,
@@ -13,7 +13,7 @@ use crate::{
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::{
     AccountPresence,
-    discard::{self, DiscardProof},
+    copy_deletion::{self, DiscardProof},
 };
 
 /// Marks copies as unwanted, so that they are deleted once the account's data has been verified in its current cell.
@@ -51,7 +51,7 @@ pub async fn release_copies(
         }
 
         if may_be_last_copy && cx.cell_admin.admin_addresses(cell)?.is_some() {
-            locks::check_no_object_locks(cx, cell, account).await?;
+            object_locks::check_no_object_locks(cx, cell, account).await?;
         }
     }
 
@@ -78,8 +78,11 @@ async fn delete_unwanted_copy(cx: &Context, account: AccountId, cell: &CellId) -
         return Ok(());
     };
     let result = match record.standby {
-        Some(_) => discard::delete_any_copy(&cell_client, DiscardProof::ReleasedByAdmin).await,
-        None => discard::delete_copy_up_to_epoch(&cell_client, record.start_epoch, DiscardProof::ReleasedByAdmin).await,
+        Some(_) => copy_deletion::delete_any_copy(&cell_client, DiscardProof::ReleasedByAdmin).await,
+        None => {
+            copy_deletion::delete_copy_up_to_epoch(&cell_client, record.start_epoch, DiscardProof::ReleasedByAdmin)
+                .await
+        }
     };
 
     result.map_err(|error| {

@@ -1,16 +1,17 @@
 //! Runs one [replication job](bulkhead_worker::replication::task) for each account that has replication rules or object
 //! versions queued for replication. Runs only on the leader.
 //!
-//! A worker needs tickets (temporary permissions) to call cells. Invariant: a job's destinations are read after the
-//! source cell has revoked the tickets of all earlier jobs, so that no worker continues with outdated destinations.
+//! A worker needs tickets (temporary permissions) to call cells. Invariant: a job's destination buckets are looked up
+//! in the directory only after the source cell has revoked the tickets of all earlier jobs, so that no worker continues
+//! with outdated destinations.
 
 mod stalls;
 
 use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::WorkerPool},
-    directory::{DirectoryError, changes::ChangeTracker, keys, read, rules::cell},
+    context::{Context, task_pool::TaskPool},
+    directory::{DirectoryError, change_tracking::ChangeTracker, keys, read, rules::cell},
     dispatch::JobUpdate,
 };
 use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas, error_text::TransferErrorCode};
@@ -46,18 +47,18 @@ struct ReplicationController {
 pub fn start(cx: &Context) {
     let stalls = StalledJobs::default();
     let bucket_tracker = ChangeTracker::new(keys::BUCKETS, "");
-    cx.start_controller(StallRecorder { cx: cx.clone(), stalls: stalls.clone(), term_started_at: cx.env.clock.now() });
+    cx.start_controller(StallRecorder { cx: cx.clone(), stalls: stalls.clone(), leader_since: cx.env.clock.now() });
     cx.start_pool_controller(ReplicationController { stalls, bucket_tracker, buckets_changed: watch::Sender::new(()) });
 }
 
-impl WorkerPool for ReplicationController {
+impl TaskPool for ReplicationController {
     const NAME: &'static str = "replication";
     const RUNS_ON_HOLD: bool = true;
     type Work = CellId;
     type Error = CellError;
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if self.bucket_tracker.take_changed(&cx.directory) {
+        if self.bucket_tracker.take_has_changed(&cx.directory) {
             self.buckets_changed.send_replace(());
         }
         let cells = cx.directory.local_cells()?;
@@ -65,7 +66,7 @@ impl WorkerPool for ReplicationController {
         Ok(new_cells.map(|(id, _)| id.clone()).collect())
     }
 
-    fn create_worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), CellError>> {
+    fn create_task(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), CellError>> {
         let stalls = self.stalls.clone();
         let buckets_changed = self.buckets_changed.subscribe();
         Box::pin(async move {
@@ -87,8 +88,8 @@ async fn run_cell_jobs(
     let Some(cell_client) = cx.cell_admin.transfer_client(id, AccountId::PROBE).await? else { return Ok(()) };
     let mut jobs = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
-    let mut revision = replication::sources_digest(&ReplicationSources::new());
-    let mut next_sources = fetch_sources_if_changed(cx, &cell_client, revision).boxed();
+    let mut sources_digest = replication::sources_digest(&ReplicationSources::new());
+    let mut next_sources = fetch_sources_if_changed(cx, &cell_client, sources_digest).boxed();
 
     while cx.cell_admin.admin_addresses(id)? == initial_addresses {
         let changed_sources = tokio::select! {
@@ -97,7 +98,7 @@ async fn run_cell_jobs(
         };
 
         if let Some(sources) = changed_sources {
-            revision = replication::sources_digest(&sources);
+            sources_digest = replication::sources_digest(&sources);
             for (_, (_, job)) in jobs.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
                 job.abort();
             }
@@ -117,22 +118,22 @@ async fn run_cell_jobs(
             .env
             .clock
             .sleep_coarse(QUEUE_POLL_INTERVAL)
-            .then(move |()| fetch_sources_if_changed(cx, cell_client, revision))
+            .then(move |()| fetch_sources_if_changed(cx, cell_client, sources_digest))
             .boxed();
     }
 
     Ok(())
 }
 
-/// Lists a cell's replicating accounts and their destination buckets, unless the cell's latest report still has
-/// `known_revision`.
+/// Lists a cell's replicating accounts and their destination buckets. Returns `None` if the call fails, or if the
+/// cell's latest report shows that the digest of this list is still `known_digest`.
 async fn fetch_sources_if_changed(
     cx: &Context,
     cell_client: &CellClient,
-    known_revision: u64,
+    known_digest: u64,
 ) -> Option<ReplicationSources> {
     if cx.cell_monitor.recent_report(&cell_client.cell).and_then(|report| report.replication_revision())
-        == Some(known_revision)
+        == Some(known_digest)
     {
         return None;
     }
@@ -159,8 +160,8 @@ async fn run_account_job(
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
             let job_number = allocate_job_number(cx, cell, account).await?;
 
-            // Confirm leadership again, so that a former leader does not use the new job number with its outdated
-            // directory.
+            // Confirm leadership again, so that a former leader does not start a job under the new job number with
+            // destinations from its outdated directory.
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
 
             let source = ReplicationSource { cell, account, job_number };
@@ -208,8 +209,8 @@ pub(super) async fn allocate_job_number(
     Ok(JOB_NUMBER_WITHOUT_TICKETS)
 }
 
-/// Makes the source cell queue again the object versions whose replicas may be lost. The cell skips losses that it has
-/// already handled.
+/// Makes the source cell queue again the object versions whose replicas a destination bucket may have lost. The cell
+/// skips losses that it has already handled.
 async fn requeue_lost_replicas(
     cx: &Context,
     source: ReplicationSource<'_>,
@@ -223,8 +224,9 @@ async fn requeue_lost_replicas(
     Ok(())
 }
 
-/// Retries the job under the same job number. This does not revoke any tickets, so a worker that the control plane
-/// cannot reach keeps replicating to the right destinations until another worker can take over.
+/// Runs the job, and retries it under the same job number after a failure. Returns the buckets that the worker needed
+/// but that are not in `destinations`. A retry does not revoke any tickets, so a worker that the control plane cannot
+/// reach keeps replicating to the right destinations until another worker can take over.
 async fn run_job_with_retries(
     cx: &Context,
     source: ReplicationSource<'_>,
@@ -284,8 +286,8 @@ async fn wait_for_destination_change(
     }
 }
 
-/// Runs a job until a cell that was skipped as unreachable responds again, the job's tickets are revoked, or the worker
-/// finds destination buckets for which the job has no route. Returns those buckets.
+/// Runs a job until a destination cell that was skipped as unreachable responds again, the job's tickets are revoked,
+/// or the worker finds versions for buckets that are not in `destinations`. Returns those buckets.
 async fn run_and_monitor_job(
     cx: &Context,
     source: ReplicationSource<'_>,
@@ -295,11 +297,11 @@ async fn run_and_monitor_job(
     let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
     let skipped_cells = unreachable_cells(cx, source, &cells).await;
     let (accesses, task) = plan::build_job(source, destinations, &skipped_cells);
-    let mut job = cx.dispatcher.create_job(source.account, accesses, task);
+    let mut job = cx.transfer_dispatcher.create_job(source.account, accesses, task);
     let mut last_report = ReplicationReport::default();
     let skipped_cells: BTreeSet<_> = skipped_cells.into_keys().collect();
 
-    let mut skipped_cell_recovery = Box::pin(async {
+    let mut wait_for_skipped_cell = Box::pin(async {
         loop {
             cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             if unreachable_cells(cx, source, &skipped_cells).await.len() < skipped_cells.len() {
@@ -310,7 +312,7 @@ async fn run_and_monitor_job(
 
     while last_report.unrouted_buckets.is_empty() {
         let (JobUpdate::Progress(report) | JobUpdate::Done(report)) = tokio::select! {
-            () = &mut skipped_cell_recovery, if !skipped_cells.is_empty() => break,
+            () = &mut wait_for_skipped_cell, if !skipped_cells.is_empty() => break,
             update = job.next_update() => update?,
         };
 
@@ -321,8 +323,8 @@ async fn run_and_monitor_job(
 
         last_report = report;
         health.record(last_report.last_error.as_deref());
-        // Start a new job if this one's tickets were revoked. That happens if a revocation reached the cell late:
-        // either a call that timed out, or one from a former leader.
+        // Start a new job if this one's tickets were revoked. That happens if a revocation reached the cell late,
+        // because the call had timed out or came from a former leader.
         if last_report.error_code() == Some(TransferErrorCode::TicketRevoked) {
             cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             break;

@@ -61,7 +61,7 @@ impl Drop for JobHealth {
 pub struct StallRecorder {
     pub cx: Context,
     pub stalls: StalledJobs,
-    pub term_started_at: Instant,
+    pub leader_since: Instant,
 }
 
 impl StallRecorder {
@@ -70,7 +70,7 @@ impl StallRecorder {
         let view = self.cx.directory.local_view();
         let now = self.cx.env.clock.now();
         // A new leader keeps the previous record until its own jobs have had time to fail.
-        if now < self.term_started_at + WORKER_DOWN_TIMEOUT + STALL_REPORT_AFTER + QUEUE_POLL_INTERVAL {
+        if now < self.leader_since + WORKER_DOWN_TIMEOUT + STALL_REPORT_AFTER + QUEUE_POLL_INTERVAL {
             return Ok(None);
         }
 
@@ -110,7 +110,7 @@ impl Controller for StallRecorder {
     const WAKES_ON_CHANGE: bool = false;
 
     fn start_term(&mut self) {
-        self.term_started_at = self.cx.env.clock.now();
+        self.leader_since = self.cx.env.clock.now();
     }
 }
 
@@ -127,8 +127,8 @@ mod tests {
         fixture.propose(WorkerCommand::RecordStalledReplication(stalled)).await;
         tokio::time::pause();
 
-        let term_started_at = fixture.cx.env.clock.now();
-        let mut recorder = StallRecorder { cx: fixture.cx.clone(), stalls: StalledJobs::default(), term_started_at };
+        let leader_since = fixture.cx.env.clock.now();
+        let mut recorder = StallRecorder { cx: fixture.cx.clone(), stalls: StalledJobs::default(), leader_since };
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(recorder.updated_record().expect("readable"), Some(StalledReplication::default()));
         recorder.start_term();

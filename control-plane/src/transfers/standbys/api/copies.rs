@@ -8,7 +8,7 @@ use crate::{
     transfers::{
         moves::{
             plan::{copy_feed_position, release::is_served_by_cell, residency},
-            rules::move_blocker,
+            rules::transfer_rejection_reason,
         },
         standbys::command::StandbyCommand,
     },
@@ -33,7 +33,7 @@ pub(crate) struct UsableCopy {
 }
 
 /// Chooses the copy for a failover. A stale copy is used only if the request specifies it and forces the failover.
-/// `reason` is the error message to return if there is no copy.
+/// `reason` is the error message to return if there is no usable copy.
 pub(crate) async fn choose_failover_copy(
     cx: &Context,
     id: AccountId,
@@ -46,8 +46,8 @@ pub(crate) async fn choose_failover_copy(
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
 
-    // Also consider the target of a running move, which has no copy record. If the move created that copy from scratch,
-    // use it only if the request specifies it.
+    // Also consider the target cell of a running move, whose copy has no record of its own in the directory. If the
+    // move created that copy from scratch, use it only if the request specifies it.
     let running_move = read::moves::running_move(&view, id)?.map(|record| record.state);
     let running_move = running_move
         .filter(|running_move| running_move.kept_copy_epoch.is_some() || request.to.as_ref() == Some(&running_move.to));
@@ -65,7 +65,7 @@ pub(crate) async fn choose_failover_copy(
             Some(running_move) => copy_feed_position(&cell_client, &[Some(running_move.start_epoch)])
                 .await
                 .map(|position| position.is_some()),
-            None => is_complete(&cell_client, is_stale).await,
+            None => is_copy_complete(&cell_client, is_stale).await,
         };
 
         match is_usable {
@@ -85,7 +85,7 @@ pub(crate) async fn choose_failover_copy(
     Err(failover_rejection(id, reason))
 }
 
-async fn is_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::TransferFailure> {
+async fn is_copy_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::TransferFailure> {
     let status = cell_client.status().await?;
     // A fenced account also counts as a complete stale copy. A cell that lost the account in a failover keeps all its
     // data, fenced, until its unsent writes have been copied to another cell.
@@ -115,8 +115,8 @@ pub(crate) async fn fail_over(
         return Err(failover_rejection(account, reason));
     }
 
-    // Register a change feed consumer in the copy's cell, so that it maintains digests and retains the changes that a
-    // failback needs.
+    // Register a change feed consumer in the copy's cell. That cell then maintains the account's digests (checksums for
+    // comparing copies), and retains the changes that a failback needs.
     let add_consumer_call = Call::AddPermanentFeedConsumer { feed_consumer: call::feed_consumer_name(current_cell) };
     cell_client.call::<()>(&add_consumer_call).await.map_err(|error| failover_rejection(account, error))?;
     cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
@@ -126,12 +126,15 @@ pub(crate) async fn fail_over(
 
 /// Returns the copies that could take over from `lost_cell`: those in cells that are in service, whose accounts are in
 /// `lost_cell` or were written off with it.
-pub fn affected_copies(view: &dyn StateReader, lost_cell: &CellId) -> Result<Vec<AffectedCopy>, StoreError> {
+pub fn copies_that_could_take_over(
+    view: &dyn StateReader,
+    lost_cell: &CellId,
+) -> Result<Vec<AffectedCopy>, StoreError> {
     let mut copies = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
         let current_cell = match read::account(view, account_id)? {
             // An account that is being deleted cannot fail over.
-            Some(record) if move_blocker(&record).is_some() => continue,
+            Some(record) if transfer_rejection_reason(&record).is_some() => continue,
             Some(record) => Some(record.cell),
             None => read::written_off_account(view, account_id)?.map(|record| record.cell),
         };

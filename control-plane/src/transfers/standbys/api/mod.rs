@@ -7,7 +7,7 @@ mod written_off;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
-    accounts::plan::{deliver::deliver_account_state, lost_changes, restrictions},
+    accounts::plan::{account_sync::deliver_account_state, lost_changes, restrictions},
     context::Context,
     directory::{
         command::Rejection,
@@ -189,7 +189,7 @@ async fn add(
 
     drop(view);
     if !has_standby {
-        let plan = moves::plan::plan_in_regions(&cx, id, request.cell, &|other| other == region).await?;
+        let plan = moves::plan::plan_move_in_regions(&cx, id, request.cell, &|other| other == region).await?;
         // Check that both cells support standbys, with a call that older builds reject.
         for cell in [&plan.source_cell, &plan.target_cell] {
             if let Some(cell_client) = cx.cell_admin.transfer_client(cell, id).await? {
@@ -245,7 +245,8 @@ async fn standbys_of(cx: &Context, id: AccountId) -> ApiResult<Vec<Standby>> {
     describe_standbys(cx, copies).await.map(Json)
 }
 
-/// Returns the standbys among these copies, with their lag if both cells respond in time.
+/// Returns the standbys among these copies. A standby's lag is included if its cell and the account's cell respond in
+/// time.
 async fn describe_standbys(
     cx: &Context,
     copies: Vec<(read::moves::CopyId, CopyRecord)>,
@@ -333,7 +334,8 @@ pub(crate) async fn is_current_cell_down(
 }
 
 /// Probes a cell until it responds, or until the cell monitor has observed a long enough outage. Returns whether the
-/// cell is down. A failed call alone is not evidence of that.
+/// cell is down. Failed probes alone do not prove that it is down, so without an observed outage this function fails
+/// after a timeout.
 async fn is_down_after_probing<T, F: Future<Output = Result<T, String>>>(
     clock: &Clock,
     outage_duration: impl Fn() -> Option<Duration>,
@@ -387,11 +389,12 @@ async fn last_failover(
 }
 
 /// Returns why a cell must not be written off yet, if one of its accounts could still be saved by a failover.
-pub fn write_off_blocker(view: &dyn StateReader, cell: &CellId) -> Result<Option<String>, StoreError> {
+pub fn write_off_rejection_reason(view: &dyn StateReader, cell: &CellId) -> Result<Option<String>, StoreError> {
     for ((account, standby_cell), copy) in read::moves::all_copies(view)? {
         if copy.standby_phase() == Some(StandbyPhase::Following)
-            && read::account(view, account)?
-                .is_some_and(|record| record.cell == *cell && moves::rules::move_blocker(&record).is_none())
+            && read::account(view, account)?.is_some_and(|record| {
+                record.cell == *cell && moves::rules::transfer_rejection_reason(&record).is_none()
+            })
         {
             return Ok(Some(format!(
                 "account {account} in cell {cell} has a standby; run `bulkhead account failover --cell {cell}` first. \
@@ -412,7 +415,7 @@ mod tests {
     async fn cell_counts_as_down_only_after_sustained_observed_outage() {
         let clock = Clock::system();
         let second = Duration::from_secs(1);
-        for (case, is_observed_down, recovery_delay, expected) in [
+        for (case, is_observed_down, responds_after, expected) in [
             ("it answers", false, Duration::ZERO, Ok(false)),
             ("a few calls fail", false, second, Ok(false)),
             ("it elects a leader", true, 2 * second, Ok(false)),
@@ -421,7 +424,7 @@ mod tests {
         ] {
             let started_at = clock.now();
             let elapsed = || clock.now() - started_at;
-            let probe = || ready(if elapsed() >= recovery_delay { Ok(()) } else { Err("silent".to_owned()) });
+            let probe = || ready(if elapsed() >= responds_after { Ok(()) } else { Err("silent".to_owned()) });
             assert_eq!(
                 is_down_after_probing(&clock, || is_observed_down.then(elapsed), probe).await,
                 expected,

@@ -21,30 +21,34 @@ use crate::{
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{
-    AbandonedVersions, CellPendingCopy, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    AbandonedVersions, CellWithUnsentVersions, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
     UnsentMergeResult, UnsentVersions,
 };
 use bulkhead_model::{AccountId, api::cell::NodeStatus, error_text, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder,
-    call::{self, Chunk, PresenceOrderParams},
+    AccountPresence, PresenceCommand,
+    call::{self, Chunk, PresenceCommandParams},
     unsent_writes,
 };
 
-fn awaited_deposed_cells(view: &dyn StateReader, account: AccountId) -> Result<Vec<CellPendingCopy>, StoreError> {
+fn deposed_cells_to_copy_from(
+    view: &dyn StateReader,
+    account: AccountId,
+) -> Result<Vec<CellWithUnsentVersions>, StoreError> {
     let deposed_copies = read::moves::account_copies(view, account)?
         .into_iter()
         .filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Deposed));
-    Ok(deposed_copies.map(|(cell, copy)| CellPendingCopy { cell, reason: copy.last_error }).collect())
+    Ok(deposed_copies.map(|(cell, copy)| CellWithUnsentVersions { cell, reason: copy.last_error }).collect())
 }
 
-/// Returns the nodes that a cell recovery expelled, that have come back, and that may still have writes of the account.
-fn awaited_expelled_nodes(
+/// Returns an entry for each node that was expelled by a cell recovery, has come back, and may still have writes of the
+/// account that have not been copied.
+fn expelled_nodes_to_copy_from(
     cx: &Context,
     view: &dyn StateReader,
     account: AccountId,
-) -> Result<Vec<CellPendingCopy>, StoreError> {
+) -> Result<Vec<CellWithUnsentVersions>, StoreError> {
     let current_cell = read::account(view, account)?.map(|record| record.cell);
 
     let mut awaited_cells = Vec::new();
@@ -53,7 +57,7 @@ fn awaited_expelled_nodes(
         let is_current_cell = current_cell.as_ref() == Some(cell);
         let is_awaited = match read::expelled_write_recovery(view, cell, *node)? {
             None | Some(ExpelledWriteRecovery::Saved) => false,
-            Some(ExpelledWriteRecovery::Failed { accounts, .. }) => {
+            Some(ExpelledWriteRecovery::Incomplete { accounts, .. }) => {
                 accounts.map_or(is_current_cell, |remaining_accounts| remaining_accounts.contains(&account))
             }
             Some(ExpelledWriteRecovery::Pending) => {
@@ -62,10 +66,10 @@ fn awaited_expelled_nodes(
             }
         };
 
-        // The nodes of a written-off cell are searched separately, by the controller for written-off cells.
+        // Skip the nodes of a written-off cell. The controller for written-off cells searches them for unsent writes.
         if is_awaited && read::written_off_cell(view, cell)?.is_none() {
             let reason = format!("see `bulkhead health` for its expelled node {cell}-{node}");
-            awaited_cells.push(CellPendingCopy { cell: cell.clone(), reason: Some(reason) });
+            awaited_cells.push(CellWithUnsentVersions { cell: cell.clone(), reason: Some(reason) });
         }
     }
 
@@ -77,13 +81,13 @@ pub async fn list(
     PathId(account): PathId<AccountId>,
     JsonBody(ListUnsentRequest { after }): JsonBody<ListUnsentRequest>,
 ) -> ApiResult<UnsentVersions> {
-    // Find the cells that may still have unsent writes before listing the versions. The list then includes the unsent
-    // versions of every cell that is not reported as awaited.
-    let mut awaited_cells = awaited_deposed_cells(&cx.directory.linearizable_view().await?, account)?;
-    awaited_cells.extend(awaited_expelled_nodes(&cx, &cx.directory.local_view(), account)?);
+    // Find the cells that may still have unsent writes before listing the versions that have already been copied. In
+    // this order, the list includes the unsent versions of every cell that is not in `awaited_cells`.
+    let mut awaited_cells = deposed_cells_to_copy_from(&cx.directory.linearizable_view().await?, account)?;
+    awaited_cells.extend(expelled_nodes_to_copy_from(&cx, &cx.directory.local_view(), account)?);
 
     let (versions, has_more) = list_saved_versions_page(&cx, account, after).await?;
-    Ok(Json(UnsentVersions { versions, has_more, awaited_cells }))
+    Ok(Json(UnsentVersions { versions, has_more, cells_pending_copy: awaited_cells }))
 }
 
 pub async fn download(
@@ -131,13 +135,13 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
     let serving_client = client_for_current_cell(&cx, account).await?;
     let account = serving_client.account;
     let mut versions = Vec::new();
-    let deposed_cells = awaited_deposed_cells(&cx.directory.linearizable_view().await?, account)?;
+    let deposed_cells = deposed_cells_to_copy_from(&cx.directory.linearizable_view().await?, account)?;
 
-    // Writes can be abandoned only in a cell that has reported them as uncopyable. After any other error, some versions
-    // can still be copied.
+    // Writes can be abandoned only in a cell that has reported that they can never be copied. After any other error,
+    // some versions can still be copied.
     let has_uncopyable_writes =
-        |entry: &CellPendingCopy| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
-    let Some(CellPendingCopy { cell, .. }) = deposed_cells.into_iter().find(has_uncopyable_writes) else {
+        |entry: &CellWithUnsentVersions| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
+    let Some(CellWithUnsentVersions { cell, .. }) = deposed_cells.into_iter().find(has_uncopyable_writes) else {
         return Err(HttpError::conflict(format!(
             "nothing to abandon: no cell has reported that the remaining unsent writes of account {account} can never \
              be copied; see `bulkhead account unsent {account}`"
@@ -167,7 +171,7 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
         tracing::warn!(%account, %cell, versions = versions.len() + unlisted_count, "an operator is abandoning unsent versions");
         lost_changes::mark_safe_to_discard(&cx, account, &cell, started_at).await?;
         deposed_client
-            .change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default())
+            .change_presence(PresenceCommand::KeepAsCopy { epoch }, PresenceCommandParams::default())
             .await
             .map_err(transfer_failure_to_http)?;
     }

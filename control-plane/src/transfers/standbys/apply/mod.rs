@@ -1,5 +1,6 @@
-//! Applies standby and failover commands. A standby is a copy that receives changes indefinitely. A failover is
-//! recorded as a move that skips copying and fencing, and starts at the `Switched` step.
+//! Applies standby and failover commands. A standby is a copy of an account that receives changes indefinitely. A
+//! failover is recorded as a move that skips copying and fencing, and starts at the `Switched` step, at which the
+//! target cell takes over.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use crate::{
         keys, read,
         record::{
             Account,
-            deleted_or_lost::{ReservedBucketName, WriteRecoveryState, WrittenOffCell},
+            disaster_recovery::{ReservedBucketName, WriteRecoveryState, WrittenOffCell},
             moves::{CopyRecord, CopyState, FailoverRecord, MovePurpose, MoveRecord, Standby, StandbyPhase},
         },
         rules::cell,
@@ -167,7 +168,7 @@ fn add_standby(
             "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account \
              standby remove {id}`"
         )),
-        None => moves::rules::move_blocker(&account).or_else(|| {
+        None => moves::rules::transfer_rejection_reason(&account).or_else(|| {
             candidate
                 .rejection_reason(
                     &account,
@@ -285,14 +286,14 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, target_kind
     let move_to_target = running_move.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
 
     // A deposed cell (one that lost the account in an earlier failover) cannot take over until it is fenced. Its unsent
-    // changes are listed only after the fence, so a missing list means that it may not be fenced yet.
+    // changes are listed only after it is fenced, so it may still be unfenced if that list is not finished.
     let may_be_unfenced = copy.as_ref().is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
         && super::read::failover(changes.view, id, &to)?
             .is_some_and(|earlier_failover| earlier_failover.unsent_count_and_error.is_none());
     let is_usable = !may_be_unfenced && copy.as_ref().is_some_and(|copy| target_kind.matches_copy(copy));
 
-    // From directory format 13, the target of a running move can take over even if the move did not start from a kept
-    // copy. The proposer has checked that the target's copy is complete.
+    // Since directory format 13, the target cell of a running move can take over even if the move did not start from a
+    // kept copy. The node that proposed this command has checked that the target's copy is complete.
     let accepts_move_target = changes.format_version >= V13 && target_kind == FailoverTargetKind::KeptCopy;
     if !is_usable && !move_to_target.is_some_and(|record| accepts_move_target || record.state.kept_copy_epoch.is_some())
     {
@@ -301,7 +302,7 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, target_kind
     if !read::cell(changes.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
         return reject(id, format!("cell {to} is out of service"));
     }
-    if let Some(reason) = moves::rules::move_blocker(&account) {
+    if let Some(reason) = moves::rules::transfer_rejection_reason(&account) {
         return reject(id, reason);
     }
 
@@ -309,8 +310,8 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, target_kind
         if matches!(other_move.state.step, MoveStep::Switched { .. }) {
             return reject(id, moves::rules::already_moving_reason(id, &other_move.state));
         }
-        // The change feed that the other move's copy has been reading ends with this failover, so that copy cannot be
-        // reused.
+        // The other move's target has been reading the source cell's change feed. That feed ends with this failover, so
+        // the target's copy cannot be reused.
         let other_move =
             MoveRecord { state: Move { kept_copy_epoch: None, ..other_move.state.clone() }, ..other_move.clone() };
         moves::apply::release_target_reservation(changes, (id, Some(&account)), &other_move)?;
@@ -319,7 +320,7 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, target_kind
     let from = account.cell.clone();
     let epoch = running_move.as_ref().map_or(account.epoch, |record| record.state.epoch);
 
-    let epoch = read::recovery_hold(changes.view)?.map_or(epoch, |_| failover_epoch_during_hold(changes, epoch));
+    let epoch = read::directory_hold(changes.view)?.map_or(epoch, |_| failover_epoch_during_hold(changes, epoch));
     let step = MoveStep::Switched { last_claim_id: changes.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
     let reservation = move_to_target.map(|record| record.reserved).unwrap_or_default();
@@ -367,7 +368,8 @@ fn failover_epoch_during_hold(changes: &ChangeSet<'_>, known_epoch: Epoch) -> Ep
     Epoch(known_epoch.0 + skip_count * EPOCHS_SKIPPED_ON_HOLD)
 }
 
-/// Updates the record of a failover, unless its list of unsent changes is complete or another failover has replaced it.
+/// Updates the record of a failover, unless its list of unsent changes is finished or the record of another failover
+/// has replaced it.
 fn update_failover_record(
     changes: &mut ChangeSet<'_>,
     (id, from, epoch): (AccountId, &CellId, Epoch),

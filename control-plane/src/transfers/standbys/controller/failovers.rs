@@ -1,10 +1,11 @@
-//! Finishes a failover that is recorded in the directory, by activating the standby.
+//! Finishes a failover that is recorded in the directory, by making the standby's cell serve the account.
 //!
-//! [`crate::transfers::standbys::plan::names`] decides which buckets and keys the account has afterwards.
+//! [`crate::transfers::standbys::plan::buckets_and_keys`] decides which buckets and access keys the account has
+//! afterwards.
 
 use super::propose;
 use crate::{
-    accounts::plan::deliver,
+    accounts::plan::account_sync,
     cell_client::CellError,
     context::Context,
     directory::{
@@ -18,7 +19,7 @@ use crate::{
             command::StandbyCommand,
             plan::{
                 activation::{self, ActivationSource},
-                names,
+                buckets_and_keys,
             },
         },
     },
@@ -26,9 +27,9 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
-    AccountPresence, CellClient, MoveEvent, MoveStep, PresenceOrder,
-    call::{AccountStatus, Call, PresenceOrderParams, TransferFailure},
-    series::ImportSeries,
+    AccountPresence, CellClient, MoveEvent, MoveStep, PresenceCommand,
+    call::{AccountStatus, Call, PresenceCommandParams, TransferFailure},
+    import_session::ImportSession,
 };
 
 fn transient_failure(error: impl ToString) -> TransferFailure {
@@ -83,27 +84,31 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
     if let AccountPresence::Fenced { epoch } = status.presence
         && epoch <= state.epoch
     {
-        status = target.change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default()).await?;
+        status =
+            target.change_presence(PresenceCommand::KeepAsCopy { epoch }, PresenceCommandParams::default()).await?;
     }
 
     if let AccountPresence::Copy { start_epoch: copy_epoch } = status.presence {
         if copy_epoch > state.epoch {
-            // The record is from an old snapshot of the directory. The directory recovery will abort this failover.
+            // The record of this failover comes from an old snapshot of the directory. The recovery of the directory
+            // will abort the failover.
             return Err(transient_failure("the account's copy is newer than this failover").in_cell(&target.cell));
         }
 
-        // Stop all running imports before listing the buckets and keys. Otherwise a worker that can still reach the old
-        // cell could import a deleted bucket or key afterwards.
-        let import_series = ImportSeries::begin(target, copy_epoch).await?;
+        // Stop all running imports into the copy before listing its buckets and access keys. Otherwise a worker that
+        // can still reach the old cell could import a deleted bucket or access key afterwards.
+        let import_session = ImportSession::begin(target, copy_epoch).await?;
         let delete_call =
-            names::prepare_delete_call(cx, target, target.call(&Call::GetInventory).await?, copy_epoch).await?;
-        import_series.check(target, &target.call::<AccountStatus>(&delete_call).await?)?;
+            buckets_and_keys::prepare_delete_call(cx, target, target.call(&Call::GetInventory).await?, copy_epoch)
+                .await?;
+        import_session.check_is_current(target, &target.call::<AccountStatus>(&delete_call).await?)?;
         FailPoint::MoveStep.hit();
 
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
         let failover = failover.map_err(transient_failure)?;
-        // A stale copy was not following the old cell. It can be recognised by its list of unsent changes, which only a
-        // failover to a stale copy marks as finished before the activation.
+        // A stale copy was no longer receiving changes from the old cell, so it has no `followed_cell`. Only a failover
+        // to a stale copy marks its list of unsent changes as finished before the activation, which is how that case is
+        // recognised here.
         let followed_cell =
             failover.as_ref().filter(|failover| failover.unsent_count_and_error.is_none()).map(|_| state.from.clone());
         let source =
@@ -115,13 +120,15 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
     if !matches!(status.presence, AccountPresence::Serving { .. }) {
         return Err(transient_failure(status.presence).in_cell(&target.cell));
     }
-    names::import_into_directory(cx, &target.cell, &target.call(&Call::GetInventory).await?)
+    buckets_and_keys::import_into_directory(cx, &target.cell, &target.call(&Call::GetInventory).await?)
         .await
         .map_err(transient_failure)?;
 
     // Send the current quota and limits, because they may have changed since they were copied.
-    deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(transient_failure)?;
-    names::release_missing_names_and_keys(
+    account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, None)
+        .await
+        .map_err(transient_failure)?;
+    buckets_and_keys::release_missing_names_and_keys(
         cx,
         target,
         target.call(&Call::GetInventory).await?,

@@ -1,21 +1,22 @@
-//! Maintains a standby (a continuously updated copy of an account in another region): prepares both cells, runs a
-//! worker job that sends the changes, and records a comparison of their digests every minute.
+//! Maintains a standby (a continuously updated copy of an account in another region). Prepares the account's cell and
+//! the standby's cell, and runs a worker job that sends the changes. Every minute, the two cells' digests (checksums of
+//! the account's data) are compared, and a match is recorded as a *sync point*.
 
-pub mod change_source;
-mod deposed;
+mod deposed_cells;
 mod failovers;
+pub mod source_change;
+pub mod tasks;
 #[cfg(test)]
 mod tests;
 mod update_job;
-pub mod workers;
 pub mod written_off;
 
-pub use deposed::copy_unsent_writes as copy_unsent;
+pub use deposed_cells::copy_unsent_writes as copy_unsent;
 
 use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
     cell_client::CellError,
-    context::{Context, workers::FailureStreak},
+    context::{Context, task_pool::FailureStreak},
     directory::{
         DirectoryError,
         format::V12,
@@ -26,7 +27,7 @@ use crate::{
     transfers::moves::{
         self,
         command::MoveCommand,
-        controller::discards::{self, DiscardProver},
+        controller::discard_proofs::{self, DiscardProver},
     },
 };
 use bulkhead_api::SyncPoint;
@@ -35,15 +36,15 @@ use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient,
     call::{self, Call, TransferFailure},
-    discard,
-    series::ImportSeries,
+    copy_deletion,
+    import_session::ImportSession,
     standby,
 };
 use bulkhead_worker::limits::COPY_RETRY_PAUSE;
 use futures::FutureExt as _;
+use tasks::PendingSyncPoints;
 use tokio::sync::Semaphore;
 use update_job::UpdateJob;
-use workers::PendingSyncPoints;
 
 pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let changes_phase =
@@ -86,7 +87,7 @@ fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Op
         is_purged: read::tombstones::purged_account(&view, account)?.is_some(),
         is_moving: running_move.is_some(),
         awaits_source_change: running_move.is_some_and(|running_move| {
-            change_source::is_source_change_expected(&running_move, cx.env.clock.wall_time())
+            source_change::is_source_change_expected(&running_move, cx.env.clock.wall_time())
         }),
     }))
 }
@@ -107,7 +108,7 @@ async fn wait_for_change(
     Ok(())
 }
 
-/// Maintains a standby until it is deleted, or a move has taken it over.
+/// Maintains a standby until it is deleted, or until a move starts to use it as its target.
 async fn maintain_standby(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
@@ -131,8 +132,9 @@ async fn maintain_standby(
             continue;
         };
 
-        // If the standby is copying, following or deposed, and its account exists, record only the first error.
-        // Otherwise record every new error, because it tells the operator why the copy is not deleted, and what to do.
+        // If the account exists and the standby's phase is `Copying`, `Following` or `Deposed`, record only the first
+        // error. Otherwise record every new error, because it tells the operator why the copy is not deleted, and what
+        // to do.
         let should_record = match observed.record.standby_phase().filter(|_| observed.location.is_some()) {
             Some(StandbyPhase::Clearing) | None => observed.record.last_error != Some(failure.to_string()),
             Some(StandbyPhase::Deposed | StandbyPhase::Copying | StandbyPhase::Following) => {
@@ -162,13 +164,13 @@ fn last_sync_point(observed: &ObservedStandby) -> Option<SyncPoint> {
     observed.record.standby?.sync_point
 }
 
-/// Prepares both cells for a new update job, and stops earlier jobs.
+/// Prepares both cells for a new job that updates the standby, and makes the standby reject data from earlier jobs.
 async fn prepare_update_job(
     cx: &Context,
     observed: &ObservedStandby,
     serving_client: &CellClient,
     copy_client: &CellClient,
-) -> Result<ImportSeries, TransferFailure> {
+) -> Result<ImportSession, TransferFailure> {
     moves::plan::residency::check_region(cx, copy_client.account, &copy_client.cell)?;
 
     let transient = |failure: TransferFailure| TransferFailure::Transient(failure.to_string());
@@ -185,12 +187,12 @@ async fn prepare_update_job(
             TransferFailure::Permanent("the standby's cell has lost its copy".into()).in_cell(&copy_client.cell)
         );
     }
-    ImportSeries::begin(copy_client, observed.record.start_epoch).await.map_err(transient)
+    ImportSession::begin(copy_client, observed.record.start_epoch).await.map_err(transient)
 }
 
-/// Returns the cell that the standby has been following, if that cell is not the account's cell and is either
-/// unreachable or has been through a cell recovery. A recovered directory may not know that the account had moved to
-/// that cell.
+/// Returns the cell from which the standby has been receiving changes, if that cell is not the account's cell and is
+/// either unreachable or has been through a cell recovery. A recovered directory may not know that the account had
+/// moved to that cell.
 async fn find_unexpected_source(
     cx: &Context,
     observed: &ObservedStandby,
@@ -260,7 +262,8 @@ impl StandbyMaintainer<'_> {
 
         let serving_client = match serving_client {
             _ if phase == StandbyPhase::Deposed => {
-                return match deposed::convert_to_standby(cx, copy_client, serving_client.as_ref()).boxed().await? {
+                return match deposed_cells::convert_to_standby(cx, copy_client, serving_client.as_ref()).boxed().await?
+                {
                     Ok(next_phase) => Ok(Ok(self.record_phase(observed, next_phase, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
@@ -268,13 +271,13 @@ impl StandbyMaintainer<'_> {
             Some(serving_client) => serving_client,
             None => match client_for_returned_cell(cx, account).boxed().await {
                 Ok(Some(returned_cell_client)) if phase == StandbyPhase::Copying => returned_cell_client,
-                Ok(Some(_)) if observed.is_purged => return Ok(Err(discards::locked_copy_error(copy_client))),
+                Ok(Some(_)) if observed.is_purged => return Ok(Err(discard_proofs::locked_copy_error(copy_client))),
                 // A purged account's standby is deleted, because its copy of the account key must not outlive the
                 // account.
                 Ok(None) if observed.is_purged => {
                     return self.remove_standby(observed, None, Some(copy_client.clone())).await;
                 }
-                Ok(_) => return Ok(Err(discards::last_copy_error(account, self.cell))),
+                Ok(_) => return Ok(Err(discard_proofs::last_copy_error(account, self.cell))),
                 Err(failure) => return Ok(Err(failure)),
             },
         };
@@ -283,7 +286,7 @@ impl StandbyMaintainer<'_> {
             if phase != StandbyPhase::Clearing {
                 return Ok(Ok(self.record_phase(observed, StandbyPhase::Clearing, None, None).await?));
             }
-            return Ok(Err(discards::predates_account_loss_error(copy_client, &serving_client.cell)));
+            return Ok(Err(discard_proofs::predates_account_loss_error(copy_client, &serving_client.cell)));
         }
 
         if phase == StandbyPhase::Clearing && observed.awaits_source_change {
@@ -303,9 +306,9 @@ impl StandbyMaintainer<'_> {
                 Some(update_job) => update_job,
                 None => match prepare_update_job(cx, observed, &serving_client, copy_client).boxed().await {
                     Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
-                    Ok(series) => {
+                    Ok(import_session) => {
                         self.is_feed_retained = false;
-                        UpdateJob::start(cx, (&serving_client, copy_client), series)
+                        UpdateJob::start(cx, (&serving_client, copy_client), import_session)
                     }
                     Err(failure) => {
                         return self
@@ -338,9 +341,9 @@ impl StandbyMaintainer<'_> {
         let cx = self.cx;
         let account = self.account;
         if matches!(outcome, Ok(Some(_))) && !self.is_feed_retained {
-            // Make the account's cell retain its change feed for the standby indefinitely. This also keeps the cell
-            // endpoint from serving the account. It may not have been done yet if the standby's cell was the source of
-            // a switchover (a planned move to a standby).
+            // Make the account's cell retain its change feed for the standby indefinitely, by adding a permanent feed
+            // consumer. While that consumer exists, the cell endpoint does not serve the account. The consumer may not
+            // exist yet if the standby's cell was the source of a switchover (a planned move to a standby).
             if let Err(reason) = serving_client
                 .call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: copy_client.feed_consumer_name() })
                 .await
@@ -352,11 +355,11 @@ impl StandbyMaintainer<'_> {
             self.is_feed_retained = true;
         }
 
-        let can_defer_recording = phase == StandbyPhase::Following
+        let can_batch_sync_point = phase == StandbyPhase::Following
             && last_sync_point(observed).is_some()
             && observed.record.last_error.is_none();
         match outcome {
-            Ok(Some(sync_point)) if can_defer_recording && cx.directory.raft_replica().format_version() >= V12 => {
+            Ok(Some(sync_point)) if can_batch_sync_point && cx.directory.raft_replica().format_version() >= V12 => {
                 self.pending_sync_points
                     .lock()
                     .insert((account, self.cell.clone()), (observed.record.start_epoch, sync_point));
@@ -371,7 +374,7 @@ impl StandbyMaintainer<'_> {
             // Rebuild only if the account's cell still serves the account and no move is running. Rebuilding deletes
             // the standby, which could otherwise be the only copy.
             Err(TransferFailure::Permanent(reason))
-                if discard::served_epoch(serving_client).await.is_ok()
+                if copy_deletion::served_epoch(serving_client).await.is_ok()
                     && observe_standby(cx, account, self.cell)?.as_ref() == Some(observed)
                     && !observed.is_moving =>
             {
@@ -452,7 +455,7 @@ impl StandbyMaintainer<'_> {
                     .await?;
             }
             match copy_and_proof {
-                Some((copy_client, proof)) => discard::delete_any_copy(copy_client, proof).await,
+                Some((copy_client, proof)) => copy_deletion::delete_any_copy(copy_client, proof).await,
                 None => Ok(()),
             }
         };

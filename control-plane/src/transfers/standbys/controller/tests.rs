@@ -1,9 +1,10 @@
-//! Tests of the standby controller and its jobs against scripted cells.
+//! Tests of the standby controller and its jobs. In each test, a function (the *script*) responds to the calls to the
+//! cells.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
-    DiscardProver, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase, deposed, failovers,
+    DiscardProver, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase, deposed_cells, failovers,
     observe_standby, read, update_job,
 };
 use crate::{
@@ -19,7 +20,7 @@ use bulkhead_transfer::{
         self, AccountDigests, AccountStatus, Call, Digest, ExportedPage, ImportReceipt, NO_RAW_SPACE_MESSAGE,
         TransferFailure,
     },
-    series::ImportSeries,
+    import_session::ImportSession,
     standby::StandbyDigests,
     ticket::PublicKey,
     unsent_writes::{self, CandidatePage, SearchCursor, UnsentCandidate, UnsentWriteSearch},
@@ -35,10 +36,10 @@ use tokio::sync::Semaphore;
 const COPY_PRESENCE: AccountPresence = AccountPresence::Copy { start_epoch: Epoch(1) };
 
 thread_local! {
-    /// Whether the scripted cell has received the call that the test watches for. A test and its cells share one
-    /// thread.
+    /// A flag that a script sets when it receives the call that its test is waiting for. A test and its simulated cells
+    /// share one thread.
     static HAS_SEEN: Cell<bool> = const { Cell::new(false) };
-    /// The number of calls that the test's script has counted.
+    /// A counter in which a script counts the calls that matter to its test.
     static CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -107,7 +108,7 @@ async fn fixture_with_standby(script: fn(&Call) -> Bytes) -> (ControlPlaneFixtur
     CALLS.set(0);
     fixture.fake_cell.lock().transfer_handler = Some(script);
 
-    let cell: CellId = "c2".parse().expect("a label");
+    let cell: CellId = "c2".parse().expect("a valid name");
     let zero = ResourceAmounts::default();
     fixture
         .propose(StandbyCommand::AddStandby { account, cell: cell.clone(), observed_load: zero, stored_usage: zero })
@@ -129,8 +130,8 @@ async fn fixture_with_standby(script: fn(&Call) -> Bytes) -> (ControlPlaneFixtur
     (fixture, account, cell)
 }
 
-/// Runs one controller step, and asserts that it does not start a rebuild. Returns whether the standby is in sync
-/// afterwards.
+/// Runs one controller step, and asserts that it does not start a rebuild of the standby. Returns whether the standby
+/// has been verified to match the account.
 async fn run_one_step(script: fn(&Call) -> Bytes) -> Result<bool, TransferFailure> {
     let (fixture, account, cell) = fixture_with_standby(script).await;
     let cx = &fixture.cx;
@@ -202,8 +203,8 @@ async fn digest_mismatch_finishes_job_and_is_permanent_failure() {
             |call| if *call == Call::GetDigests { ok_response(digests(2)) } else { respond_in_sync(call) },
         )
         .await;
-    let task = UpdateStandby { series: ImportSeries::from_status(Epoch(1), &status(COPY_PRESENCE, 0)) };
-    let current_cell = "c1".parse().expect("a label");
+    let task = UpdateStandby { import_session: ImportSession::from_status(Epoch(1), &status(COPY_PRESENCE, 0)) };
+    let current_cell = "c1".parse().expect("a valid name");
     let update =
         jobs::create_export_job(&fixture.cx, account, (&current_cell, &cell), Epoch(1), task).next_update().await;
     let Ok(JobUpdate::Done(report)) = update else { panic!("a later report could replace {update:?}") };
@@ -215,7 +216,7 @@ async fn digest_mismatch_finishes_job_and_is_permanent_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_report_does_not_advance_sync_point_time() {
+async fn sync_point_has_time_of_comparison_not_of_late_report() {
     let clock = Clock::system();
     let minute = Duration::from_secs(60);
     let created_at = clock.now();
@@ -269,8 +270,8 @@ fn unsent_writes(is_missing: bool) -> Vec<UnsentCandidate> {
     }))
 }
 
-/// Responds for both cells of a failover. The second page has an unsent write, which the serving cell reports as
-/// missing until it has been stored `STORES_UNTIL_PRESENT` times.
+/// Responds for both the deposed cell and the serving cell. The second page of the search for unsent writes has one
+/// write, which the serving cell reports as missing until it has been stored `STORES_UNTIL_PRESENT` times.
 fn respond_with_unsent<const STORES_UNTIL_PRESENT: usize>(call: &Call) -> Bytes {
     if let Call::UnsentWrite(unsent_writes::UnsentWriteCall::ListCandidates { from, .. }) = call {
         let is_first = *from == SearchCursor::FULL_SCAN;
@@ -312,9 +313,9 @@ async fn convert_deposed_cell(script: fn(&Call) -> Bytes, region: &str) -> Resul
         .await;
 
     let deposed_client = cx.cell_admin.transfer_client(&cell, account).await.expect("known").expect("running");
-    let serving_client = cx.cell_admin.transfer_client(&"c1".parse().expect("a label"), account).await.expect("known");
+    let serving_client = cx.cell_admin.transfer_client(&"c1".parse().expect("a valid name"), account).await.expect("known");
     let mut watch = cx.directory.watch_account(account);
-    let mut conversion = deposed::convert_to_standby(cx, &deposed_client, serving_client.as_ref()).boxed();
+    let mut conversion = deposed_cells::convert_to_standby(cx, &deposed_client, serving_client.as_ref()).boxed();
     loop {
         observe_standby(cx, account, &cell)
             .expect("readable")
@@ -348,11 +349,12 @@ async fn copying_unsent_writes_reports_missing_worker() {
 }
 
 #[tokio::test]
-async fn one_node_can_confirm_an_unsent_message_but_a_failed_node_cannot() {
-    // Each search for missing writes makes three calls: first to one node, and then to both.
+async fn unsent_write_is_missing_unless_some_node_confirms_it() {
+    // Each call of `find_missing_on_all_nodes` makes three calls to the cell: first one to any node, and then one to
+    // each of the two nodes.
     let script = |_: &Call| match CALLS.replace(CALLS.get() + 1) {
         1 => permanent_failure_response("down"),
-        number => ok_response(unsent_writes(number != 5)),
+        call_number => ok_response(unsent_writes(call_number != 5)),
     };
 
     let (fixture, account, cell) = fixture_with_standby(script).await;

@@ -1,4 +1,5 @@
-//! Supervises the job that updates a standby, and compares the digests that it reports.
+//! Supervises the worker job that sends an account's changes to its standby. The job regularly reports the digests
+//! (checksums) of the account and of the standby, which this module compares.
 
 use crate::{
     context::Context, dispatch::Job, limits::standbys::COMPARISON_REPORT_AGE_MAX, transfers::moves::controller::jobs,
@@ -6,7 +7,7 @@ use crate::{
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::env::Clock;
-use bulkhead_transfer::{CellClient, call::TransferFailure, series::ImportSeries};
+use bulkhead_transfer::{CellClient, call::TransferFailure, import_session::ImportSession};
 use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use tokio::time::Instant;
 
@@ -14,24 +15,28 @@ pub(super) struct UpdateJob {
     source_cell: CellId,
     copy_epoch: Epoch,
     job: Job<UpdateStandby>,
-    /// When the job was created. No worker can have started the task earlier.
+    /// When the job was created. No worker can have started running it earlier.
     created_at: Instant,
     /// Whether the last sync point is older than `COMPARISON_REPORT_AGE_MAX`. That happens when another worker has
-    /// taken over the job, because its elapsed time restarts at zero. The job is then replaced, which makes the times
-    /// accurate again and stops the old worker.
+    /// taken over the job, because the elapsed time in its reports restarts at zero. The job is then replaced, which
+    /// makes the times of sync points accurate again and stops the old worker.
     has_stale_sync_point: bool,
 }
 
 impl UpdateJob {
-    pub fn start(cx: &Context, (source, copy_client): (&CellClient, &CellClient), series: ImportSeries) -> Self {
-        let copy_epoch = series.start_epoch;
+    pub fn start(
+        cx: &Context,
+        (source, copy_client): (&CellClient, &CellClient),
+        import_session: ImportSession,
+    ) -> Self {
+        let copy_epoch = import_session.start_epoch;
         let created_at = cx.env.clock.now();
         let job = jobs::create_export_job(
             cx,
             copy_client.account,
             (&source.cell, &copy_client.cell),
             copy_epoch,
-            UpdateStandby { series },
+            UpdateStandby { import_session },
         );
 
         Self { source_cell: source.cell.clone(), copy_epoch, job, created_at, has_stale_sync_point: false }

@@ -2,7 +2,7 @@
 //! fenced and their unsent writes are copied, as after a failover.
 
 use super::{
-    deposed::{self, convert_to_standby},
+    deposed_cells::{self, convert_to_standby},
     propose,
 };
 use crate::{
@@ -12,13 +12,13 @@ use crate::{
     },
     context::{
         Context,
-        rounds::{CellSteps, PerCellController},
+        per_cell_controller::{CellSteps, PerCellController},
     },
     directory::{
         DirectoryError, read,
-        record::deleted_or_lost::{WriteRecoveryState, WrittenOffCell},
+        record::disaster_recovery::{WriteRecoveryState, WrittenOffCell},
     },
-    limits::standbys::WRITTEN_OFF_POLL_INTERVAL,
+    limits::standbys::WRITTEN_OFF_CELL_POLL_INTERVAL,
     transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
@@ -29,8 +29,8 @@ use bulkhead_model::{
     restrictions::Restrictions,
 };
 use bulkhead_transfer::{
-    PresenceOrder,
-    call::{Call, PresenceOrderParams},
+    PresenceCommand,
+    call::{Call, PresenceCommandParams},
     unsent_writes::{self, SearchCursor},
 };
 use futures::{FutureExt as _, future::join_all};
@@ -50,11 +50,14 @@ impl PerCellController for WrittenOffCellController {
             record.write_recovery_state != WriteRecoveryState::Discarded
                 && cells.get(id).is_some_and(|cell| cell.state != CellState::Lost)
         });
-        Ok(due_cells.into_iter().map(|(id, record)| (id.clone(), step(self.0.clone(), id, record).boxed())).collect())
+        Ok(due_cells
+            .into_iter()
+            .map(|(id, record)| (id.clone(), recover_writes_step(self.0.clone(), id, record).boxed()))
+            .collect())
     }
 }
 
-async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), DirectoryError> {
+async fn recover_writes_step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), DirectoryError> {
     let responses = join_all(record.nodes.iter().map(|node| query_returned_node(&cx, &cell, node))).await;
     let returned_nodes: Vec<_> = responses.into_iter().flatten().collect();
     let new_state = if returned_nodes.is_empty() {
@@ -83,7 +86,7 @@ async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), D
     if new_state != record.write_recovery_state {
         propose(&cx, StandbyCommand::RecordWriteRecovery { cell, write_recovery: new_state }).await?;
     }
-    cx.env.clock.sleep_coarse(WRITTEN_OFF_POLL_INTERVAL).await;
+    cx.env.clock.sleep_coarse(WRITTEN_OFF_CELL_POLL_INTERVAL).await;
     Ok(())
 }
 
@@ -94,8 +97,8 @@ struct ReturnedNode {
 
 /// Queries a node of a written-off cell. Returns `None` unless the node is running and still has its copy of the index.
 async fn query_returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
-    // First check without a token whether the node responds at all, because fetching the cell's token may run a
-    // command.
+    // First check without authentication whether the node responds at all, because obtaining the cell's admin token may
+    // require running an external command.
     if cx.cell_admin.is_unresponsive(node).await {
         return None;
     }
@@ -104,15 +107,15 @@ async fn query_returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Op
     (status.cell == *cell && status.applied_index > 0).then_some(ReturnedNode { admin_address: node.admin, status })
 }
 
-/// Saves the writes on the nodes that have come back. These may be nodes that an earlier cell recovery expelled: if the
-/// nodes that survived that recovery are now lost, the expelled ones have the cell's last index.
+/// Saves the writes on the nodes that have come back. These may be nodes that an earlier cell recovery expelled. If the
+/// nodes that survived that recovery are now lost, the expelled ones have the only remaining copy of the cell's index.
 async fn save_writes_of_nodes(
     cx: &Context,
     cell: &CellId,
     returned_nodes: &[ReturnedNode],
 ) -> anyhow::Result<WriteRecoveryState> {
-    // Discard the cell's cached keys, because the expelled and the surviving nodes may have created different key
-    // pairs.
+    // Discard the cached public key of the cell, because the expelled and the surviving nodes may have created
+    // different key pairs.
     cx.cell_admin.evict_cached_keys(cell);
 
     let fleet_restrictions = read::restrictions(&cx.directory.local_view(), None)?;
@@ -124,15 +127,15 @@ async fn save_writes_of_nodes(
             cx.cell_admin.readmit_expelled_node(cell, node.admin_address).await?;
         }
     } else {
-        let knows_if_expelled = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
+        let reports_expulsion_correctly = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
         anyhow::ensure!(
-            returned_nodes.iter().all(knows_if_expelled),
+            returned_nodes.iter().all(reports_expulsion_correctly),
             "expelled nodes are running beside the recovered ones; stop them"
         );
     }
 
-    // Import token revocations first, so that they do not wait for the accounts. A failure is reported later, so that
-    // it does not hide a failure to save an account.
+    // Import the fleet's restrictions (revoked operator tokens) first, because saving the accounts can take long. A
+    // failure of the import is reported only afterwards, so that it does not hide a failure to save an account.
     let import_result = import_fleet_restrictions(cx, cell).await;
     save_accounts_and_copies(cx, cell).await?;
 
@@ -173,7 +176,7 @@ async fn save_accounts_and_copies(cx: &Context, cell: &CellId) -> anyhow::Result
 }
 
 /// Imports the fleet's restrictions from the recovery notes (data that the control plane stores in each cell for
-/// rebuilding the directory). The notes may be the only record of a token's revocation.
+/// rebuilding the directory). The notes may be the only record that an operator's API token was revoked.
 async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     #[derive(Deserialize)]
     struct RecoveryNotes {
@@ -213,14 +216,14 @@ async fn save_writes_of_copy(cx: &Context, cell: &CellId, account: AccountId, co
                 cursor: Some(SearchCursor::FULL_SCAN),
                 failed_over_at: possible_loss.lost_at,
             };
-            deposed::save_unsent_writes(cx, search).await?;
+            deposed_cells::save_unsent_writes(cx, search).await?;
             lost_changes::mark_safe_to_discard(cx, account, cell, started_at).await?;
         }
-    } else if !is_purged || lost_changes::may_have_lost_locked_versions(cx, &copy_client).await? {
+    } else if !is_purged || lost_changes::may_hold_lost_locked_versions(cx, &copy_client).await? {
         // Activate the copy and fence it immediately, because only a fenced account can be copied out of the cell.
         let epoch = Epoch(copy_epoch.0 + 1);
-        copy_client.activate_outdated_copy(copy_epoch, epoch, PresenceOrderParams::default()).await?;
-        copy_client.change_presence(PresenceOrder::Fence { epoch }, PresenceOrderParams::default()).await?;
+        copy_client.activate_outdated_copy(copy_epoch, epoch, PresenceCommandParams::default()).await?;
+        copy_client.change_presence(PresenceCommand::Fence { epoch }, PresenceCommandParams::default()).await?;
     }
 
     Ok(())

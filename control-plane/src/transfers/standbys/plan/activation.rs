@@ -10,13 +10,13 @@ use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy, restrictions::Restriction};
 use bulkhead_transfer::{
     CellClient,
-    call::{AccountStatus, PresenceOrderParams, TransferFailure},
+    call::{AccountStatus, PresenceCommandParams, TransferFailure},
 };
 
 #[derive(Clone, PartialEq, Eq)]
 pub enum ActivationSource {
-    /// A standby or kept copy. It is recent, so its replication rules and webhooks continue unless they are known to
-    /// have been removed.
+    /// A standby or kept copy. Unlike a backup, it is recent, so its replication rules and webhooks stay active unless
+    /// they are known to have been removed.
     Copy {
         sync_point: Option<SyncPoint>,
         /// The cell that served the account before the failover. `None` if the copy had stopped following that cell.
@@ -26,8 +26,8 @@ pub enum ActivationSource {
     Backup(Timestamp),
 }
 
-/// Makes the cell serve, at `epoch`, the copy that started at `copy_epoch`. The cell applies the restrictions and
-/// pauses deletions in the same command.
+/// Makes the cell serve the account at `epoch`, from the copy that started at `copy_epoch`. In the same atomic step,
+/// the cell applies the account's restrictions, pauses its lifecycle rules and postpones its pending KMS key deletions.
 pub async fn activate_copy(
     cx: &Context,
     cell_client: &CellClient,
@@ -67,10 +67,10 @@ pub async fn activate_copy(
         return cell_client.status().await;
     }
 
-    // The cell's build is too old to apply restrictions during the activation. Continue only if the directory itself
-    // enforces all of them, which it does after the activation.
+    // The cell's build is too old to apply restrictions during the activation. Continue only if all of them are of a
+    // kind that the control plane itself enforces after the activation.
     let is_enforced_by_directory = |restriction: &Restriction| match restriction {
-        Restriction::DisabledKey(key) | Restriction::DeletedKey(key) => key.account().is_none(),
+        Restriction::DisabledKey(key) | Restriction::DeletedKey(key) => key.embedded_account_id().is_none(),
         other => {
             other.is_data_loss()
                 || other.blocks_all_requests()
@@ -85,13 +85,13 @@ pub async fn activate_copy(
         .activate_outdated_copy(
             copy_epoch,
             epoch,
-            PresenceOrderParams { last_claim_id: last_claim, ..PresenceOrderParams::default() },
+            PresenceCommandParams { last_claim_id: last_claim, ..PresenceCommandParams::default() },
         )
         .await
 }
 
-/// Returns the cell whose change feed the copy has followed, or `None` if that is uncertain. The record in a recovered
-/// directory may be wrong.
+/// Returns the cell whose change feed the copy has followed, or `None` if that is uncertain. `recorded_source` is the
+/// cell according to the directory, which may be wrong after a recovery.
 async fn confirm_followed_cell(
     cx: &Context,
     copy_client: &CellClient,

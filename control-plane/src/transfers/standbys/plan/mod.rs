@@ -1,14 +1,15 @@
-//! Finds the writes that remained in an account's previous cell (the deposed cell) after a failover.
+//! Helpers for failovers: prepares the search for writes that remained in an account's previous cell (the deposed
+//! cell), and finds a written-off cell that has come back.
 
 pub mod activation;
-pub(crate) mod names;
+pub(crate) mod buckets_and_keys;
 
 use crate::{
     accounts::plan::lost_changes,
     context::Context,
     directory::{
         read,
-        record::{deleted_or_lost, moves::FailoverRecord},
+        record::{disaster_recovery, moves::FailoverRecord},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -48,8 +49,9 @@ impl LastFailover {
         Ok(Self { has_no_later_loss: record.as_ref().is_some_and(is_without_later_loss), record })
     }
 
-    /// Creates a search of the versions that changed after the standby's change feed position. The search covers all
-    /// versions if that position is unknown, or if the account may since have lost earlier changes.
+    /// Creates a search of the deposed cell for the versions that changed after the last change that the standby
+    /// received. The search covers all versions if that change feed position is unknown, or if the account may since
+    /// have lost earlier changes.
     pub fn unsent_write_search<'l>(
         &self,
         deposed_client: &'l CellClient,
@@ -80,7 +82,7 @@ pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Resul
     drop(view);
 
     cells.retain(|(_, cell_record)| {
-        matches!(cell_record.write_recovery_state, deleted_or_lost::WriteRecoveryState::Running(_))
+        matches!(cell_record.write_recovery_state, disaster_recovery::WriteRecoveryState::Running(_))
     });
 
     cells.sort_by_key(|(cell, _)| Some(cell) != last_cell.as_ref());

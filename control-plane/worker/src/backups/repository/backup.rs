@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The account to back up, and the client for its cell.
+/// The account to back up: a client for its cell, and the state of its backups.
 pub struct BackupSource {
     pub cell_client: CellClient,
     /// Whether the last backup is unusable. This forces a full backup even if the chain could not be marked as damaged.
@@ -48,8 +48,8 @@ pub async fn back_up(
             source.needs_full_backup || started_at.plus(days(repository.target.full_interval_days)) <= now;
         let chain = Chain::load(repository, account, name).await?;
         let must_end_chain = needs_full_backup && !is_new_unrecorded_chain && !chain.backup_points().is_empty();
-        let last_summary = chain.index_summaries.last();
-        let is_same_cell = last_summary.is_some_and(|(summary, _)| {
+        let last_index_file_summary = chain.index_file_summaries.last();
+        let is_same_cell = last_index_file_summary.is_some_and(|(summary, _)| {
             summary.cell == source.cell_client.cell && history.left_cell_at(&chain, summary).is_none()
         });
 
@@ -75,8 +75,9 @@ pub async fn back_up(
         repository.env.clock.wall_time().0.max(latest_chain_or_purge_at.map_or(0, |at| at.0.saturating_add(1)));
     let name = format!("{started_at:013}-{:08x}", repository.env.rng.u64() >> 32);
 
-    // Record the chain's start before asking the cell to retain its change feed, which fails after a purge. The
-    // account's directory therefore exists in the backup target by the time a purge is recorded there.
+    // Record the chain's start before asking the cell to retain its change feed. That request fails once the account is
+    // purged, so if it succeeds, the account's folder in the backup target was created before any purge. A purge is
+    // recorded only if that folder exists.
     repository.record_events(account, &[HistoryEvent::ChainStarted]).await?;
     source
         .cell_client

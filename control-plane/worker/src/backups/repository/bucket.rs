@@ -1,12 +1,12 @@
-//! A backup target in an S3 bucket. Uses conditional writes, and object lock if it is enabled.
+//! A backup target in an S3 bucket. Uses conditional writes, and Object Lock if it is enabled.
 //!
-//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is
-//! unknown.
+//! A file or bucket setting is treated as absent only if the S3 service explicitly says so. After any other error, its
+//! state is unknown.
 
 use super::{
     BackupError,
     credentials::Credentials,
-    location::{Location, URL_SYNTAX_ERROR},
+    location::{BucketLocation, URL_SYNTAX_ERROR},
 };
 use crate::limits::backups::{
     LIST_REQUESTS_MAX, LISTED_NAMES_MAX, READ_BYTES_MAX, S3_REQUEST_ATTEMPTS, S3_REQUEST_TIMEOUT, S3_RETRY_PAUSE,
@@ -45,7 +45,7 @@ impl BucketStore {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let target_url = &target.location;
         let rejection = BackupError::Refused;
-        let Location { origin, bucket_path, prefix } = Location::parse(target_url)
+        let BucketLocation { origin, bucket_path, prefix } = BucketLocation::parse(target_url)
             .ok_or_else(|| rejection(format!("{URL_SYNTAX_ERROR}; http:// is allowed only for localhost")))?;
         let credentials_file = target
             .credentials_file
@@ -88,7 +88,7 @@ impl BucketStore {
             (StatusCode::OK, Some(root_element), _) if root_element == expected_root_element => {
                 Ok(Some(String::from_utf8_lossy(&body).into_owned()))
             }
-            // A store that does not know the parameter may ignore it, and list the bucket.
+            // An S3 service that does not know the setting's query parameter may ignore it, and list the bucket.
             (StatusCode::OK, Some("ListBucketResult"), _)
             | (StatusCode::NOT_FOUND, _, "ObjectLockConfigurationNotFoundError")
             | (StatusCode::NOT_IMPLEMENTED, _, "NotImplemented") => Ok(None),
@@ -140,7 +140,7 @@ impl BucketStore {
         let origin = self.origin.clone();
         let now = self.env.clock.wall_time();
 
-        // Signing hashes the body, which is slow for a large pack file, so it runs on a blocking thread.
+        // Signing hashes the body, which is slow for a large file, so it runs on a blocking thread.
         let signed = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await;
         let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.client.call(request, S3_REQUEST_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
@@ -168,7 +168,8 @@ impl BucketStore {
         )))
     }
 
-    /// Fails unless the store rejects overwriting a file. Otherwise two writers could replace each other's index files.
+    /// Fails unless the S3 service rejects a conditional PUT of an existing file. Otherwise two workers that write the
+    /// same backup could replace each other's files.
     pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         for _ in 0..2 {
             if !self.put_if_absent(WRITE_TEST_FILE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
@@ -257,7 +258,7 @@ impl BucketStore {
             let page = self.list_page(&query).await?;
             let entries = page.entries.into_iter().map(|entry| entry.key).chain(page.prefixes);
             names.extend(entries.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
-            continuation_token = page.next_token;
+            continuation_token = page.next_continuation_token;
             if page.is_truncated && continuation_token.is_none() {
                 break;
             }

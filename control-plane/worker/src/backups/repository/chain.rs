@@ -1,8 +1,8 @@
 //! Defines the file format of a backup chain, and reads chains from the backup target.
 //!
-//! A chain is a full backup of an account and its incremental backups. It is stored as numbered index files, which hold
-//! *pages* (batches of the account's exported records), and as pack files, which hold the object data. A backup chain's
-//! packs are unrelated to the deduplication packs in a cell.
+//! A chain is a full backup of an account and its incremental backups. It is stored as numbered *index files*, which
+//! hold *pages* (batches of the account's exported records), and as *pack files*, which hold the object data. These
+//! files are unrelated to a cell's index and to its deduplication packs.
 
 use super::{
     BackupError, BackupRepository,
@@ -27,14 +27,16 @@ pub struct IndexFileSummary {
     pub cell: CellId,
     pub epoch: Epoch,
     pub regions: Vec<String>,
-    /// The position at which the cell's export continues after the last page, in hex.
-    pub position: String,
-    pub packs: Vec<PackFile>,
+    /// The cursor from which the cell continues to export the account after this file's last page, in hex.
+    #[serde(rename = "position")]
+    pub export_position: String,
+    #[serde(rename = "packs")]
+    pub pack_files: Vec<PackFile>,
     /// The encrypted size in bytes of each page in this index file.
     #[serde(rename = "pages")]
     pub page_sizes: Vec<u64>,
-    /// The id and offset of each large or shared blob in these pack files. Later pages reference these blobs instead of
-    /// storing them again.
+    /// The id of each large or shared blob that this index file's pack files store, with its offset in the chain's pack
+    /// files. Later pages reference these blobs instead of storing them again.
     pub blobs: Vec<(u128, u64)>,
     /// Set if this index file completes a backup.
     #[serde(rename = "point")]
@@ -52,16 +54,16 @@ pub struct IndexFileSummary {
 
 impl IndexFileSummary {
     /// Returns the number of the next entry to read from the account's change feed. It is the first field encoded in
-    /// `position`.
+    /// `export_position`.
     pub fn next_feed_entry(&self) -> Option<u64> {
-        postcard::take_from_bytes(&hex::decode(&self.position).ok()?).ok()?.0
+        postcard::take_from_bytes(&hex::decode(&self.export_position).ok()?).ok()?.0
     }
 }
 
 /// An empty file in a chain's directory that records the chain's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChainMarker {
-    /// A restore, a restore drill or a verification of the chain has failed. No more backups are added to it.
+    /// A restore, a drill or a verification of the chain has failed. No more backups are added to it.
     Damaged,
     /// All chunks of the chain were read back once, before older chains were removed.
     Verified,
@@ -102,7 +104,7 @@ pub struct BackupPointRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageHeader {
     pub catalogue: Catalogue,
-    /// The blobs, each with the offset of its first chunk.
+    /// The blobs that the page's objects use, each with the offset of its first chunk in the chain's pack files.
     pub blobs: Vec<(Blob, u64)>,
     /// For each inline body, the blob id under which it was encrypted, and its size.
     #[serde(rename = "bodies")]
@@ -157,19 +159,27 @@ pub struct Chain {
     pub(super) path: String,
     pub(super) cipher: RecordCipher,
     /// The summary of each index file in order, with the offset of that file's first page.
-    pub index_summaries: Vec<(IndexFileSummary, u64)>,
+    pub index_file_summaries: Vec<(IndexFileSummary, u64)>,
     /// The error from the first damaged index file, if any. That file and all later ones are missing from
-    /// `index_summaries`.
+    /// `index_file_summaries`.
     pub index_file_error: Option<BackupError>,
-    /// The names in the chain's directory when it was loaded.
-    files: Vec<String>,
+    /// The names of the files in the chain's directory when it was loaded.
+    file_names: Vec<String>,
 }
 
 impl Chain {
     pub(super) fn new(repository: &BackupRepository, account: AccountId, name: String) -> Self {
         let path = format!("{account}/{name}");
         let cipher = RecordCipher::new(&repository.keys.file_key(&path));
-        Self { account, name, path, cipher, index_summaries: Vec::new(), index_file_error: None, files: Vec::new() }
+        Self {
+            account,
+            name,
+            path,
+            cipher,
+            index_file_summaries: Vec::new(),
+            index_file_error: None,
+            file_names: Vec::new(),
+        }
     }
 
     /// Loads a chain by reading the summary of each index file. Does not read pages or pack files.
@@ -197,14 +207,14 @@ impl Chain {
         }
 
         drop(pending_summaries);
-        chain.index_summaries = summaries;
+        chain.index_file_summaries = summaries;
         chain.index_file_error = index_file_error;
-        chain.files = names;
+        chain.file_names = names;
         Ok(chain)
     }
 
     pub(super) fn has_marker(&self, marker: ChainMarker) -> bool {
-        self.files.iter().any(|name| name == marker.file_name())
+        self.file_names.iter().any(|name| name == marker.file_name())
     }
 
     pub(super) fn index_file_path(&self, number: u32) -> String {
@@ -240,9 +250,9 @@ impl Chain {
     pub fn backup_points(&self) -> Vec<BackupPoint> {
         let mut points = Vec::new();
         let mut written_bytes = 0;
-        for (index_number, (summary, header_len)) in (0..).zip(&self.index_summaries) {
+        for (index_number, (summary, header_len)) in (0..).zip(&self.index_file_summaries) {
             written_bytes += header_len
-                + summary.page_sizes.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
+                + summary.page_sizes.iter().copied().chain(summary.pack_files.iter().map(|pack| pack.len)).sum::<u64>();
             if let Some(BackupPointRecord { at, objects, bytes, .. }) = summary.backup_point {
                 let chain = self.name.clone();
                 let cell = summary.cell.clone();
@@ -265,7 +275,7 @@ impl Chain {
     /// Returns the location of every page, in order: the number of its index file and the byte range in that file.
     pub(super) fn page_locations(&self) -> Vec<(u32, Range<u64>)> {
         let mut locations = Vec::new();
-        for (number, (summary, header_len)) in (0..).zip(&self.index_summaries) {
+        for (number, (summary, header_len)) in (0..).zip(&self.index_file_summaries) {
             let mut offset = *header_len;
             for len in &summary.page_sizes {
                 locations.push((number, offset..offset + len));
@@ -290,25 +300,25 @@ impl Chain {
 
     /// Returns the [`IndexFileSummary::skipped_chunks`] of all index files.
     pub fn skipped_chunks(&self) -> Vec<(u128, u32, u32)> {
-        self.index_summaries.iter().flat_map(|(summary, _)| summary.skipped_chunks.iter().copied()).collect()
+        self.index_file_summaries.iter().flat_map(|(summary, _)| summary.skipped_chunks.iter().copied()).collect()
     }
 
-    pub(super) fn packs(&self) -> impl DoubleEndedIterator<Item = &PackFile> {
-        self.index_summaries.iter().flat_map(|(summary, _)| &summary.packs)
+    pub(super) fn pack_files(&self) -> impl DoubleEndedIterator<Item = &PackFile> {
+        self.index_file_summaries.iter().flat_map(|(summary, _)| &summary.pack_files)
     }
 
-    /// Reads the chunk with the given index and length from a blob that starts at `blob_offset`. `packs` must list all
-    /// pack files of the chain. Returns empty bytes if the backup skipped the chunk.
+    /// Reads the chunk with the given index and length from a blob that starts at `blob_offset`. `pack_files` must list
+    /// all pack files of the chain. Returns empty bytes if the backup skipped the chunk.
     pub(super) async fn read_chunk(
         &self,
         repository: &BackupRepository,
-        packs: &[&PackFile],
+        pack_files: &[&PackFile],
         (blob, blob_offset): (Blob, u64),
         (index, len): (u32, u32),
     ) -> Result<Bytes, BackupError> {
         let offset = blob_offset + u64::from(index) * (u64::from(blob.chunk_bytes) + ENCRYPTION_OVERHEAD_BYTES);
-        let pack = packs
-            .get(packs.partition_point(|pack| pack.offset + pack.len <= offset))
+        let pack = pack_files
+            .get(pack_files.partition_point(|pack| pack.offset + pack.len <= offset))
             .ok_or_else(|| damaged_error(&self.path))?;
         let start = offset.saturating_sub(pack.offset);
         let file = self.pack_file_path(&pack.name);

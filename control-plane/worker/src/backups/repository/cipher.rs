@@ -1,5 +1,6 @@
-//! Derives backup keys and encrypts backup records with AES-256-GCM. Each *chain* (a full backup and its incremental
-//! backups) has its own keys. Performs no I/O.
+//! Derives backup keys, and encrypts the *records* of which backup files consist (chunks, pages of metadata and
+//! headers) with AES-256-GCM. Each *chain* (a full backup and its incremental backups) has its own keys. Performs no
+//! I/O.
 
 use bulkhead_service::env::Rng;
 use bulkhead_transfer::backup::BackupKey;

@@ -1,8 +1,8 @@
-//! Provides the credentials of an S3 backup target: either a key from the credentials file, or a session of the role
-//! that the file specifies.
+//! Provides the credentials of an S3 backup target: either an access key from the credentials file, or a session of the
+//! role that the file specifies.
 //!
-//! There is no default credential chain. Only the source specified in the file is queried, so the machine's role is
-//! never used by accident.
+//! Unlike in the AWS SDKs, there is no fallback to other sources of credentials. Only the source specified in the file
+//! is queried, so the machine's role is never used by accident.
 
 use super::{BackupError, store::read_secret_file};
 use crate::limits::backups::{CREDENTIALS_BYTES_MAX, CREDENTIALS_RENEWAL_MARGIN, CREDENTIALS_TIMEOUT};
@@ -27,12 +27,12 @@ const SESSION_NAME: &str = "bulkhead-backup";
 /// The contents of a credentials file.
 #[derive(Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Profile {
+struct CredentialsFile {
     source: Option<CredentialSource>,
     access_key_id: String,
     secret_access_key: String,
     session_token: Option<String>,
-    /// A role to assume with the key, or with the credentials of the source.
+    /// A role to assume, using the access key or the credentials from `source`.
     role_arn: Option<String>,
     external_id: Option<String>,
 }
@@ -45,17 +45,17 @@ enum CredentialSource {
     WebIdentity,
 }
 
-impl Profile {
+impl CredentialsFile {
     /// Parses a credentials file, either as TOML or as one value per line. The TOML parser's errors are discarded,
     /// because they could quote a secret from the file.
     fn parse(text: &str) -> Option<Self> {
-        toml::from_str(text).ok().or_else(|| Self::from_lines(text)).filter(|profile: &Self| {
-            let key = [&profile.access_key_id, &profile.secret_access_key];
-            let has_one_source = match profile.source {
-                Some(_) => key.iter().all(|part| part.is_empty()) && profile.session_token.is_none(),
+        toml::from_str(text).ok().or_else(|| Self::from_lines(text)).filter(|credentials_file: &Self| {
+            let key = [&credentials_file.access_key_id, &credentials_file.secret_access_key];
+            let has_one_source = match credentials_file.source {
+                Some(_) => key.iter().all(|part| part.is_empty()) && credentials_file.session_token.is_none(),
                 None => key.iter().all(|part| !part.is_empty()),
             };
-            has_one_source && (profile.external_id.is_none() || profile.role_arn.is_some())
+            has_one_source && (credentials_file.external_id.is_none() || credentials_file.role_arn.is_some())
         })
     }
 
@@ -66,7 +66,8 @@ impl Profile {
             _ => return None,
         };
 
-        // Invalid TOML or an AWS profile must not be sent to the store as if it were a key.
+        // Invalid TOML, or a file in the format of the AWS CLI, must not be sent to the S3 service as if it were an
+        // access key.
         let is_key = !id.trim_end_matches('=').contains(['=', '[']);
         is_key.then(|| Self {
             access_key_id: id.into(),
@@ -129,7 +130,7 @@ pub struct Credentials {
     file: String,
     pub region: String,
     context: Context,
-    cached: Mutex<Option<(Profile, Credential)>>,
+    cached: Mutex<Option<(CredentialsFile, Credential)>>,
     env: Env,
 }
 
@@ -150,12 +151,12 @@ impl Credentials {
 
         let credentials =
             Self { file: file.into(), region: region.into(), context, cached: Mutex::default(), env: env.clone() };
-        credentials.read_profile().await?;
+        credentials.read_credentials_file().await?;
         Ok(credentials)
     }
 
-    async fn read_profile(&self) -> Result<Profile, BackupError> {
-        Profile::parse(&read_secret_file(&self.file, &self.env).await?).ok_or_else(|| {
+    async fn read_credentials_file(&self) -> Result<CredentialsFile, BackupError> {
+        CredentialsFile::parse(&read_secret_file(&self.file, &self.env).await?).ok_or_else(|| {
             BackupError::Refused(format!(
                 "{} must contain the access key id on the first line and the secret key on the second, with any \
                  session token on the third; for a role, write TOML with either source = \"instance\", \"container\" \
@@ -165,13 +166,13 @@ impl Credentials {
         })
     }
 
-    /// Returns the current credentials. Rereads the file for every request, because a backup can outlast the temporary
-    /// key that it started with.
+    /// Returns the current credentials. Rereads the file for every request, because a backup can run longer than the
+    /// temporary access key with which it started is valid.
     pub async fn current(&self) -> Result<Credential, String> {
-        let profile = self.read_profile().await.map_err(|error| error.to_string())?;
+        let credentials_file = self.read_credentials_file().await.map_err(|error| error.to_string())?;
         let mut cached = self.cached.lock().await;
         let cached_if_valid_for = |margin: Duration| {
-            let (_, credential) = cached.as_ref().filter(|(cached_profile, _)| *cached_profile == profile)?;
+            let (_, credential) = cached.as_ref().filter(|(cached_file, _)| *cached_file == credentials_file)?;
             let required_until_secs = i128::from(self.env.clock.wall_time().unix_seconds() + margin.as_secs());
             credential
                 .expires_in
@@ -183,8 +184,8 @@ impl Credentials {
             return Ok(credential);
         }
 
-        match Box::pin(profile.fetch(&self.context, &self.region)).await {
-            Ok(credential) => Ok(cached.insert((profile, credential)).1.clone()),
+        match Box::pin(credentials_file.fetch(&self.context, &self.region)).await {
+            Ok(credential) => Ok(cached.insert((credentials_file, credential)).1.clone()),
             Err(error) => {
                 let reason =
                     format!("cannot get credentials for the role in {}: {:#}", self.file, anyhow::Error::new(error));

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Grants access to the files of one chain, but not to other chains or to the secrets in its pages.
+/// Grants access to the files of one chain, but not to other chains, nor to the account's secrets, which the chain
+/// stores under a separate key.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ChainHandle {
     target: BackupTarget,
@@ -26,7 +27,7 @@ pub struct ChainHandle {
     pub index_file_count: usize,
 }
 
-/// The key with which a cell encrypts the secrets in the metadata pages that it exports to a chain.
+/// The key with which a cell encrypts the account's secrets (such as access keys) when it exports them to a chain.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SecretsKey {
     Sealed(SealedBackupKey),
@@ -39,7 +40,8 @@ pub enum SecretsKey {
 pub type MissingFiles = BTreeMap<String, u64>;
 
 impl ChainHandle {
-    /// Opens the target on this machine, and loads the same index files of the chain that the control plane has read.
+    /// Opens the backup target on this machine, and loads as many of the chain's index files as the control plane has
+    /// read.
     ///
     /// # Errors
     /// Fails if this machine cannot use the target, or sees different contents there.
@@ -58,11 +60,11 @@ impl ChainHandle {
 
         repository.check_target_info_file().await?;
         let mut chain = Chain::load(&repository, self.account, self.name.clone()).await?;
-        if chain.index_summaries.len() < self.index_file_count {
+        if chain.index_file_summaries.len() < self.index_file_count {
             return Err(repository.different_contents_error(&chain.path));
         }
 
-        chain.index_summaries.truncate(self.index_file_count);
+        chain.index_file_summaries.truncate(self.index_file_count);
         Ok((repository, chain))
     }
 }
@@ -76,11 +78,11 @@ impl BackupRepository {
             file_key: self.keys.file_key(&chain.path),
             account: chain.account,
             name: chain.name.clone(),
-            index_file_count: chain.index_summaries.len(),
+            index_file_count: chain.index_file_summaries.len(),
         }
     }
 
-    /// Returns the key for the secrets in a chain's pages.
+    /// Returns the key that encrypts the account's secrets in a chain.
     ///
     /// # Errors
     /// Fails if the repository was opened without the master key.

@@ -59,13 +59,13 @@ impl History {
         chain.has_marker(ChainMarker::Purged) || self.last_purged_at() >= chain::parse_start_time(&chain.name)
     }
 
-    /// Returns when the account left the cell from which this index file was written, if it did. The file does not
-    /// include writes that other cells have accepted since then.
-    pub fn left_cell_at(&self, chain: &Chain, index_summary: &IndexFileSummary) -> Option<Timestamp> {
+    /// Returns when the account left the cell from which the given index file of `chain` was backed up, if it did. The
+    /// file does not include writes that other cells have accepted since then.
+    pub fn left_cell_at(&self, chain: &Chain, index_file_summary: &IndexFileSummary) -> Option<Timestamp> {
         let times = self.0.iter().filter_map(|event| {
             let HistoryEvent::LeftCell { cell, epoch, at } = event else { return None };
-            (*cell == index_summary.cell
-                && index_summary.epoch <= *epoch
+            (*cell == index_file_summary.cell
+                && index_file_summary.epoch <= *epoch
                 && chain::parse_start_time(&chain.name)? <= *at)
                 .then_some(*at)
         });

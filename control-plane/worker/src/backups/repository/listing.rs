@@ -6,8 +6,8 @@ use bulkhead_model::{AccountId, Epoch, Timestamp};
 
 pub struct BackupListing {
     pub backups: StoredBackups,
-    /// Set if an index file after the newest listed backup is damaged, in which case a newer backup may exist but
-    /// cannot be read.
+    /// Set if one of a chain's index files (its numbered metadata files) after the newest listed backup is damaged. A
+    /// newer backup may then exist, but it cannot be read.
     pub unreadable_backup_error: Option<BackupError>,
     /// The account's epoch in the newest index file.
     pub epoch: Option<Epoch>,
@@ -50,7 +50,8 @@ impl BackupRepository {
             let chain = Chain::load(self, account_id, name).await?;
             let mut points = chain.backup_points();
             for point in &mut points {
-                let left_at = history.left_cell_at(&chain, &chain.index_summaries[point.last_index_number as usize].0);
+                let left_at =
+                    history.left_cell_at(&chain, &chain.index_file_summaries[point.last_index_number as usize].0);
                 point.at = left_at.map_or(point.at, |left_at| left_at.min(point.at));
             }
 
@@ -60,9 +61,10 @@ impl BackupRepository {
             backups.damaged_files.extend(chain.index_file_error.as_ref().map(ToString::to_string));
             backups.purged = history.is_purged(&chain);
 
-            let name = chain.index_summaries.last().and_then(|(last_summary, _)| last_summary.account_name.clone());
+            let name =
+                chain.index_file_summaries.last().and_then(|(last_summary, _)| last_summary.account_name.clone());
             backups.display_name = name.or(backups.display_name);
-            epoch = chain.index_summaries.last().map(|(last_summary, _)| last_summary.epoch).or(epoch);
+            epoch = chain.index_file_summaries.last().map(|(last_summary, _)| last_summary.epoch).or(epoch);
         }
 
         Ok(BackupListing { backups, unreadable_backup_error, epoch })
@@ -80,7 +82,7 @@ impl BackupRepository {
             }
 
             if let Some(point) = point {
-                let (summary, _) = chain.index_summaries.swap_remove(point.last_index_number as usize);
+                let (summary, _) = chain.index_file_summaries.swap_remove(point.last_index_number as usize);
                 return Ok(LastBackup { newest_readable: Some((point, summary)), unreadable_backup });
             }
         }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 pub const URL_SYNTAX_ERROR: &str =
     "the backup target must have the form https://HOST/BUCKET[/PREFIX] or https://BUCKET.HOST[/PREFIX]?style=virtual";
 
-pub struct Location {
+pub struct BucketLocation {
     /// Scheme and host.
     pub origin: String,
     /// `/BUCKET`, or empty if the bucket is part of the host name.
@@ -15,7 +15,7 @@ pub struct Location {
     pub prefix: String,
 }
 
-impl Location {
+impl BucketLocation {
     pub fn parse(url: &str) -> Option<Self> {
         let virtual_hosted_url = url.strip_suffix("?style=virtual");
         let uri: Uri =
@@ -42,9 +42,10 @@ impl Location {
 /// Whether the host is like `BUCKET.s3.REGION.amazonaws.com`. The names of VPC endpoints look similar, but contain no
 /// bucket.
 fn is_aws_virtual_host(host: &str) -> bool {
-    let rest = host.strip_suffix(".amazonaws.com").or_else(|| host.strip_suffix(".amazonaws.com.cn"));
-    rest.is_some_and(|rest| {
-        !rest.ends_with(".vpce") && rest.split('.').skip(1).any(|label| label == "s3" || label.starts_with("s3-"))
+    let host_prefix = host.strip_suffix(".amazonaws.com").or_else(|| host.strip_suffix(".amazonaws.com.cn"));
+    host_prefix.is_some_and(|host_prefix| {
+        !host_prefix.ends_with(".vpce")
+            && host_prefix.split('.').skip(1).any(|label| label == "s3" || label.starts_with("s3-"))
     })
 }
 
@@ -66,7 +67,7 @@ mod tests {
             ("https://127.0.0.1/b?style=virtual", None),
             ("http://b.s3.test?style=virtual", None),
         ] {
-            let location = Location::parse(url);
+            let location = BucketLocation::parse(url);
             assert_eq!(
                 location.as_ref().map(|location| (&*location.bucket_path, &*location.prefix)),
                 expected,

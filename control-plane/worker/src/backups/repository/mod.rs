@@ -1,8 +1,6 @@
 //! Stores account backups in a file system or an S3 bucket. `docs/reference/backup-format.md` describes the files.
 //!
-//! ```text
-//!  cell ─► pages, chunks ─► writer ─► store ─► reader ─► pages, chunks ─► cell
-//! ```
+//! [`writer`] copies an account from its cell to the backup target, and [`reader`] copies it back into a cell.
 //!
 //! A backup consists of the same pages (batches of metadata) that a move would send to another cell. Pages are stored
 //! in *index files*, and object data in *pack files*. A chain is a full backup and the incremental backups that follow
@@ -41,7 +39,7 @@ use crate::{
         cipher::{BackupKeys, MasterKey},
         store::TargetStore,
     },
-    limits::backups::{INTERVAL_HOURS_MAX, SETTING_DAYS_MAX},
+    limits::backups::{BACKUP_INTERVAL_HOURS_MAX, BACKUP_SETTING_DAYS_MAX},
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{AccountId, FleetId, Timestamp};
@@ -51,7 +49,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The file that identifies a backup target. Its key fingerprint distinguishes a wrong key from damaged data.
+/// The file that identifies a backup target. It contains a fingerprint of the backup key, so that a wrong key is not
+/// mistaken for damaged data.
 const TARGET_INFO_FILE: &str = "bulkhead-backups.json";
 const FORMAT_VERSION: u32 = 1;
 
@@ -120,10 +119,10 @@ impl BackupRepository {
     /// Fails if a setting is invalid or the target cannot be used.
     pub async fn create(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         for (flag, value, allowed) in [
-            ("--every-hours", target.interval_hours, 1..=INTERVAL_HOURS_MAX),
-            ("--full-days", target.full_interval_days, 0..=SETTING_DAYS_MAX),
-            ("--keep-days", target.keep_days, 0..=SETTING_DAYS_MAX),
-            ("--drill-days", target.drill_interval_days, 0..=SETTING_DAYS_MAX),
+            ("--every-hours", target.interval_hours, 1..=BACKUP_INTERVAL_HOURS_MAX),
+            ("--full-days", target.full_interval_days, 0..=BACKUP_SETTING_DAYS_MAX),
+            ("--keep-days", target.keep_days, 0..=BACKUP_SETTING_DAYS_MAX),
+            ("--drill-days", target.drill_interval_days, 0..=BACKUP_SETTING_DAYS_MAX),
         ] {
             if !allowed.contains(&value) {
                 let (min, max) = allowed.into_inner();
@@ -221,14 +220,14 @@ impl BackupRepository {
     /// Loads the part of a chain that is needed to restore `point`.
     pub async fn load_chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
         let mut chain = Chain::load(self, account, point.chain.clone()).await?;
-        if chain.index_summaries.len() <= point.last_index_number as usize {
+        if chain.index_file_summaries.len() <= point.last_index_number as usize {
             return Err(chain.index_file_error.clone().unwrap_or(BackupError::Damaged {
                 file: chain.index_file_path(point.last_index_number),
                 reason: "missing".into(),
             }));
         }
 
-        chain.index_summaries.truncate(point.last_index_number as usize + 1);
+        chain.index_file_summaries.truncate(point.last_index_number as usize + 1);
         Ok(chain)
     }
 

@@ -1,9 +1,9 @@
-//! Tracks which fleet owns a backup target. Only the owner may write or delete files, but any fleet with the key may
-//! read them.
+//! Tracks which fleet owns a backup target. Only the owner may write or delete files, but any fleet with the backup key
+//! may read them.
 //!
-//! Ownership is recorded in numbered files, and the highest number identifies the current owner. The files are created
-//! conditionally, so only one of two fleets that try at the same time becomes the owner. Ownership is checked before
-//! every change, so a former owner stops even in the middle of a backup.
+//! Ownership is recorded in numbered files, and the highest number identifies the current owner. A file is created only
+//! if it does not exist, so only one of two fleets that try at the same time becomes the owner. Ownership is checked
+//! before every change, so a former owner stops even in the middle of a backup.
 
 use super::{BackupError, BackupRepository, chain::damaged_error};
 use bulkhead_model::{FleetId, Timestamp};

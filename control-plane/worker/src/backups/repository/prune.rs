@@ -19,8 +19,8 @@ impl BackupRepository {
     ) -> Result<(), BackupError> {
         let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
         let chains = self.list_chains(account).await?;
-        let pairs = chains.iter().zip(chains.iter().skip(1));
-        let expired_paths: Vec<_> = pairs
+        let chains_with_successors = chains.iter().zip(chains.iter().skip(1));
+        let expired_paths: Vec<_> = chains_with_successors
             .filter(|((name, _), (_, next_started_at))| name.as_str() < current_chain && *next_started_at <= cutoff)
             .map(|((name, _), _)| format!("{account}/{name}/"))
             .collect();

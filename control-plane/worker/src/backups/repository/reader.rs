@@ -1,7 +1,7 @@
 //! Restores a backup into a cell, either as a copy of the whole account or as selected objects in a bucket.
 //!
 //! The backup is read from a *chain* (a full backup and its incremental backups), one *page* (batch of exported
-//! metadata) at a time.
+//! metadata) at a time. Pages are stored in the chain's *index files*, and object data in its *pack files*.
 
 use super::{
     BackupError, BackupRepository, Chain, SecretsKey,
@@ -46,7 +46,7 @@ pub struct DamagedBlobs {
 pub struct BackupReader<'r> {
     repository: &'r BackupRepository,
     chain: &'r Chain,
-    packs: Vec<&'r PackFile>,
+    pack_files: Vec<&'r PackFile>,
     cell_client: &'r CellClient,
     throttle: Throttle,
     has_found_damage: AtomicBool,
@@ -74,8 +74,8 @@ pub struct ObjectSelection {
     pub destination_bucket: String,
     #[serde(rename = "began")]
     pub started_at: Timestamp,
-    /// The key for the backup's secrets, encrypted so that only the cell can read it. It lets the cell re-encrypt
-    /// objects whose account key it has lost.
+    /// The key that decrypts the account's secrets in the backup, itself encrypted so that only the cell can read it.
+    /// It lets the cell re-encrypt objects whose account key it has lost.
     #[serde(default)]
     #[serde(rename = "secrets")]
     pub secrets_key: Option<SealedBackupKey>,
@@ -92,7 +92,7 @@ impl<'r> BackupReader<'r> {
         Self {
             repository,
             chain,
-            packs: chain.packs().collect(),
+            pack_files: chain.pack_files().collect(),
             cell_client,
             throttle,
             has_found_damage: AtomicBool::new(false),
@@ -100,13 +100,13 @@ impl<'r> BackupReader<'r> {
         }
     }
 
-    /// Whether a chunk of the backup was damaged or missing.
+    /// Whether any chunk that was read from the backup was damaged or missing.
     pub fn has_found_damage(&self) -> bool {
         self.has_found_damage.load(Ordering::Relaxed)
     }
 
     async fn read_chunk(&self, blob_and_offset: (Blob, u64), chunk: (u32, u32)) -> Result<Bytes, BackupError> {
-        let bytes = self.chain.read_chunk(self.repository, &self.packs, blob_and_offset, chunk).await;
+        let bytes = self.chain.read_chunk(self.repository, &self.pack_files, blob_and_offset, chunk).await;
         self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
         if self.requires_all_chunks && bytes.as_ref().is_ok_and(Bytes::is_empty) {
             let reason = "not in the backup, because it was damaged when the backup was made".into();
@@ -148,9 +148,9 @@ impl<'r> BackupReader<'r> {
         result.map_err(|failure| read_error.lock().take().unwrap_or(failure.into()))
     }
 
-    /// Imports the pages that the account's copy with epoch `copy_epoch` does not have yet, omitting the blobs in
-    /// `blobs_to_skip`. If a page has other damaged blobs, stops before that page, adds the affected objects to
-    /// `outcome`, and returns those blobs.
+    /// Imports the backup's pages into the account's copy that started at `copy_epoch`, continuing after those that the
+    /// copy already has. Omits the blobs in `blobs_to_skip`. If a page has other damaged blobs, stops before that page,
+    /// adds the affected objects to `outcome`, and returns those blobs.
     ///
     /// # Errors
     /// Fails if an index file is damaged, or if a request to the cell or the backup target fails.
@@ -238,8 +238,8 @@ impl<'r> BackupReader<'r> {
         Ok(damaged_blobs)
     }
 
-    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for a key
-    /// is its latest state.
+    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for an
+    /// object key is its latest state.
     ///
     /// # Errors
     /// Fails in the same cases as [`BackupReader::import_pages`].

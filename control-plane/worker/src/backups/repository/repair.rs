@@ -15,7 +15,7 @@ type AncestorChunks = ((u128, u32), Vec<PortableChunkName>);
 /// The repair of the lost chunks of one account in one cell.
 pub struct Repair {
     pub cell_client: CellClient,
-    /// The chunks that have not been found yet.
+    /// The chunks for which no intact copy has been found yet.
     pub lost_chunks: Vec<LostChunk>,
     pub repaired_ids: Vec<(u128, u32)>,
 }
@@ -43,8 +43,8 @@ impl Repair {
     /// Repairs the lost chunks of which a backup chain has a copy. A damaged file is treated as not containing the
     /// chunk.
     pub async fn search_chain(&mut self, repository: &BackupRepository, chain: &Chain) -> Result<(), BackupError> {
-        // Cells that run an older build cannot search inline bodies. Defer that error, so that the search for chunks
-        // continues.
+        // A cell that runs an older build cannot search the bodies of inline objects. Defer that error, so that the
+        // search of the backup's chunks continues.
         let mut body_search_result = Ok(());
         let ancestor_chunks = self.ancestor_chunks().await?;
         for (page_number, location) in (1..).zip(chain.page_locations()) {
@@ -68,8 +68,8 @@ impl Repair {
         if self.portable_names().is_empty() { Ok(()) } else { body_search_result }
     }
 
-    /// Searches the inline bodies in one page of a backup's metadata. A cell that has reached its limit of inline
-    /// bodies may use chunks for an object that an earlier backup stores inline.
+    /// Searches the bodies of the inline objects in one page of a backup's metadata. An object that was inline when it
+    /// was backed up may now be stored in chunks, if its cell has reached the limit on inline objects.
     async fn search_inline_bodies(&mut self, chain: &Chain, page: &MetadataPage) -> Result<(), BackupError> {
         let names: Vec<_> = self.portable_names().into_iter().filter(PortableChunkName::may_be_inline).collect();
         if names.is_empty() || page.inline_bodies.is_empty() {
@@ -136,7 +136,7 @@ impl Repair {
     }
 
     /// Rebuilds lost chunks of deduplication packs that were rewritten after the page was backed up, by extracting
-    /// their bytes from the earlier packs.
+    /// their bytes from the backup's copies of the earlier packs.
     async fn search_ancestor_packs(
         &mut self,
         repository: &BackupRepository,
@@ -197,15 +197,16 @@ async fn read_intact_chunk(
     name: &PortableChunkName,
 ) -> Result<Option<Chunk>, BackupError> {
     let Some(stored_blob) = stored_blob else { return Ok(None) };
-    let packs: Vec<_> = chain.packs().collect();
-    match chain.read_chunk(repository, &packs, stored_blob, (name.index, name.len)).await {
+    let pack_files: Vec<_> = chain.pack_files().collect();
+    match chain.read_chunk(repository, &pack_files, stored_blob, (name.index, name.len)).await {
         Err(BackupError::Damaged { .. }) => Ok(None),
         bytes => Ok(Some(Chunk::new(bytes?)).filter(|chunk| !chunk.is_unrecoverable_placeholder())),
     }
 }
 
-/// Returns the encryption label for the record of a skipped chunk. The record contains zeros of the chunk's length, so
-/// that later chunks keep their offsets. Older builds cannot decrypt it, and report the object as damaged.
+/// Returns the label that is authenticated when a placeholder is encrypted for a chunk that a backup had to skip. The
+/// placeholder contains zeros of the chunk's length, so that later chunks keep their offsets. Older builds cannot
+/// decrypt it, and report the object as damaged.
 pub(super) fn skipped_chunk_label(offset: u64) -> String {
     format!("skipped chunk {offset}")
 }

@@ -4,10 +4,10 @@
 use super::{BackupError, BackupRepository, cipher::RecordCipher};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
 
-const SUFFIX: &str = ".restrictions";
+const RESTRICTIONS_FILE_SUFFIX: &str = ".restrictions";
 
 impl BackupRepository {
-    /// Adds a restrictions file to the chain, unless the latest one is up to date.
+    /// Adds a restrictions file to the chain, unless the chain's latest such file already includes `restrictions`.
     pub async fn save_restrictions(
         &self,
         account: AccountId,
@@ -63,7 +63,7 @@ impl BackupRepository {
 
     async fn last_restrictions_number(&self, chain_path: &str) -> Result<Option<u32>, BackupError> {
         let names = self.store.list(&format!("{chain_path}/")).await?;
-        Ok(names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).max())
+        Ok(names.iter().filter_map(|name| name.strip_suffix(RESTRICTIONS_FILE_SUFFIX)?.parse().ok()).max())
     }
 
     /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
@@ -75,13 +75,13 @@ impl BackupRepository {
         Ok(plaintext.and_then(|plaintext| serde_json::from_slice(&plaintext).ok()))
     }
 
-    /// Returns the cipher for restrictions files. It uses a separate key, because workers have the chain's key and must
-    /// not be able to remove a restriction.
+    /// Returns the cipher for restrictions files. It uses a separate key, because transfer workers have the key of the
+    /// chain's other files and must not be able to remove a restriction.
     fn restrictions_cipher(&self, chain_path: &str) -> RecordCipher {
         RecordCipher::new(&self.keys.file_key(&format!("{chain_path}/restrictions")))
     }
 }
 
 fn file_name(chain_path: &str, number: u32) -> String {
-    format!("{chain_path}/{number:08}{SUFFIX}")
+    format!("{chain_path}/{number:08}{RESTRICTIONS_FILE_SUFFIX}")
 }

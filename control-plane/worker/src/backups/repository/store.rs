@@ -30,7 +30,7 @@ async fn run_file_operation<T: Send + 'static>(
     result.map_err(|error| BackupError::Unavailable(format!("{display_path}: {error}")))
 }
 
-/// Reads the key file or the credentials file, ignoring a UTF-8 byte order mark.
+/// Reads the file with the backup key or the S3 credentials, ignoring a UTF-8 byte order mark.
 pub async fn read_secret_file(file: &str, env: &Env) -> Result<String, BackupError> {
     if !Path::new(file).is_absolute() {
         return Err(BackupError::Refused(format!("{file} must be an absolute path")));

@@ -1,5 +1,8 @@
 //! Verifies a backup chain (a full backup and its incremental backups) by reading it back from the backup target. This
 //! is done before a new backup depends on the chain, and before older chains are removed.
+//!
+//! A chain consists of *index files*, which hold *pages* (batches of metadata), and *pack files*, which hold the
+//! chunks.
 
 use super::{
     BackupError, BackupRepository, Chain, ChainMarker,
@@ -26,12 +29,12 @@ impl Chain {
             return Err(BackupError::Damaged { file: self.path.clone(), reason: "incomplete".into() });
         }
 
-        let index_file_checks = (0..).zip(&self.index_summaries).map(|(number, (summary, header_len))| {
+        let index_file_checks = (0..).zip(&self.index_file_summaries).map(|(number, (summary, header_len))| {
             verify_length(repository, self.index_file_path(number), header_len + summary.page_sizes.iter().sum::<u64>())
                 .boxed()
         });
         let pack_file_checks =
-            self.packs().map(|pack| verify_length(repository, self.pack_file_path(&pack.name), pack.len).boxed());
+            self.pack_files().map(|pack| verify_length(repository, self.pack_file_path(&pack.name), pack.len).boxed());
         let checks: Vec<_> = index_file_checks.chain(pack_file_checks).collect();
         stream::iter(checks).buffered(CONCURRENT_INDEX_FILE_READS).try_collect().await
     }
@@ -41,28 +44,31 @@ impl Chain {
     /// # Errors
     /// Returns [`BackupError::Damaged`] if a page or chunk cannot be read.
     pub async fn verify(&self, repository: &BackupRepository) -> Result<(), BackupError> {
-        self.verify_pages_and_pack_lengths(repository).await?;
-        // Verify the chunks only once. If object lock or missing permissions prevent the removal of older chains, this
-        // function is called again every day.
+        self.verify_pages_and_pack_file_lengths(repository).await?;
+        // Verify the chunks only once, because reading them is expensive. If Object Lock or missing permissions prevent
+        // the removal of older chains, this function is called again every day.
         if self.has_marker(ChainMarker::Verified) { Ok(()) } else { self.verify_chunks(repository).await }
     }
 
-    /// Authenticates every page of every index file, and checks that no pack file is missing or too short. Does not
-    /// read the chunks.
-    pub(super) async fn verify_pages_and_pack_lengths(&self, repository: &BackupRepository) -> Result<(), BackupError> {
+    /// Decrypts and thereby checks every page of every index file, and checks that no pack file is missing or too
+    /// short. Does not read the chunks.
+    pub(super) async fn verify_pages_and_pack_file_lengths(
+        &self,
+        repository: &BackupRepository,
+    ) -> Result<(), BackupError> {
         self.check_usable()?;
         let page_checks = (1..).zip(self.page_locations()).map(|(page_number, location)| {
             self.read_page(repository, page_number, location).map(|page| page.map(drop)).boxed()
         });
         let pack_file_checks =
-            self.packs().map(|pack| verify_length(repository, self.pack_file_path(&pack.name), pack.len).boxed());
+            self.pack_files().map(|pack| verify_length(repository, self.pack_file_path(&pack.name), pack.len).boxed());
         let checks: Vec<_> = page_checks.chain(pack_file_checks).collect();
         stream::iter(checks).buffered(CONCURRENT_INDEX_FILE_READS).try_collect().await
     }
 
-    /// Authenticates every chunk that a page refers to.
+    /// Decrypts and thereby checks every chunk that a page refers to.
     async fn verify_chunks(&self, repository: &BackupRepository) -> Result<(), BackupError> {
-        let packs = self.packs().collect::<Vec<_>>();
+        let pack_files = self.pack_files().collect::<Vec<_>>();
         let mut max_verified_offset = None;
         for (page_number, location) in (1..).zip(self.page_locations()) {
             let mut blobs = self.read_page(repository, page_number, location).await?.header.blobs;
@@ -76,7 +82,9 @@ impl Chain {
             for (blob, offset) in blobs {
                 for chunk in blob.chunks() {
                     reads.push(
-                        self.read_chunk(repository, &packs, (blob, offset), chunk).map(|read| read.map(drop)).boxed(),
+                        self.read_chunk(repository, &pack_files, (blob, offset), chunk)
+                            .map(|read| read.map(drop))
+                            .boxed(),
                     );
                 }
             }

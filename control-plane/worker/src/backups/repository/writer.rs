@@ -63,8 +63,8 @@ pub async fn write(
     let load = || Chain::load(repository, handle.account, handle.name.clone());
     let mut chain = load().await?;
     loop {
-        chain.verify_pages_and_pack_lengths(repository).await?;
-        if chain.index_summaries.len() < handle.index_file_count {
+        chain.verify_pages_and_pack_file_lengths(repository).await?;
+        if chain.index_file_summaries.len() < handle.index_file_count {
             return Err(repository.different_contents_error(&chain.path));
         }
 
@@ -77,7 +77,7 @@ pub async fn write(
 
         chain = load().await?;
         // If another writer has added an index file, continue after it.
-        if chain.index_summaries.len() <= writer.chain.index_summaries.len() {
+        if chain.index_file_summaries.len() <= writer.chain.index_file_summaries.len() {
             return Err(error);
         }
     }
@@ -110,15 +110,16 @@ struct Writer<'w> {
     repository: &'w BackupRepository,
     source: &'w ExportSource<'w>,
     chain: Chain,
-    /// The offsets of the chain's large or shared blobs.
+    /// The offset in the chain's pack files of each large or shared blob that has already been stored, by blob id.
     blob_offsets: HashMap<u128, u64>,
-    /// The export position stored in the last index file. `position` is the position after the last page, which may not
-    /// be in an index file yet.
+    /// The cursor of the cell's export as stored in the last index file. `position` is the cursor after the last page,
+    /// which may not be in an index file yet.
     committed_position: Bytes,
     position: Bytes,
     /// The number of pages in the chain so far.
     page_count: usize,
-    /// The contents of the pack file that is being filled. `pack_offset` is its offset in the chain.
+    /// The contents of the pack file that is being filled. `pack_offset` is its offset in the chain's pack files, taken
+    /// as one byte stream.
     pack: Vec<u8>,
     pack_offset: u64,
     /// The summary of the next index file. `encrypted_pages` holds that file's pages.
@@ -129,16 +130,21 @@ struct Writer<'w> {
 
 impl<'w> Writer<'w> {
     fn new(repository: &'w BackupRepository, source: &'w ExportSource<'w>, chain: Chain) -> Self {
-        let last_position = chain.index_summaries.last().and_then(|(summary, _)| hex::decode(&summary.position).ok());
+        let last_position =
+            chain.index_file_summaries.last().and_then(|(summary, _)| hex::decode(&summary.export_position).ok());
         let position = Bytes::from(last_position.unwrap_or_default());
-        let offset = chain.packs().next_back().map_or(0, |last| last.offset + last.len);
+        let offset = chain.pack_files().next_back().map_or(0, |last| last.offset + last.len);
         Self {
             repository,
             source,
-            blob_offsets: chain.index_summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
+            blob_offsets: chain
+                .index_file_summaries
+                .iter()
+                .flat_map(|(summary, _)| summary.blobs.iter().copied())
+                .collect(),
             committed_position: position.clone(),
             position,
-            page_count: chain.index_summaries.iter().map(|(summary, _)| summary.page_sizes.len()).sum(),
+            page_count: chain.index_file_summaries.iter().map(|(summary, _)| summary.page_sizes.len()).sum(),
             pack: Vec::new(),
             pack_offset: offset,
             summary: Self::empty_summary(source),
@@ -158,8 +164,8 @@ impl<'w> Writer<'w> {
             cell,
             epoch: *epoch,
             regions,
-            position,
-            packs: Vec::new(),
+            export_position: position,
+            pack_files: Vec::new(),
             page_sizes: Vec::new(),
             blobs: Vec::new(),
             backup_point: None,
@@ -184,7 +190,7 @@ impl<'w> Writer<'w> {
                 .wall_time()
                 .min(wall_started_at.plus(page_started_at - started_at))
                 .max(self.source.account.read_at);
-            let pack_count_before = self.summary.packs.len();
+            let pack_count_before = self.summary.pack_files.len();
             let mut page = self.next_page().await?;
             let digests = page.digests.take();
             let is_last = page.exported.is_last;
@@ -219,7 +225,7 @@ impl<'w> Writer<'w> {
             // Prefer to write the index file just after a pack file was completed, because writing it also flushes the
             // partly filled pack file.
             let is_index_file_due = clock.now() >= self.last_index_file_at + INDEX_FILE_INTERVAL
-                && (self.summary.packs.len() > pack_count_before || self.pack.is_empty());
+                && (self.summary.pack_files.len() > pack_count_before || self.pack.is_empty());
             if is_index_file_due || self.encrypted_pages.len() >= INDEX_FILE_BYTES {
                 self.write_index_file(None).await?;
             }
@@ -297,11 +303,11 @@ impl<'w> Writer<'w> {
 
         source.copied_bytes.fetch_add(inline_bodies.iter().map(|(_, body)| body.len() as u64).sum(), Ordering::Relaxed);
         let offset_of = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
-        let has_room_for_small_blobs = self.blob_offsets.len() < DEDUP_BLOBS_MAX / 2;
+        let may_track_small_blobs = self.blob_offsets.len() < DEDUP_BLOBS_MAX / 2;
         for blob in new_blobs
             .iter()
             .filter(|blob| {
-                blob.len >= DEDUP_BLOB_BYTES_MIN || has_room_for_small_blobs && shared_blob_ids.contains(&blob.id)
+                blob.len >= DEDUP_BLOB_BYTES_MIN || may_track_small_blobs && shared_blob_ids.contains(&blob.id)
             })
             .take(DEDUP_BLOBS_MAX.saturating_sub(self.blob_offsets.len()))
         {
@@ -336,8 +342,8 @@ impl<'w> Writer<'w> {
     async fn check_still_active(&self) -> Result<(), BackupError> {
         self.next_page().await?;
         let last_index_file =
-            (0..).zip(&self.chain.index_summaries).last().map(|(number, _)| self.chain.index_file_path(number));
-        match self.summary.packs.last().map(|pack| self.chain.pack_file_path(&pack.name)).or(last_index_file) {
+            (0..).zip(&self.chain.index_file_summaries).last().map(|(number, _)| self.chain.index_file_path(number));
+        match self.summary.pack_files.last().map(|pack| self.chain.pack_file_path(&pack.name)).or(last_index_file) {
             Some(last_file) => chain::read_range(self.repository, &last_file, 0..1).await.map(drop),
             None if self.repository.history(self.chain.account).await?.0.contains(&HistoryEvent::ChainStarted) => {
                 Ok(())
@@ -357,7 +363,7 @@ impl<'w> Writer<'w> {
         let len = bytes.len() as u64;
         self.write(&self.chain.pack_file_path(&name), bytes).await?;
         FailPoint::BackupStep.hit();
-        self.summary.packs.push(PackFile { name, offset: self.pack_offset, len });
+        self.summary.pack_files.push(PackFile { name, offset: self.pack_offset, len });
         self.pack_offset += len;
         Ok(())
     }
@@ -369,8 +375,8 @@ impl<'w> Writer<'w> {
 
         self.check_still_active().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty_summary(self.source));
-        let summary = IndexFileSummary { position: hex::encode(&self.position), backup_point, ..summary };
-        let number = u32::try_from(self.chain.index_summaries.len()).unwrap_or(u32::MAX);
+        let summary = IndexFileSummary { export_position: hex::encode(&self.position), backup_point, ..summary };
+        let number = u32::try_from(self.chain.index_file_summaries.len()).unwrap_or(u32::MAX);
         let mut encrypted_summary = Vec::new();
         let plaintext = serde_json::to_vec(&summary).expect("plain data");
         self.chain.cipher.encrypt_into(
@@ -385,7 +391,7 @@ impl<'w> Writer<'w> {
         file.append(&mut self.encrypted_pages);
         self.write(&self.chain.index_file_path(number), file).await?;
         FailPoint::BackupStep.hit();
-        self.chain.index_summaries.push((summary, header_len));
+        self.chain.index_file_summaries.push((summary, header_len));
         self.committed_position = self.position.clone();
         self.last_index_file_at = self.repository.env.clock.now();
         Ok(())

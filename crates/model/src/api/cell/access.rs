@@ -1,6 +1,6 @@
 //! The admin call that explains whether an S3 request would be allowed, and which policy or setting decides it.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::AccountId;
 use schemars::JsonSchema;
@@ -17,7 +17,7 @@ pub struct ExplainAccess {
     /// `BUCKET` or `BUCKET/KEY`, as the action needs it; `None` for an action on the whole account.
     #[serde(default)]
     pub resource: Option<String>,
-    /// Values of the request by condition key, such as `aws:SourceIp`.
+    /// The values that the request has for policy condition keys, such as `aws:SourceIp`.
     #[serde(default)]
     #[serde(rename = "with")]
     pub condition_values: BTreeMap<String, Vec<String>>,
@@ -58,7 +58,8 @@ pub enum AccessReason {
     Statement(DecidingStatement),
     /// No statement allows the request.
     NoStatement {
-        /// The holder whose policy needs such a statement; `None` if no policy can allow the request.
+        /// The identity or resource whose policy would need a statement that allows the request; `None` if no policy
+        /// can allow it.
         #[serde(rename = "missing_in")]
         holder_lacking_statement: Option<PolicyHolder>,
     },
@@ -73,7 +74,7 @@ pub enum AccessReason {
 pub struct DecidingStatement {
     /// Whether it allows the request, or denies it.
     pub allows: bool,
-    /// The holder of the policy.
+    /// The identity or resource to which the policy is attached.
     pub holder: PolicyHolder,
     /// The name of the policy; `None` for a bucket policy.
     pub policy: Option<String>,

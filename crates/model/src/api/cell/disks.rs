@@ -110,7 +110,8 @@ pub struct AddDisk {
     #[serde(default)]
     #[serde(rename = "shared_device")]
     pub allow_shared_device: bool,
-    /// Accept a disk that this node or its predecessor has used. The chunks on it are used again.
+    /// Accept a disk that was used before by this node or by the node that it replaced. The chunks on it are used
+    /// again.
     #[serde(default)]
     #[serde(rename = "reuse")]
     pub allow_reuse: bool,

@@ -28,8 +28,8 @@ pub struct AccountDocument {
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// The version numbers of an account. Limits have a separate version, because [`PutLimits`] and older builds change
-/// only the limits.
+/// The version numbers of an account's limits and of its other settings. Limits have a separate version, because
+/// [`PutLimits`] and older builds change only the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountVersions {

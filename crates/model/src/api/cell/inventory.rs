@@ -1,7 +1,7 @@
 //! A cell's inventory: the accounts, keys, buckets and copies that it contains. The control plane compares them with
 //! its directory.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use super::super::control_plane::{Quota, ResourceAmounts};
 use crate::{AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId};
@@ -58,8 +58,8 @@ pub struct LargeAccount {
 /// An account whose data the cell stores but does not serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCopy {
-    /// The account. Its epoch is the one at which the copy started, or at which the cell stopped serving the account
-    /// for a move.
+    /// The account. Its epoch is the one that it had when the copy was started, or when the cell stopped serving it for
+    /// a move.
     pub account: StoredAccount,
     pub kind: CopyKind,
     /// The cell from which the copy gets its changes. `None` for the copy that a move has left in its source cell.
@@ -85,7 +85,8 @@ pub enum CopyKind {
 /// The fleet's configuration as stored in a cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredConfiguration {
-    /// The text that the control plane last stored in the cell. The cell does not interpret it.
+    /// The notes that the control plane last stored in the cell, from which it can recover its configuration. The cell
+    /// does not interpret them.
     #[serde(rename = "notes")]
     pub recovery_notes_text: Option<String>,
     /// The cell's value of `cell.undo-days`.

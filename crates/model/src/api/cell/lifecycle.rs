@@ -1,6 +1,6 @@
-//! The results of applying S3 lifecycle rules in a cell.
+//! The results of applying S3 lifecycle rules in a cell. A *pass* is the daily run of all rules.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccountId, NodeId, Timestamp};
 use schemars::JsonSchema;

@@ -1,7 +1,7 @@
 //! The call that finds the object locks (retention periods and legal holds) that prevent the deletion of an account's
 //! data.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::Timestamp;
 use schemars::JsonSchema;

@@ -12,7 +12,8 @@ pub struct QueueScanResult {
     pub usage: QueueUsage,
     /// Some of the problems of the accounts that the cell serves.
     pub problems: Vec<QueueProblem>,
-    /// The number of accounts with full queues, and of message losses, that are not listed in `problems`.
+    /// The number of accounts with full queues that are not listed in `problems`. `omitted_loss_reports` is the same
+    /// for reports of dropped or expired messages.
     #[serde(rename = "more_full")]
     pub omitted_full_accounts: u64,
     #[serde(rename = "more_losses")]

@@ -29,9 +29,9 @@ pub struct IndexCopyStatus {
     pub voter_sets: Vec<Vec<NodeId>>,
 }
 
-/// A timestamp that detects a cell that was restored from older disks. The control plane stores it first in the cell,
-/// and then in its own database. A cell that does not have the `previous` marker has lost changes, and starts its
-/// recovery. Stored in the Raft log, so the format must not change.
+/// A timestamp that detects a cell that was restored from older disks. The control plane stores each marker first in
+/// the cell, and then in its own database. A cell that does not have the `previous` marker has lost changes, and starts
+/// its recovery. Stored in the Raft log, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreshnessMarker {
     pub previous: Timestamp,
@@ -57,12 +57,12 @@ pub struct IndexRecovery {
     pub last_change_at: Timestamp,
     /// The nodes that the recovery removed from the cell. Empty if a [`FreshnessMarker`] started the recovery.
     pub expelled: Vec<NodeId>,
-    /// The control plane has checked all accounts.
+    /// Whether the control plane has compared all accounts in the surviving index with its directory.
     pub is_finished: bool,
 }
 
-/// An account that the control plane has not checked since the recovery. Stored in the index, so the format must not
-/// change.
+/// An account that the control plane has not compared with its directory since the cell was recovered. Stored in the
+/// index, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedAccount {
     pub account: AccountId,

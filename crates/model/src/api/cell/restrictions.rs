@@ -4,10 +4,11 @@
 use crate::{AccountId, ClaimId, Epoch, Timestamp, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
-/// Makes a cell serve a copy that may be missing changes, and applies the restrictions before the first request.
+/// Makes a cell serve its copy of an account, which may be missing changes. The cell applies the restrictions before it
+/// serves the first request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivateCopy {
-    /// The epoch at which the copy started.
+    /// The account's epoch when the copy was started.
     #[serde(rename = "began")]
     pub copy_start_epoch: Epoch,
     pub epoch: Epoch,
@@ -33,7 +34,8 @@ pub struct AccountsNeedingAction {
     /// Accounts with restrictions that may be missing from the directory.
     #[serde(rename = "unreported")]
     pub with_unreported_restrictions: Vec<AccountId>,
-    /// Accounts with paused rules or withdrawn access that still await an operator's confirmation.
+    /// Accounts in which a rewind or failover has paused lifecycle rules or other actions, or has left access
+    /// withdrawn, until an operator confirms them.
     #[serde(rename = "paused")]
     pub with_paused_rules: Vec<AccountId>,
     /// Accounts with versions whose replication has failed.
@@ -47,7 +49,8 @@ pub struct AccountsNeedingAction {
     pub error: Option<String>,
 }
 
-/// A loss of replicas, caused by reverting the account that owns a replication destination to an earlier state.
+/// A loss of replicated versions in a destination bucket, because the account that owns the bucket was reverted to an
+/// earlier state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLoss {
     #[serde(rename = "at")]

@@ -85,26 +85,28 @@ pub struct CancelRewind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Timers")]
 pub struct PausedActions {
-    pub paused_rules: Vec<PausedRules>,
+    pub paused_rules: Vec<PausedLifecycleRules>,
     pub key_deletions: Vec<KeyDeletion>,
     /// The replication rules and webhooks that send nothing until they are confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "paused_deliveries")]
     pub paused_replication_and_webhooks: Vec<String>,
-    /// The resources that were restored without the access that the tenant had since withdrawn.
+    /// The resources that were restored without some of their permissions, because the tenant had withdrawn those
+    /// permissions in the meantime.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn_access: Vec<String>,
     /// The keys among `key_deletions` that are not destroyed until they are confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused_key_deletions: Vec<String>,
-    /// The ACLs and tags of objects that may be outdated, and therefore grant no access.
+    /// The object ACLs and object tags that may be outdated, and therefore grant no access until they are confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused_object_access: Vec<String>,
     /// The buckets in which a change of the default KMS key, or of an object's key or lock, may have been undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "outdated_protection")]
     pub outdated_keys_or_locks: Vec<String>,
-    /// The access keys whose revocation or restriction arrived after the account was back in service.
+    /// The access keys that were revoked or restricted, but whose cell learned of it only after the account was back in
+    /// service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "late_revocations")]
     pub keys_revoked_late: Vec<String>,
@@ -115,7 +117,8 @@ pub struct PausedActions {
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PausedRules {
+#[schemars(rename = "PausedRules")]
+pub struct PausedLifecycleRules {
     pub bucket: String,
     pub count: u64,
     /// The ids of the first few paused rules.
@@ -137,7 +140,7 @@ pub struct ResumePausedActions {
     /// `None` selects every bucket of the account.
     #[serde(default)]
     pub bucket: Option<String>,
-    /// Also grant the withdrawn access again.
+    /// Also grant the permissions in [`PausedActions::withdrawn_access`] again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_access: bool,
     /// Confirms only the paused ACLs and tags of objects, so that they grant access again.
@@ -148,7 +151,7 @@ pub struct ResumePausedActions {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RewindCounts {
-    /// Keys of objects that were compared.
+    /// The number of object keys whose current state was compared with their state at the target time.
     pub compared: u64,
     /// Objects that are restored, or whose earlier contents, headers or tags are restored.
     pub restored: u64,
@@ -175,7 +178,7 @@ pub struct RewindPlanRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RewindPlan {
     pub changes: Vec<PlannedChange>,
-    /// Keys of objects that were compared for this page.
+    /// The number of object keys that were examined for this page.
     pub compared: u64,
     /// `None` on the last page.
     pub next: Option<String>,

@@ -5,7 +5,7 @@ use crate::api::endpoint::EndpointStatus;
 use serde::{Deserialize, Serialize};
 
 /// The path at which a node serves a [`CellSummary`].
-pub const SUMMARY_PATH: &str = "/admin/v1/summary";
+pub const CELL_SUMMARY_PATH: &str = "/admin/v1/summary";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellSummary {
@@ -52,7 +52,7 @@ pub enum RequestGroup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestCounts {
     pub group: RequestGroup,
-    /// The number of the interval, which is the same on all nodes.
+    /// The sequence number of the time interval. All nodes number the intervals in the same way.
     #[serde(rename = "interval")]
     pub interval_number: u64,
     pub total: u64,

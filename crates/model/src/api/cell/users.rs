@@ -1,6 +1,6 @@
 //! The IAM users of an account and their access keys, which are stored in the account's cell.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{AccessKeyId, RequestId, Timestamp};
 use schemars::JsonSchema;

@@ -1,4 +1,4 @@
-//! The DNS zone that contains the names of accounts.
+//! The DNS zone that contains the host names of accounts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -17,8 +17,8 @@ pub struct ProcessSettings {
     /// Whether the caller should send `wait=true` with its next request. Set in large fleets.
     #[serde(default)]
     pub long_poll: bool,
-    /// Sent instead of the ordinary values while the control plane's directory is being recovered. The caller uses them
-    /// only to narrow its lists of allowed hosts.
+    /// Sent instead of `scoped_values` while the control plane's directory is being recovered. The caller uses them
+    /// only to remove entries from the settings that list allowed hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "held_back")]
     pub values_during_recovery: Option<BTreeMap<String, ScopedSettingValues>>,

@@ -79,7 +79,8 @@ impl fmt::Display for ChaosFault {
 }
 
 impl FaultInjector {
-    /// Injects a fault and recovers from it. Returns the longest time without an acknowledged write since the fault.
+    /// Injects a fault and restarts any processes that it killed. Returns the longest time without an acknowledged
+    /// write since the fault.
     pub async fn inject(&self, fault: ChaosFault, traffic: &TrafficClients) -> anyhow::Result<Duration> {
         match fault {
             ChaosFault::KillFollower => self.kill_and_restart(&[self.follower().await?], traffic).await,
@@ -115,8 +116,8 @@ impl FaultInjector {
         let names: Vec<&str> = victims.iter().map(|victim| victim.name.as_str()).collect();
         traffic.write_acks.reset(clock::now());
 
-        // Uses `node kill` instead of a plain signal, because the control plane automatically restarts nodes that
-        // merely crashed.
+        // Use `bulkhead node kill` instead of a plain signal, because the control plane automatically restarts nodes
+        // that merely crashed.
         self.cluster.kill(&names).await?;
         for victim in &victims {
             victim.wait_for_exit(RESTART_TIMEOUT).await?;

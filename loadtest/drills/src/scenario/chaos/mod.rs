@@ -7,7 +7,7 @@
 mod fault;
 
 use super::traffic::{TrafficClients, TrafficProfile, verify};
-use crate::{oracle::OperationCounts, settings::ServiceOptions};
+use crate::{oracle::OperationCounts, service_under_test::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::limits::AVAILABILITY_TIMEOUT;
 use clap::Args;
@@ -52,7 +52,7 @@ struct ChaosResult {
 pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
     let cluster = service.cluster.clone();
-    let (target, cell) = service.create_account_target("drill").await?;
+    let (target, cell) = service.new_account_target_and_cell("drill").await?;
     let bucket = super::create_unique_bucket(&target, "drill").await?;
     println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
 
@@ -111,7 +111,7 @@ impl ChaosResult {
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
             operation_counts.puts_acknowledged,
             operation_counts.deletes_acknowledged,
-            operation_counts.writes_unknown,
+            operation_counts.writes_with_unknown_outcome,
             operation_counts.writes_rejected
         );
 

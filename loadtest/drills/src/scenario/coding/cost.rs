@@ -1,6 +1,6 @@
 //! Measures the CPU time of erasure coding, and its effect on tenants.
 
-use super::{FAULT_PERMIT_DURATION, OBJECT_BYTES, Options, PerformanceTargets, PopulatedCell};
+use super::{FAULT_INJECTION_ALLOWED_DURATION, OBJECT_BYTES, Options, PerformanceTargets, PopulatedCell};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, prepare_declared_load},
@@ -18,7 +18,7 @@ const MB_PER_CPU_SECOND_MIN: f64 = 500.0;
 /// I/O.
 pub(super) async fn measure_cpu_time(
     populated_cell: &PopulatedCell,
-    targets: &mut PerformanceTargets,
+    performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let nodes = populated_cell
         .cluster
@@ -47,7 +47,7 @@ pub(super) async fn measure_cpu_time(
     let mb_per_cpu_second = megabytes / cpu_seconds_used;
     let message =
         format!("coding: {mb_per_cpu_second:.0} MB/s per core, including I/O (target {MB_PER_CPU_SECOND_MIN})");
-    targets.record(mb_per_cpu_second >= MB_PER_CPU_SECOND_MIN, message);
+    performance_targets.record(mb_per_cpu_second >= MB_PER_CPU_SECOND_MIN, message);
     Ok(())
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn measure_cpu_time(
 pub(super) async fn measure_tenant_latency(
     cell: &CellUnderTest,
     options: &Options,
-    targets: &mut PerformanceTargets,
+    performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let coded_bytes_before = cell.erasure_coded_bytes().await?;
     let objects = LargeObjects::write(cell, options.objects, OBJECT_BYTES).await?;
@@ -64,9 +64,9 @@ pub(super) async fn measure_tenant_latency(
     let slo = &cell.blueprint.slo;
     let baseline_report =
         load_engine.run(&[LoadPhase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
-    check_latency_objectives(slo, &baseline_report, targets)?;
+    check_latency_objectives(slo, &baseline_report, performance_targets)?;
 
-    let phases = [LoadPhase::new("during coding", FAULT_PERMIT_DURATION, 1.0)];
+    let phases = [LoadPhase::new("during coding", FAULT_INJECTION_ALLOWED_DURATION, 1.0)];
     let is_coding_finished = Cell::new(false);
     let load = load_engine.run(&phases, |progress| {
         if is_coding_finished.get() {
@@ -81,23 +81,28 @@ pub(super) async fn measure_tenant_latency(
     });
 
     coding_result?;
-    check_latency_objectives(slo, &report?, targets)?;
+    check_latency_objectives(slo, &report?, performance_targets)?;
     objects.verify(&cell.nodes).await
 }
 
-fn check_latency_objectives(slo: &Slo, report: &LoadReport, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+fn check_latency_objectives(
+    slo: &Slo,
+    report: &LoadReport,
+    performance_targets: &mut PerformanceTargets,
+) -> anyhow::Result<()> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "wrong responses: {:?}", report.wrong_responses);
     let phase = report.phases.first().context("the load has no results")?;
     let group = phase.groups.values().next().context("the load has no tenants")?;
     let name = &phase.name;
     let failed_requests = group.total.failed() + group.total.shed;
     let message = format!("{name}: {failed_requests} of {} requests failed in {:.1} s", group.offered, phase.seconds);
-    targets.record(failed_requests == 0 && group.total.succeeded > 0, message);
+    performance_targets.record(failed_requests == 0 && group.total.succeeded > 0, message);
     for (kind, objective) in
         [(RequestKind::Put, slo.put_p99_ms), (RequestKind::Get, slo.get_p99_ms), (RequestKind::List, slo.list_p99_ms)]
     {
         let Some(p99) = group.kinds.get(&kind).map(|kind_stats| kind_stats.latency.p99_ms) else { continue };
-        targets.record(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
+        performance_targets
+            .record(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
     }
     Ok(())
 }

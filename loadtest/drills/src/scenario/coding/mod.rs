@@ -1,9 +1,9 @@
-//! `coding`: compares an erasure-coded cell with a replicated one, and measures the cost of coding.
+//! `coding`: compares an erasure-coded cell with a replicated one, and measures the cost of erasure coding.
 
 mod cost;
 mod space;
 
-use super::targets::PerformanceTargets;
+use super::performance_targets::PerformanceTargets;
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
     limits::FAST_GC_GRACE_SECONDS,
@@ -29,7 +29,7 @@ const MIB: u64 = 1 << 20;
 const OBJECT_BYTES: u64 = 8 * MIB;
 /// The extent size. It is small, so that even a short run fills several extents on each disk.
 const EXTENT_BYTES: u64 = 16 * MIB;
-const FAULT_PERMIT_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
+const FAULT_INJECTION_ALLOWED_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 /// The minimum GET rates of erasure-coded data with all AZs up and with one AZ down, relative to a healthy replicated
 /// cell.
 const HEALTHY_READ_RATIO_MIN: f64 = 0.9;
@@ -77,10 +77,14 @@ impl PopulatedCell {
             }
         };
 
-        let cluster =
-            PrivateCluster::start_with(&binaries_dir()?, ClusterOptions::default(), configure_blueprint).await?;
+        let cluster = PrivateCluster::start_with_modified_blueprint(
+            &binaries_dir()?,
+            ClusterOptions::default(),
+            configure_blueprint,
+        )
+        .await?;
         let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        tested_cell.allow_faults(FAULT_PERMIT_DURATION).await?;
+        tested_cell.allow_faults(FAULT_INJECTION_ALLOWED_DURATION).await?;
 
         let objects = LargeObjects::write(&tested_cell, options.objects, OBJECT_BYTES).await?;
         tested_cell.wait_until_healthy().await?;
@@ -102,7 +106,7 @@ impl PopulatedCell {
 /// Runs the benchmark on temporary clusters.
 ///
 /// # Errors
-/// Fails if a target is missed, or a read fails or returns wrong data.
+/// Fails if a performance target is missed, or a read fails or returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     tokio::select! {
         result = measure(options) => result,
@@ -112,15 +116,15 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
     let erasure = ErasureConfig::default();
-    let mut targets = PerformanceTargets::default();
+    let mut performance_targets = PerformanceTargets::default();
     let total_size = format_size(options.objects * OBJECT_BYTES);
     let chunk_size = format_size(u64::from(options.chunk_kib) << 10);
     let nodes = 3 * options.nodes_per_az;
     println!("{} on {nodes} nodes with three disks each; {total_size} in chunks of {chunk_size}", erasure.scheme);
 
     let coded = PopulatedCell::start(options, Some(erasure)).await?;
-    cost::measure_cpu_time(&coded, &mut targets).await?;
-    space::measure(&coded, &mut targets).await?;
+    cost::measure_cpu_time(&coded, &mut performance_targets).await?;
+    space::measure(&coded, &mut performance_targets).await?;
 
     let coded_cell = &coded.tested_cell;
     let replicated = PopulatedCell::start(options, None).await?;
@@ -129,7 +133,7 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
         let RateRatio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
         let message =
             format!("{name}: {ratio:.2} times the replicated rate ({low:.2} to {high:.2}; target {ratio_min})");
-        targets.record(ratio >= ratio_min, message);
+        performance_targets.record(ratio >= ratio_min, message);
         anyhow::Ok(())
     };
 
@@ -140,8 +144,8 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
     drop(replicated);
 
     coded_cell.wait_until_healthy().await?;
-    cost::measure_tenant_latency(coded_cell, options, &mut targets).await?;
-    targets.ensure_all_met("coding")
+    cost::measure_tenant_latency(coded_cell, options, &mut performance_targets).await?;
+    performance_targets.ensure_all_met("coding")
 }
 
 /// Compares the read rate of the coded cell through `nodes` with that of the replicated cell through all its nodes. The

@@ -5,7 +5,7 @@ use crate::limits::{SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL};
 use anyhow::Context as _;
 use bulkhead_loadtest::{clock, machine};
 use bulkhead_model::{
-    api::cell::{CodingStats, NodeStorage},
+    api::cell::{ErasureCodingStats, NodeStorage},
     text,
 };
 
@@ -25,7 +25,10 @@ struct SpaceUsage {
     live: u64,
 }
 
-pub(super) async fn measure(populated_cell: &PopulatedCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+pub(super) async fn measure(
+    populated_cell: &PopulatedCell,
+    performance_targets: &mut PerformanceTargets,
+) -> anyhow::Result<()> {
     let stored_bytes = populated_cell.objects.total_bytes();
     let deadline = clock::now() + SPACE_RECLAIM_TIMEOUT;
     let mut space = SpaceUsage::default();
@@ -38,7 +41,7 @@ pub(super) async fn measure(populated_cell: &PopulatedCell, targets: &mut Perfor
 
         // The files are measured later than the nodes' reports, so one sample may be inconsistent. Wait until two
         // consecutive samples agree.
-        if space == previous && are_replicas_reclaimed(&nodes, space.live) {
+        if space == previous && are_replicated_copies_reclaimed(&nodes, space.live) {
             break;
         }
 
@@ -65,15 +68,15 @@ pub(super) async fn measure(populated_cell: &PopulatedCell, targets: &mut Perfor
          with spares and preallocation"
     );
 
-    targets.record(ratio <= SPACE_AMPLIFICATION_MAX, message);
+    performance_targets.record(ratio <= SPACE_AMPLIFICATION_MAX, message);
     Ok(())
 }
 
 /// Whether all replicated copies have been freed, and their extents removed. Copies and erasure-coded shards are stored
 /// in separate extents.
-fn are_replicas_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
+fn are_replicated_copies_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
     let overhead: u64 = nodes.iter().map(|node| node.chunks * RECORD_OVERHEAD_BYTES).sum();
-    let are_copies_freed = |coding: &CodingStats| {
+    let are_copies_freed = |coding: &ErasureCodingStats| {
         coding.awaiting_coding_bytes + coding.copies_and_shards_bytes == 0 && live_bytes <= coding.raw_bytes + overhead
     };
     nodes.iter().all(|node| node.erasure_coding.as_ref().is_some_and(are_copies_freed))

@@ -1,5 +1,5 @@
-//! `compare`: runs the same work on two S3 services, called sides A and B, alternately (A B B A). Reports the ratio of
-//! their rates with its confidence interval.
+//! `compare`: runs the same work on two S3 services, called sides A and B, in measurement windows that alternate in the
+//! order A, B, B, A. Reports the ratio of their rates with its confidence interval.
 
 mod side;
 mod table;

@@ -1,6 +1,6 @@
 //! Connects to one of the two S3 services ("sides") that `compare` measures.
 
-use crate::settings::read_dev_env;
+use crate::service_under_test::read_dev_env;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{Credentials, S3Target, create_first_bucket},

@@ -1,4 +1,5 @@
-//! Formats the results of `compare` as a text table.
+//! Formats the results of `compare` as a text table. The two compared services are called sides A and B, and each is
+//! measured in several time windows.
 
 use bulkhead_loadtest::compare::{Comparison, WindowResult};
 

@@ -2,7 +2,7 @@
 
 use super::{
     PerformanceTargets,
-    cell::{
+    throttled_cell::{
         DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, bytes_to_mib, measure_busy_disks,
     },
 };
@@ -25,7 +25,7 @@ pub(super) async fn measure(
     cell: &ThrottledCell,
     bytes_per_disk: u64,
     window_duration: Duration,
-    targets: &mut PerformanceTargets,
+    performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let tested_cell = &cell.tested_cell;
     let account = tested_cell.create_account(TENANT_GROUP_NAME).await?.to_load_account();
@@ -36,39 +36,40 @@ pub(super) async fn measure(
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
     cell.reset_faults_and_throttle().await?;
-    check_latency("declared load", &run_load(1.0).await?, targets)?;
+    check_latency("declared load", &run_load(1.0).await?, performance_targets)?;
     let (baseline_report, baseline_busy_disks) = measure_busy_disks(node, run_load(HALF_LOAD)).await?;
-    let baseline_p50_ms = check_latency("half load", &baseline_report?, targets)?.p50_ms;
+    let baseline_p50_ms = check_latency("half load", &baseline_report?, performance_targets)?.p50_ms;
 
     tested_cell.inject_fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
-    let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, targets)?.p50_ms;
+    let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, performance_targets)?.p50_ms;
     let message = format!("hung disk: median latency {hung_p50_ms:.0} ms, and {baseline_p50_ms:.0} ms before");
-    targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_DISK_P50_RATIO_MAX, message);
+    performance_targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_DISK_P50_RATIO_MAX, message);
 
     cell.reset_faults_and_throttle().await?;
     let (repair, repair_busy_disks) =
         measure_busy_disks(node, tested_cell.fail_disk_and_measure_repair(node, &disk.path, &engine, HALF_LOAD))
             .await?;
     let repair = repair?;
-    check_latency("repair", &repair.load_report, targets)?;
+    check_latency("repair", &repair.load_report, performance_targets)?;
 
     // The node's remaining disks are the bottleneck: they write every repaired copy, while the twelve disks of the
     // other nodes share the reads.
-    let spare_rate =
+    let spare_mib_per_second =
         bytes_to_mib((f64::from(cell.disks_per_node - 1) - baseline_busy_disks) * DISK_BYTES_PER_SECOND as f64);
-    let rate = bytes_to_mib(repair.bytes_per_second());
+    let repair_mib_per_second = bytes_to_mib(repair.bytes_per_second());
     let copied_mib = bytes_to_mib(repair.bytes as f64);
     let seconds = repair.elapsed.as_secs_f64();
-    let percent = rate / spare_rate * 100.0;
+    let percent = repair_mib_per_second / spare_mib_per_second * 100.0;
     println!(
         "       repair: {copied_mib:.0} MiB in {seconds:.1} s; {repair_busy_disks:.1} disks busy, and \
          {baseline_busy_disks:.1} before"
     );
 
     let message = format!(
-        "repair: {rate:.2} of {spare_rate:.2} MiB/s to spare: {percent:.0}% (target {REPAIR_BANDWIDTH_PERCENT_MIN}%)"
+        "repair: {repair_mib_per_second:.2} of {spare_mib_per_second:.2} MiB/s to spare: {percent:.0}% (target \
+         {REPAIR_BANDWIDTH_PERCENT_MIN}%)"
     );
-    targets.record(percent >= REPAIR_BANDWIDTH_PERCENT_MIN, message);
+    performance_targets.record(percent >= REPAIR_BANDWIDTH_PERCENT_MIN, message);
 
     for node in &tested_cell.nodes {
         tested_cell.inject_fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
@@ -105,11 +106,11 @@ fn workload(cell: &ThrottledCell, bytes_per_disk: u64) -> anyhow::Result<Workloa
     Ok(Workload { name: "declared capacity".into(), groups: vec![group] })
 }
 
-/// Checks that every request succeeded and the objectives were met. Returns the latency of all requests.
+/// Records whether every request succeeded and the latency objectives were met. Returns the latency of all requests.
 fn check_latency(
     name: &str,
     report: &LoadReport,
-    targets: &mut PerformanceTargets,
+    performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<LatencyQuantiles> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "{name}: wrong responses: {:?}", report.wrong_responses);
     let group = report
@@ -124,7 +125,8 @@ fn check_latency(
     let latency =
         format!("p99 of PUT {put_p99_ms:.0} ms, of GET {get_p99_ms:.0} ms (objective {LATENCY_OBJECTIVE_MS} ms)");
     let message = format!("{name}: {latency}; {failed_requests} of {} requests failed", group.offered);
-    targets.record(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
+    performance_targets
+        .record(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
     if failed_requests > 0 {
         println!("       {} times 503 SlowDown; other errors: {:?}", group.total.shed, group.total.failures);
     }

@@ -3,14 +3,14 @@
 //!
 //! The nodes throttle their disks to a known speed, so that the disks and not the CPUs are the bottleneck.
 
-mod cell;
 mod failures;
+mod throttled_cell;
 mod throughput;
 
-use super::targets::PerformanceTargets;
-use cell::ThrottledCell;
+use super::performance_targets::PerformanceTargets;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
+use throttled_cell::ThrottledCell;
 
 /// Disks of each node in the larger cell.
 const LARGE_CELL_DISKS_PER_NODE: u32 = 6;
@@ -42,7 +42,7 @@ enum Part {
 /// Runs the test on temporary clusters.
 ///
 /// # Errors
-/// Fails if a target is missed, or a read returns wrong data.
+/// Fails if a performance target is missed, or a read returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     tokio::select! {
         result = measure(options) => result,
@@ -52,16 +52,16 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
     let window_duration = Duration::from_secs(options.seconds);
-    let mut targets = PerformanceTargets::default();
-    println!("{}", cell::description());
+    let mut performance_targets = PerformanceTargets::default();
+    println!("{}", throttled_cell::setup_description());
     if options.only != Some(Part::Failures) {
         let cells = [ThrottledCell::start(1).await?, ThrottledCell::start(LARGE_CELL_DISKS_PER_NODE).await?];
-        throughput::compare(&cells, options.rounds, window_duration, &mut targets).await?;
+        throughput::compare(&cells, options.rounds, window_duration, &mut performance_targets).await?;
     }
 
     if options.only != Some(Part::Throughput) {
         let cell = ThrottledCell::start(LARGE_CELL_DISKS_PER_NODE).await?;
-        failures::measure(&cell, options.lost_mib << 20, window_duration, &mut targets).await?;
+        failures::measure(&cell, options.lost_mib << 20, window_duration, &mut performance_targets).await?;
     }
-    targets.ensure_all_met("disks")
+    performance_targets.ensure_all_met("disks")
 }

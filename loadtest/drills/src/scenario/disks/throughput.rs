@@ -1,12 +1,13 @@
-//! Saturates a cell with one disk per node and a cell with six, alternately, with the same number of clients per disk.
+//! Compares the maximum throughput of a cell with one disk per node and a cell with six. The cells are measured
+//! alternately, with the same number of clients per disk.
 
 use super::{
     PerformanceTargets,
-    cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, bytes_to_mib, measure_busy_disks},
+    throttled_cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, bytes_to_mib, measure_busy_disks},
 };
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, Session},
-    driver::{LoadWorker, OperationResult, RunTiming, WRONG_BYTES_ERROR, run_closed_loop},
+    closed_loop::{LoadWorker, OperationResult, RunTiming, WRONG_BYTES_ERROR, run_closed_loop},
     load::LoadAccount,
     workload::ObjectContent,
 };
@@ -47,7 +48,7 @@ pub(super) async fn compare(
     cells: &[ThrottledCell; 2],
     rounds: u32,
     window_duration: Duration,
-    targets: &mut PerformanceTargets,
+    performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let accounts = [create_populated_account(&cells[0]).await?, create_populated_account(&cells[1]).await?];
     for operation in [Operation::Read, Operation::Write] {
@@ -63,10 +64,11 @@ pub(super) async fn compare(
         let speedup = six_disk_rate / one_disk_rate;
         let message =
             format!("{operation:?}: {one_disk_rate:.2} of {theoretical_rate:.2} MiB/s possible with one disk");
-        targets.record(one_disk_rate >= theoretical_rate * BASELINE_EFFICIENCY_MIN, message);
+        performance_targets.record(one_disk_rate >= theoretical_rate * BASELINE_EFFICIENCY_MIN, message);
 
         let message = format!("{operation:?}: {six_disk_rate:.2} MiB/s with six disks, {speedup:.2} times as much");
-        targets.record(speedup.is_finite() && speedup >= SPEEDUP_MIN, format!("{message} (target {SPEEDUP_MIN})"));
+        performance_targets
+            .record(speedup.is_finite() && speedup >= SPEEDUP_MIN, format!("{message} (target {SPEEDUP_MIN})"));
     }
 
     Ok(())

@@ -6,14 +6,14 @@ use crate::{
     faults::PrivateCluster,
     limits::BENCH_VISIBILITY_TIMEOUT_SECONDS,
     scenario::{create_unique_bucket, fixture::ScenarioFixture},
-    settings::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
     client::PutRequest,
     clock,
+    closed_loop::{OperationResult, WindowStats},
     compare::{self, BenchmarkCase, ComparedService, RateRatio, WindowOptions, WindowResult},
-    driver::{OperationResult, WindowStats},
     limits::{LONG_POLL_SECONDS, MESSAGE_BATCH_SIZE},
     machine,
 };
@@ -83,7 +83,7 @@ struct EventsBenchmark<'b> {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     for part in &options.parts {
         let mut fixture = ScenarioFixture::start(&options.service, cluster_options(), "events-bench", 0, 0).await?;
-        fixture.run(async |fixture| measure(options, fixture, *part).await).await?;
+        fixture.run_with_diagnostics(async |fixture| measure(options, fixture, *part).await).await?;
     }
     Ok(())
 }
@@ -141,14 +141,14 @@ impl EventsBenchmark<'_> {
             let target = service.create_account("previous").await?.target;
             let bucket = create_unique_bucket(&target, "plain").await?;
             let pids = server_pids(&service).await?;
-            let previous = ComparedService {
+            let previous_build_service = ComparedService {
                 name: "with the previous build".into(),
                 target,
                 bucket,
                 server_pids: pids,
                 data_dir: None,
             };
-            self.compare_cpu([&self.without_notifications, &previous]).await?;
+            self.compare_cpu([&self.without_notifications, &previous_build_service]).await?;
         }
 
         let uploads = self.compare_cpu([&self.with_notifications, &self.without_notifications]).await?;
@@ -167,9 +167,15 @@ impl EventsBenchmark<'_> {
             window.cost.server_cpu_ms_per_operation.context("the CPU time of a server is unknown")
         };
 
-        let pairs = comparison.windows_a.iter().zip(&comparison.windows_b).map(|(a, b)| Ok((cpu_ms(a)?, cpu_ms(b)?)));
-        let pairs = pairs.collect::<anyhow::Result<Vec<_>>>()?;
-        print_ratio(&format!("CPU ms per {case}"), services.map(|service| service.name.as_str()), &pairs, 3)?;
+        let measurement_pairs =
+            comparison.windows_a.iter().zip(&comparison.windows_b).map(|(a, b)| Ok((cpu_ms(a)?, cpu_ms(b)?)));
+        let measurement_pairs = measurement_pairs.collect::<anyhow::Result<Vec<_>>>()?;
+        print_ratio(
+            &format!("CPU ms per {case}"),
+            services.map(|service| service.name.as_str()),
+            &measurement_pairs,
+            3,
+        )?;
         Ok(comparison.windows_a.iter().map(|window| window.operations).sum())
     }
 
@@ -188,7 +194,7 @@ impl EventsBenchmark<'_> {
     }
 
     async fn measure_rate(&self) -> anyhow::Result<()> {
-        let mut pairs = Vec::new();
+        let mut measurement_pairs = Vec::new();
         for _ in 0..self.options.rounds {
             let mut highest_put_rate = 0.0_f64;
             for (service, client_multiplier) in
@@ -202,13 +208,14 @@ impl EventsBenchmark<'_> {
             let started_at = clock::now();
             let deleted_count: usize =
                 try_join_all((0..self.client_count(2)).map(|_| self.drain_queue())).await?.into_iter().sum();
-            pairs.push((deleted_count as f64 / (clock::now() - started_at).as_secs_f64(), highest_put_rate));
+            measurement_pairs
+                .push((deleted_count as f64 / (clock::now() - started_at).as_secs_f64(), highest_put_rate));
 
             let remaining = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
             ensure!(remaining == 0, "the consumers received nothing more, but {remaining} messages are left");
         }
 
-        print_ratio("Per second", ["events received and deleted", "PUTs at the highest rate"], &pairs, 0)
+        print_ratio("Per second", ["events received and deleted", "PUTs at the highest rate"], &measurement_pairs, 0)
     }
 
     /// Receives and deletes batches until no message is visible. Returns the number of deleted messages.
@@ -347,10 +354,16 @@ fn check_window(WindowResult { operations, errors, .. }: &WindowResult) -> anyho
 }
 
 /// Prints the geometric means of paired measurements, and their ratio.
-fn print_ratio(title: &str, [first, second]: [&str; 2], pairs: &[(f64, f64)], digits: usize) -> anyhow::Result<()> {
-    let RateRatio { ratio, low, high, drift, .. } = RateRatio::from_pairs(pairs).context("a measurement is zero")?;
-    let mean = (pairs.iter().map(|pair| pair.0.ln()).sum::<f64>() / pairs.len() as f64).exp();
-    println!("{title}: {mean:.digits$} {first}, {:.digits$} {second}", mean / ratio);
+fn print_ratio(
+    title: &str,
+    [first, second]: [&str; 2],
+    measurement_pairs: &[(f64, f64)],
+    decimal_places: usize,
+) -> anyhow::Result<()> {
+    let RateRatio { ratio, low, high, drift, .. } =
+        RateRatio::from_pairs(measurement_pairs).context("a measurement is zero")?;
+    let mean = (measurement_pairs.iter().map(|pair| pair.0.ln()).sum::<f64>() / measurement_pairs.len() as f64).exp();
+    println!("{title}: {mean:.decimal_places$} {first}, {:.decimal_places$} {second}", mean / ratio);
     println!("  ratio {ratio:.2}, 95% interval {low:.2} to {high:.2}, drift {:.0}%", drift * 100.0);
     Ok(())
 }

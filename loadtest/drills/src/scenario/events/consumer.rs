@@ -1,15 +1,15 @@
-//! The consumer processes of the `events` test. A consumer prints each event before it deletes the message, so killing
-//! it may duplicate an event but cannot lose one.
+//! The consumer processes of the `events` test, which read bucket notification events from an SQS queue. A consumer
+//! prints each event before it deletes the message, so killing it may duplicate an event but cannot lose one.
 
 use super::{ledger::EventLedger, new_session, parse_upload_events, retry};
 use crate::{
     limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_TIMEOUT_SECONDS},
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
     client::{S3Target, Session},
-    driver::join_tasks,
+    closed_loop::join_tasks,
     limits::LONG_POLL_SECONDS,
 };
 use clap::Args;
@@ -44,20 +44,23 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(new_session(&service.target), options))).await.map(drop)
 }
 
-async fn consume(mut session: Session, Options { queue, keep, .. }: &Options) -> anyhow::Result<()> {
+async fn consume(
+    mut session: Session,
+    Options { queue: queue_url, keep: keep_messages, .. }: &Options,
+) -> anyhow::Result<()> {
     loop {
         let receive =
-            async || session.receive_messages(queue, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_TIMEOUT_SECONDS).await;
+            async || session.receive_messages(queue_url, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_TIMEOUT_SECONDS).await;
         let messages = retry("receiving messages", receive).await?;
         let lines: Vec<_> =
             parse_upload_events(&messages)?.iter().map(|(key, etag)| format!("{key} {etag}\n")).collect();
 
         // One short write to a pipe is atomic, so SIGKILL cannot truncate a line.
         std::io::stdout().write_all(lines.concat().as_bytes())?;
-        if !keep && !messages.is_empty() {
+        if !keep_messages && !messages.is_empty() {
             // A receipt handle can expire during a fault. The message is then delivered again, and deleted with its new
             // handle.
-            retry("deleting messages", async || session.delete_messages(queue, &messages).await).await?;
+            retry("deleting messages", async || session.delete_messages(queue_url, &messages).await).await?;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! `events`: uploads objects while processes are killed and the account moves, then compares uploads, events and
-//! objects.
+//! `events`: uploads objects while processes are killed and the account moves, then compares the uploads, their bucket
+//! notification events and the stored objects.
 //!
 //! No upload is retried, because the event of a second attempt would hide the loss of the first. Uploads continue until
 //! every fault has happened.
@@ -14,7 +14,7 @@ use crate::{
         CONSUMERS_PER_QUEUE, EVENTS_MOVE_TIMEOUT, OBJECT_OPERATION_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX,
     },
     scenario::fixture::ScenarioFixture,
-    settings::ServiceOptions,
+    service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_api::{MoveOverview, MoveState};
@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
 /// The key prefix whose events are consumed immediately.
-const LIVE_PREFIX: &str = "live";
+const CONSUMED_IMMEDIATELY_PREFIX: &str = "live";
 /// The key prefix whose events are consumed only at the end, so that their queue holds messages during every fault.
 const BACKLOG_PREFIX: &str = "backlog";
 
@@ -91,14 +91,15 @@ struct TestRun<'r> {
 /// Fails if an event or an object is missing, a fault could not be injected, or progress stops.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // Both cells store three copies of each upload, in their logs and indexes.
-    let disk_bytes = u64::from(options.uploads) * (24 << 10);
-    let mut fixture = ScenarioFixture::start(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
-    fixture.run(async |fixture| run_test(options, fixture).await).await
+    let required_disk_bytes = u64::from(options.uploads) * (24 << 10);
+    let mut fixture =
+        ScenarioFixture::start(&options.service, cluster_options(), "events", 0, required_disk_bytes).await?;
+    fixture.run_with_diagnostics(async |fixture| run_test(options, fixture).await).await
 }
 
 async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Result<()> {
-    let [live_queue_url, backlog_queue_url] =
-        create_notification_queues(fixture, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
+    let [immediate_queue_url, backlog_queue_url] =
+        create_notification_queues(fixture, [CONSUMED_IMMEDIATELY_PREFIX, BACKLOG_PREFIX]).await?;
     let test_run = TestRun {
         options,
         fixture,
@@ -109,12 +110,12 @@ async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Resul
     };
 
     let mut consumers = Consumers::default();
-    test_run.start_consumers(&mut consumers, &live_queue_url)?;
+    test_run.start_consumers(&mut consumers, &immediate_queue_url)?;
     let uploads = try_join_all((0..options.clients).map(|_| test_run.upload_until_finished()));
-    futures::future::try_join(uploads, test_run.inject_faults(&mut consumers, &live_queue_url)).await?;
+    futures::future::try_join(uploads, test_run.inject_faults(&mut consumers, &immediate_queue_url)).await?;
     test_run.start_consumers(&mut consumers, &backlog_queue_url)?;
     test_run.wait_until_empty(&backlog_queue_url).await?;
-    test_run.wait_until_empty(&live_queue_url).await?;
+    test_run.wait_until_empty(&immediate_queue_url).await?;
     consumers.kill().await?;
 
     let mut session = new_session(&fixture.target);
@@ -151,7 +152,10 @@ impl TestRun<'_> {
             }
 
             let number = self.upload_attempts.replace(self.upload_attempts.get() + 1);
-            let key = format!("{}-{number}", if number.is_multiple_of(10) { BACKLOG_PREFIX } else { LIVE_PREFIX });
+            let key = format!(
+                "{}-{number}",
+                if number.is_multiple_of(10) { BACKLOG_PREFIX } else { CONSUMED_IMMEDIATELY_PREFIX }
+            );
             // A few objects are too large for the index, and are stored as chunks.
             let bytes = if number.is_multiple_of(99) { 32 << 10 } else { 1 << 10 };
             let outcome = session.put(&PutRequest::with_generated_content(&self.fixture.bucket, &key, 1, bytes)).await;
@@ -191,14 +195,14 @@ impl TestRun<'_> {
             self.wait_until_acknowledged(total * (index + 1) / (FAULTS.len() + 1)).await?;
             let (uploads, events) = self.upload_and_event_counts();
             let elapsed = clock::now() - started_at;
-            let report = match fault {
+            let fault_report = match fault {
                 Fault::Kill(servers) => self.kill_servers(servers, &cell).await,
                 Fault::KillConsumers => self.kill_consumers(consumers, queue_url).await,
                 Fault::Move => self.move_account(&mut cell).await,
             };
 
-            let report = report.with_context(|| format!("{fault:?} after {uploads} uploads"))?;
-            println!("{elapsed:.0?}, {uploads} uploads, {events} events: {report}");
+            let fault_report = fault_report.with_context(|| format!("{fault:?} after {uploads} uploads"))?;
+            println!("{elapsed:.0?}, {uploads} uploads, {events} events: {fault_report}");
         }
 
         self.wait_until_acknowledged(total).await?;
@@ -301,9 +305,10 @@ impl TestRun<'_> {
         );
 
         consumers.kill().await?;
-        let report = format!("killed the consumers, one of them with {} unprocessed messages", unprocessed_count());
+        let fault_report =
+            format!("killed the consumers, one of them with {} unprocessed messages", unprocessed_count());
         self.start_consumers(consumers, queue_url)?;
-        Ok(report)
+        Ok(fault_report)
     }
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_events_and_complete_unacknowledged_uploads_pass() {
+    fn duplicate_events_and_unacknowledged_uploads_with_events_pass() {
         assert!(violations("a1", "a1 a1 b1", "a1 b1").is_empty());
     }
 

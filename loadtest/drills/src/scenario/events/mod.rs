@@ -26,7 +26,7 @@ fn new_session(target: &Arc<S3Target>) -> Session {
     Session::new(target.clone(), PayloadSigning::Signed)
 }
 
-/// Creates a queue for each key prefix, and configures the fixture's bucket to notify it. Returns the URLs of the
+/// Creates an SQS queue for each key prefix, and configures the fixture's bucket to notify it. Returns the URLs of the
 /// queues.
 async fn create_notification_queues<const N: usize>(
     fixture: &ScenarioFixture,

@@ -27,9 +27,9 @@ pub async fn run(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyho
 }
 
 async fn test_object_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
-    let location = fixture.bucket_location();
+    let bucket_location = fixture.bucket_location();
     let (mut objects, rejections) =
-        write_until_full(location, "small", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
+        write_until_full(bucket_location, "small", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
     println!("objects: {} acknowledged, then refused:{rejections}", objects.length_by_key.len());
     anyhow::ensure!(
         objects.length_by_key.len() as u64 == limits.objects,
@@ -46,14 +46,15 @@ async fn test_object_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits
         "the first keys are taken"
     );
 
-    objects.write(location, "small", &overwrite_lengths).await?;
-    objects.read_and_verify(location).await?;
+    objects.write(bucket_location, "small", &overwrite_lengths).await?;
+    objects.read_and_verify(bucket_location).await?;
     // Each deleted object frees capacity for a new one.
     let keys_to_delete: Vec<_> =
         objects.length_by_key.iter().skip(5).take(10).map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(location, &keys_to_delete).await?;
+    objects.delete(bucket_location, &keys_to_delete).await?;
 
-    let (new_objects, _) = write_until_full(location, "more", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
+    let (new_objects, _) =
+        write_until_full(bucket_location, "more", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
     anyhow::ensure!(
         new_objects.length_by_key.len() == keys_to_delete.len(),
         "{} objects were accepted after {} deletions",
@@ -62,14 +63,14 @@ async fn test_object_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits
     );
 
     objects.length_by_key.extend(new_objects.length_by_key);
-    objects.read_and_verify(location).await?;
+    objects.read_and_verify(bucket_location).await?;
     delete_all(fixture, &mut objects).await
 }
 
 async fn test_byte_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
-    let location = fixture.bucket_location();
+    let bucket_location = fixture.bucket_location();
     let (mut objects, rejections) =
-        write_until_full(location, "large", |_| LARGE_OBJECT_BYTES, is_storage_full_error).await?;
+        write_until_full(bucket_location, "large", |_| LARGE_OBJECT_BYTES, is_storage_full_error).await?;
     let accepted_bytes: u64 = objects.length_by_key.values().sum();
     println!("bytes: {accepted_bytes} of {} acknowledged, then refused:{rejections}", limits.bytes);
 
@@ -80,18 +81,18 @@ async fn test_byte_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) 
     };
 
     // The limit is exact to the byte.
-    expect_rejected_as_full(location, "one-too-many", remaining_bytes + 1, is_storage_full_error).await?;
-    objects.write(location, "rest", &[remaining_bytes]).await?;
-    expect_rejected_as_full(location, "one-more", 1, is_storage_full_error).await?;
-    objects.read_and_verify(location).await?;
+    expect_rejected_as_full(bucket_location, "one-too-many", remaining_bytes + 1, is_storage_full_error).await?;
+    objects.write(bucket_location, "rest", &[remaining_bytes]).await?;
+    expect_rejected_as_full(bucket_location, "one-more", 1, is_storage_full_error).await?;
+    objects.read_and_verify(bucket_location).await?;
 
     // The capacity of deleted objects is available immediately.
     let keys_to_delete: Vec<_> =
         objects.length_by_key.iter().take(2).map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(location, &keys_to_delete).await?;
-    objects.write(location, "new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
-    expect_rejected_as_full(location, "one-more", 1, is_storage_full_error).await?;
-    objects.read_and_verify(location).await?;
+    objects.delete(bucket_location, &keys_to_delete).await?;
+    objects.write(bucket_location, "new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
+    expect_rejected_as_full(bucket_location, "one-more", 1, is_storage_full_error).await?;
+    objects.read_and_verify(bucket_location).await?;
     delete_all(fixture, &mut objects).await
 }
 

@@ -4,7 +4,7 @@
 
 use super::{RejectionCounts, write_unless_full, write_until_full};
 use crate::{
-    limits::{CONSECUTIVE_RESULTS_REQUIRED, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
+    limits::{CONSECUTIVE_WRITES_TO_CONFIRM_STATE, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
     scenario::{
         fixture::{ScenarioFixture, node_reports},
         objects::{ObjectSet, put},
@@ -72,15 +72,15 @@ fn large_object_length(number: u64) -> u64 {
 
 /// Checks that objects stored in the index are rejected before they use up the reserve.
 async fn check_inline_objects_rejected(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
-    let location = fixture.bucket_location();
-    let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
+    let bucket_location = fixture.bucket_location();
+    let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
     let mut accepted_count = 0_u64;
     let mut rejections = RejectionCounts::default();
     loop {
         let key = format!("small/{accepted_count:06}");
         if !write_unless_full(
             &mut session,
-            location.bucket,
+            bucket_location.bucket,
             (&key, INLINE_OBJECT_BYTES),
             is_storage_full_error,
             &mut rejections,
@@ -119,7 +119,7 @@ async fn wait_until_writes_resume(fixture: &ScenarioFixture, objects: &mut Objec
     let mut number = 0;
     let mut first_success_at = None;
 
-    while consecutive_successes < CONSECUTIVE_RESULTS_REQUIRED {
+    while consecutive_successes < CONSECUTIVE_WRITES_TO_CONFIRM_STATE {
         let key = format!("after/{number:06}");
         number += 1;
         match put(&mut session, &fixture.bucket, &key, MIB).await {

@@ -1,6 +1,6 @@
 //! `fill`: fills a cell to its declared capacity limits, and fills its disks until only the space that nodes always
-//! keep free is left. Rejections must be clear, reads and deletes must work, and writes must resume without an operator
-//! once space is free. No acknowledged object may be lost.
+//! keep free is left. Rejected writes must say that storage is full, reads and deletes must work, and writes must
+//! resume without an operator once space is free. No acknowledged object may be lost.
 
 mod capacity_limits;
 mod disk;
@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     faults::{CapacityLimits, ClusterOptions, check_disks_supported},
-    limits::{CONSECUTIVE_RESULTS_REQUIRED, OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT},
-    settings::ServiceOptions,
+    limits::{CONSECUTIVE_WRITES_TO_CONFIRM_STATE, OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT},
+    service_under_test::ServiceOptions,
 };
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, Rejection, Session},
@@ -61,14 +61,15 @@ pub enum Part {
     Disk,
 }
 
-/// The number of rejections for each message.
+/// The number of rejected requests for each error message.
 #[derive(Debug, Default)]
 pub struct RejectionCounts(BTreeMap<String, u64>);
 
-/// Runs both parts, each on its own cluster.
+/// Runs the capacity limit test and the full disk test, each on its own cluster.
 ///
 /// # Errors
-/// Fails if a rejection is unclear, a deletion is rejected, writes do not resume, or an acknowledged object is missing.
+/// Fails if a rejection does not say that storage is full, a deletion is rejected, writes do not resume, or an
+/// acknowledged object is missing.
 pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
     if options.only != Some(Part::Disk) {
         let limits = if options.short {
@@ -87,7 +88,7 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
         let required_bytes = limits.bytes * 12;
         let mut fixture =
             ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
-        fixture.run(async |fixture| capacity_limits::run(fixture, limits).await).await?;
+        fixture.run_with_diagnostics(async |fixture| capacity_limits::run(fixture, limits).await).await?;
     }
 
     if options.only == Some(Part::Maxima) || options.short {
@@ -108,7 +109,7 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
 
     let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
-    fixture.run(async |fixture| disk::run(fixture).await).await
+    fixture.run_with_diagnostics(async |fixture| disk::run(fixture).await).await
 }
 
 /// Returns whether a rejection reports that the cell or disk is full.
@@ -121,23 +122,29 @@ type StorageFullPredicate = fn(&Rejection) -> bool;
 /// Fails if a write is rejected as a client error, or is neither accepted nor rejected as full within
 /// [`OBJECT_OPERATION_TIMEOUT`].
 async fn write_until_full(
-    location: BucketLocation<'_>,
+    bucket_location: BucketLocation<'_>,
     prefix: &str,
     object_length: impl Fn(u64) -> u64 + Copy,
     is_storage_full_error: StorageFullPredicate,
 ) -> anyhow::Result<(ObjectSet, RejectionCounts)> {
     let next_number = AtomicU64::new(0);
     let clients = (0..OBJECT_CLIENT_COUNT).map(|_| async {
-        let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
+        let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
         let mut objects = ObjectSet::default();
         let mut rejections = RejectionCounts::default();
         let mut consecutive_rejections = 0;
-        while consecutive_rejections < CONSECUTIVE_RESULTS_REQUIRED {
+        while consecutive_rejections < CONSECUTIVE_WRITES_TO_CONFIRM_STATE {
             let number = next_number.fetch_add(1, Ordering::Relaxed);
             let key = format!("{prefix}/{number:06}");
             let length = object_length(number);
-            if write_unless_full(&mut session, location.bucket, (&key, length), is_storage_full_error, &mut rejections)
-                .await?
+            if write_unless_full(
+                &mut session,
+                bucket_location.bucket,
+                (&key, length),
+                is_storage_full_error,
+                &mut rejections,
+            )
+            .await?
             {
                 objects.length_by_key.insert(key, length);
                 consecutive_rejections = 0;
@@ -192,13 +199,13 @@ async fn write_unless_full(
 
 /// Sends a single write, and fails unless it is rejected as full.
 async fn expect_rejected_as_full(
-    location: BucketLocation<'_>,
+    bucket_location: BucketLocation<'_>,
     key: &str,
     length: u64,
     is_storage_full_error: StorageFullPredicate,
 ) -> anyhow::Result<()> {
-    let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
-    match put(&mut session, location.bucket, key, length).await {
+    let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
+    match put(&mut session, bucket_location.bucket, key, length).await {
         Outcome::Rejected(rejection) if is_storage_full_error(&rejection) => Ok(()),
         Outcome::Ok(()) => anyhow::bail!("{key}: {length} bytes were accepted beyond the maximum"),
         other => other.require_ok(key),

@@ -7,7 +7,7 @@ use super::BUCKET;
 use crate::{
     limits::SCENARIO_REQUEST_TIMEOUT,
     oracle::WriteId,
-    scenario::traffic::{ErrorCounts, TrafficProfile, version_content},
+    scenario::traffic::{ErrorCounts, TrafficProfile, content_of_version},
 };
 use anyhow::{anyhow, bail};
 use bulkhead_loadtest::{
@@ -19,8 +19,8 @@ use std::sync::Arc;
 const KEY: &str = "chain";
 
 /// Runs until a response is wrong, and returns that error.
-pub async fn run(target: Arc<S3Target>, errors: ErrorCounts) -> anyhow::Error {
-    let session = Session::new(target, PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
+pub async fn run(s3_target: Arc<S3Target>, errors: ErrorCounts) -> anyhow::Error {
+    let session = Session::new(s3_target, PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut writer = ConditionalWriter { session, errors };
     let mut condition = WriteCondition::IfAbsent;
     for version in 1.. {
@@ -62,7 +62,7 @@ impl ConditionalWriter {
             let read = read.and_then(async |download| {
                 let etag = download.etag.clone();
                 let result =
-                    download.verify(version_content(KEY, WriteId(version), TrafficProfile::MostlySmall), 0).await;
+                    download.verify(content_of_version(KEY, WriteId(version), TrafficProfile::MostlySmall), 0).await;
                 result.map(|result| result.map(|_| etag))
             });
 
@@ -75,7 +75,7 @@ impl ConditionalWriter {
     }
 
     async fn write(&mut self, version: u64, condition: &WriteCondition) -> Outcome<PutResponse> {
-        let content = version_content(KEY, WriteId(version), TrafficProfile::MostlySmall);
+        let content = content_of_version(KEY, WriteId(version), TrafficProfile::MostlySmall);
         let session = &mut self.session;
         if version.is_multiple_of(2) {
             return session

@@ -46,11 +46,11 @@ pub async fn run(moving_account: &MovingAccount<'_>, account_count: usize) -> an
     let accounts_before = cluster.cell_details(&moving_account.cell).await?.cell.account_count;
     cluster.run_cli(&["cell", "drain", cell, "--wait=0"]).await?;
 
-    let is_empty = async || {
+    let is_cell_empty = async || {
         cluster.cell_details(&moving_account.cell).await.is_ok_and(|details| details.cell.state == CellState::Draining)
     };
     let timeout = MOVE_TIMEOUT * u32::try_from(1 + account_count / 10)?;
-    ensure!(clock::wait_until(timeout, is_empty).await, "cell {cell} is not empty after {timeout:?}");
+    ensure!(clock::wait_until(timeout, is_cell_empty).await, "cell {cell} is not empty after {timeout:?}");
 
     let elapsed = clock::now() - started_at;
     cluster.run_cli(&["cell", "retire", cell, "--yes"]).await?;

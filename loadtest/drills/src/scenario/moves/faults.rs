@@ -1,5 +1,5 @@
 //! Crashes processes during an account move. The control plane, which holds the directory and directs the move, aborts
-//! at a fail point. Other processes are killed while it is down.
+//! at a fail point (a named place in its code). Other processes are killed while it is down.
 
 use super::{BUCKET, MovingAccount};
 use crate::limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT};
@@ -14,9 +14,9 @@ use bulkhead_loadtest::{
 const FENCED_FAIL_POINT: &str = "move-fenced";
 const STEP_FAIL_POINT: &str = "move-step";
 
-/// The points in a move at which the control plane aborts, most important first. Each has a fail point, the number of
-/// the hit that causes the abort, and a description. With `None`, the control plane keeps running and the other
-/// processes are killed during the copy.
+/// The points in a move at which the control plane aborts, most important first. Each entry has a fail point with a
+/// number n, and a description. The control plane aborts when it reaches the fail point for the nth time. With `None`,
+/// it keeps running and the other processes are killed during the copy.
 const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
     (Some((FENCED_FAIL_POINT, 1)), "after the fence"),
     (Some((STEP_FAIL_POINT, 4)), "after the decision"),
@@ -41,22 +41,22 @@ pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> 
         async |role| anyhow::Ok(cluster.processes_with_role(role, None).await?.pop().context("it is not listed")?.name);
     let control_plane = process_name(ProcessRole::ControlPlane).await?;
 
-    let candidates = [
+    let possible_victims = [
         cluster.wait_for_leader(&moving_account.cell, RESTART_TIMEOUT).await?.name,
         cluster.wait_for_leader(&moving_account.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
         process_name(ProcessRole::Router).await?,
     ];
 
-    let mut victims: Vec<&str> = candidates
+    let mut victims: Vec<&str> = possible_victims
         .iter()
         .zip(VICTIM_COMBINATIONS[round % VICTIM_COMBINATIONS.len()])
         .filter(|(_, is_victim)| *is_victim)
         .map(|(name, _)| &**name)
         .collect();
 
-    if let Some((point, hit_count)) = fail_point {
+    if let Some((fail_point_name, abort_on_hit)) = fail_point {
         cluster.kill(&[&control_plane]).await?;
-        cluster.start_with_fail_point(&control_plane, point, hit_count).await?;
+        cluster.start_with_fail_point(&control_plane, fail_point_name, abort_on_hit).await?;
         wait_until_ready(cluster).await?;
     }
 
@@ -75,13 +75,13 @@ pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> 
     });
 
     start_move.await?;
-    if let Some((point, _)) = fail_point {
+    if let Some((fail_point_name, _)) = fail_point {
         ensure!(
             clock::wait_until(MOVE_TIMEOUT, is_control_plane_down).await,
             "the control plane did not abort {description}"
         );
         victims.push(&control_plane);
-        if point == FENCED_FAIL_POINT {
+        if fail_point_name == FENCED_FAIL_POINT {
             expect_slow_down_while_fenced(moving_account).await?;
         }
     }
@@ -102,7 +102,7 @@ pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> 
 /// Checks that a read gets `503 SlowDown` while the source cell is fenced (no longer serves the account) and the
 /// control plane is down, so that the target cell cannot take over.
 async fn expect_slow_down_while_fenced(moving_account: &MovingAccount<'_>) -> anyhow::Result<()> {
-    let mut session = Session::new(moving_account.target.clone(), PayloadSigning::Signed);
+    let mut session = Session::new(moving_account.s3_target.clone(), PayloadSigning::Signed);
     let read = session.get(BUCKET, "no-such-key").await.map(drop);
     ensure!(
         matches!(&read, Outcome::Rejected(rejection) if rejection.is_slow_down()),

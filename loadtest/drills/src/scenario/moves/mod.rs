@@ -1,21 +1,21 @@
 //! `moves`: moves an account between two cells under load, first without faults and then with crashes at each step.
-//! Also undoes a move and drains a cell.
+//! Also undoes a move and drains a cell. Measures the effect on one other account (a *neighbour*) in each cell.
 //!
-//! Every response is checked, and every key is read after each part. Without faults, the only error allowed is
-//! `503 SlowDown`.
+//! Every response is checked, and every key is read after each part of the test. Without faults, the only error allowed
+//! is `503 SlowDown`.
 
 mod conditional_writer;
 mod drain;
 mod faults;
 
 use super::{
-    probes::ProbeClients,
+    probe_clients::ProbeClients,
     traffic::{TrafficClients, TrafficProfile, verify},
 };
 use crate::{
     faults::ClusterOptions,
     limits::{MOVE_NEIGHBOUR_P99_RATIO_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT, STATUS_POLL_INTERVAL},
-    settings::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_api::{AccountMove, MoveOverview, MoveState};
@@ -64,11 +64,11 @@ struct MovingAccount<'s> {
     service: &'s ServiceUnderTest,
     id: AccountId,
     cell: CellId,
-    target: Arc<S3Target>,
+    s3_target: Arc<S3Target>,
     traffic: TrafficClients,
 }
 
-/// Runs all parts.
+/// Runs all parts of the test.
 ///
 /// # Errors
 /// Fails if a write is lost, stale or applied twice, a move does not finish, or a performance target is missed.
@@ -93,11 +93,11 @@ async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Res
         TrafficClients::start(&account.target, BUCKET, options.clients - 1, options.seed, TrafficProfile::MostlySmall);
     let conditional_writer = conditional_writer::run(account.target.clone(), traffic.errors.clone());
     let mut moving_account =
-        MovingAccount { service, id: account.id, cell: account.cell, target: account.target, traffic };
+        MovingAccount { service, id: account.id, cell: account.cell, s3_target: account.target, traffic };
 
-    let parts = async {
+    let all_test_parts = async {
         moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let missed_targets = measure_moves(&mut moving_account, options.moves).await?;
+        let missed_performance_targets = measure_moves(&mut moving_account, options.moves).await?;
         test_undoing_a_move(&mut moving_account, Duration::from_secs(options.undo_after)).await?;
 
         let errors = moving_account.traffic.errors.counts();
@@ -108,16 +108,20 @@ async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Res
         }
 
         drain::run(&moving_account, options.drain).await?;
-        Ok(missed_targets)
+        Ok(missed_performance_targets)
     };
 
-    let missed_targets = tokio::select! {
-        missed_targets = parts => missed_targets?,
+    let missed_performance_targets = tokio::select! {
+        missed_performance_targets = all_test_parts => missed_performance_targets?,
         error = conditional_writer => return Err(error),
     };
 
     println!("{:?}", moving_account.traffic.stop().await?);
-    ensure!(options.any_speed || missed_targets.is_empty(), "nothing was lost, but {}", missed_targets.join(", and "));
+    ensure!(
+        options.any_speed || missed_performance_targets.is_empty(),
+        "nothing was lost, but {}",
+        missed_performance_targets.join(", and ")
+    );
     println!("moves passed");
     Ok(())
 }
@@ -136,8 +140,8 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
         neighbours.push(ProbeClients::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
     }
 
-    let mut pauses = Vec::new();
-    let mut pauses_including_idle = Vec::new();
+    let mut write_pauses = Vec::new();
+    let mut write_pauses_including_idle_period = Vec::new();
     let mut move_periods = Vec::new();
     let mut idle_periods = Vec::new();
     for number in 0..move_count {
@@ -173,22 +177,22 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
 
         moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         tokio::time::sleep(finished_at - started_at).await;
-        pauses.push(pause);
-        pauses_including_idle.push(moving_account.traffic.write_acks.longest_pause(clock::now()));
+        write_pauses.push(pause);
+        write_pauses_including_idle_period.push(moving_account.traffic.write_acks.longest_pause(clock::now()));
         move_periods.push(started_at..finished_at);
         idle_periods.push(finished_at..clock::now());
     }
 
-    let p99_pause = percentile(&mut pauses, 99);
-    let mut missed_targets = Vec::new();
-    let median_pause = percentile(&mut pauses, 50);
-    let p99_pause_including_idle = percentile(&mut pauses_including_idle, 99);
+    let p99_pause = percentile(&mut write_pauses, 99);
+    let mut missed_performance_targets = Vec::new();
+    let median_pause = percentile(&mut write_pauses, 50);
+    let p99_pause_including_idle = percentile(&mut write_pauses_including_idle_period, 99);
     println!(
         "{move_count} moves: longest pause of writes p50 {median_pause:.0?}, p99 {p99_pause:.0?}; between moves p99 \
          {p99_pause_including_idle:.0?}"
     );
 
-    missed_targets
+    missed_performance_targets
         .extend((p99_pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {p99_pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
     for (cell, probe_clients) in CELLS.into_iter().zip(neighbours) {
         let during_moves = probe_clients.stats_within(&move_periods);
@@ -200,7 +204,7 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
         );
 
         ensure!(during_moves.errors.keys().all(|error| error == "503 SlowDown"), "a neighbour got errors");
-        missed_targets.extend(
+        missed_performance_targets.extend(
             (p99_ratio > MOVE_NEIGHBOUR_P99_RATIO_MAX)
                 .then(|| format!("the p99 in {cell} is {p99_ratio:.2} times as high")),
         );
@@ -208,7 +212,7 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
     }
 
     moving_account.verify().await?;
-    Ok(missed_targets)
+    Ok(missed_performance_targets)
 }
 
 fn percentile(durations: &mut [Duration], percent: usize) -> Duration {
@@ -275,6 +279,6 @@ impl MovingAccount<'_> {
 
     async fn verify(&self) -> anyhow::Result<()> {
         self.traffic.check_no_violations()?;
-        verify::verify_all_keys(&self.traffic, &self.target, BUCKET).await.map(drop)
+        verify::verify_all_keys(&self.traffic, &self.s3_target, BUCKET).await.map(drop)
     }
 }

@@ -1,13 +1,13 @@
-//! `neighbours`: one noisy account sends ten times its limit, with one kind of request after another. Measures how much
-//! the quiet accounts in the same cell are affected.
+//! `neighbours`: one noisy account sends requests (the *noise*) at ten times its rate limit, one kind of request after
+//! another. Measures how much the quiet accounts in the same cell are affected.
 //!
 //! The load is open-loop: the noisy account sends from many clients, and each quiet account sends a few requests per
 //! second. Latency counts from when a request was due, so that a stall is visible.
 //!
-//! The machine's speed changes from minute to minute. Therefore windows with and without noise alternate, each window
-//! with noise is compared with the two around it, and the median of several rounds is evaluated. Unlike real tenants,
-//! the noisy clients run on the same machine as the cell. In windows without noise they send their requests to a server
-//! that rejects everything, so that their CPU cost is always present.
+//! The machine's speed changes from minute to minute. Therefore measurement windows with and without noise alternate,
+//! each window with noise is compared with the two around it, and the median of several rounds is evaluated. Unlike
+//! real tenants, the noisy clients run on the same machine as the cell. In windows without noise they send their
+//! requests to a dummy server that rejects everything, so that their CPU cost is always present.
 //!
 //! "Isolation" means that admission control and account limits are enabled.
 
@@ -17,11 +17,11 @@ mod tenants;
 
 use crate::{
     faults::ClusterOptions,
-    settings::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest},
 };
-use bulkhead_loadtest::driver::{RunTiming, WindowStats};
+use bulkhead_loadtest::closed_loop::{RunTiming, WindowStats};
 use clap::Args;
-use noise::{Destination, NoiseKind, NoiseOptions};
+use noise::{NoiseDestination, NoiseKind, NoiseOptions};
 use quiet::{Operation, QuietStats};
 use std::{fmt, time::Duration};
 use tenants::Tenant;
@@ -107,12 +107,12 @@ async fn run_all_noise_kinds(options: &NeighboursOptions, has_isolation: bool) -
             .await?
     };
 
-    let noisy = tenants::create_noisy_tenant(&service).await?;
-    let quiet = tenants::create_quiet_tenants(options.quiet, &noisy, &service).await?;
+    let noisy_tenant = tenants::create_noisy_tenant(&service).await?;
+    let quiet_tenants = tenants::create_quiet_tenants(options.quiet, &noisy_tenant, &service).await?;
     println!("{} isolation:", if has_isolation { "with" } else { "without" });
     println!("{TABLE_HEADER}");
 
-    let test_run = TestRun { options, service: &service, noisy: &noisy.0, quiet: &quiet };
+    let test_run = TestRun { options, service: &service, noisy_tenant: &noisy_tenant.0, quiet_tenants: &quiet_tenants };
     let mut violations = Vec::new();
     for &kind in &options.kinds {
         violations.extend(test_run.measure_with_noise(kind, has_isolation).await?);
@@ -124,8 +124,8 @@ async fn run_all_noise_kinds(options: &NeighboursOptions, has_isolation: bool) -
 struct TestRun<'r> {
     options: &'r NeighboursOptions,
     service: &'r ServiceUnderTest,
-    noisy: &'r Tenant,
-    quiet: &'r [Tenant],
+    noisy_tenant: &'r Tenant,
+    quiet_tenants: &'r [Tenant],
 }
 
 /// The results of a window with noise, and the quiet accounts' stats in the windows before and after it.
@@ -149,12 +149,12 @@ impl TestRun<'_> {
     /// Returns the violations.
     async fn measure_with_noise(&self, kind: NoiseKind, is_limit_enforced: bool) -> anyhow::Result<Vec<String>> {
         let options = self.options;
-        // Prepare enough keys to delete. The noise runs 1.5 times as long as the measurement, and each client may have
-        // one more request in flight.
+        // Prepare enough keys for the noisy account to delete. The noise runs 1.5 times as long as the measurement, and
+        // each client may have one more request in flight.
         let served_rate = if is_limit_enforced { kind.allowed_rate() } else { kind.offered_rate(self.options.times) };
         let keys_per_round = (served_rate * options.seconds as f64 * 2.0) as u64 + options.clients as u64;
-        tenants::populate_noisy_bucket(kind, self.noisy, keys_per_round * options.rounds).await?;
-        self.set_limit(kind, &kind.limit_option_and_value().1.to_string()).await?;
+        tenants::populate_noisy_bucket(kind, self.noisy_tenant, keys_per_round * options.rounds).await?;
+        self.set_noisy_account_limit(kind, &kind.limit_option_and_value().1.to_string()).await?;
 
         let rounds = self
             .run_rounds(NoiseOptions {
@@ -165,14 +165,14 @@ impl TestRun<'_> {
             })
             .await;
 
-        self.set_limit(kind, "default").await?;
+        self.set_noisy_account_limit(kind, "default").await?;
         let rounds = rounds?;
         for round in &rounds {
             println!("{}", TableRow { kind, limit: is_limit_enforced.then(|| kind.allowed_rate()), round });
             round.print_errors();
         }
 
-        let mut violations = evaluate(options.p99_factor, kind, &rounds);
+        let mut violations = print_stats_and_find_violations(options.p99_factor, kind, &rounds);
         let offered_rate =
             rounds.iter().map(|round| offered_per_second(&round.noise_stats)).fold(f64::INFINITY, f64::min);
         let min_rate = kind.offered_rate(self.options.times) * OFFERED_LOAD_FRACTION_MIN;
@@ -187,7 +187,7 @@ impl TestRun<'_> {
     /// Alternates windows without and with noise.
     async fn run_rounds(&self, noise_options: NoiseOptions) -> anyhow::Result<Vec<RoundResult>> {
         let mut rounds = Vec::new();
-        let (mut before, _) = self.run_window(noise_options, Destination::NullServer).await?;
+        let (mut before, _) = self.run_window(noise_options, NoiseDestination::NullServer).await?;
         for round in 0..self.options.rounds {
             let noise_options = NoiseOptions {
                 delete_key_range: (
@@ -196,8 +196,8 @@ impl TestRun<'_> {
                 ),
                 ..noise_options
             };
-            let (with_noise, noise_stats) = self.run_window(noise_options, Destination::Service).await?;
-            let (after, _) = self.run_window(noise_options, Destination::NullServer).await?;
+            let (with_noise, noise_stats) = self.run_window(noise_options, NoiseDestination::Service).await?;
+            let (after, _) = self.run_window(noise_options, NoiseDestination::NullServer).await?;
             rounds.push(RoundResult { without_noise: before.merged_with(&after), with_noise, noise_stats });
             before = after;
         }
@@ -209,24 +209,27 @@ impl TestRun<'_> {
     async fn run_window(
         &self,
         noise_options: NoiseOptions,
-        destination: Destination,
+        destination: NoiseDestination,
     ) -> anyhow::Result<(QuietStats, WindowStats)> {
         let rate = self.options.rate;
         let window = Duration::from_secs(self.options.seconds);
         let run_timing = RunTiming { ramp_up: window / 4, measuring_window: window + window / 4 };
         let quiet_stats = async {
             tokio::time::sleep(run_timing.ramp_up).await;
-            quiet::measure(self.quiet, rate, window).await
+            quiet::measure(self.quiet_tenants, rate, window).await
         };
 
         let (noise_stats, stats) =
-            tokio::join!(noise::generate(self.noisy, noise_options, run_timing, destination), quiet_stats);
+            tokio::join!(noise::generate(self.noisy_tenant, noise_options, run_timing, destination), quiet_stats);
         tokio::time::sleep(PAUSE_BETWEEN_WINDOWS).await;
         Ok((stats?, noise_stats?))
     }
 
-    async fn set_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
-        self.service.cluster.set_account_limits(self.noisy.account, &[kind.limit_option_and_value().0, value]).await
+    async fn set_noisy_account_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
+        self.service
+            .cluster
+            .set_account_limits(self.noisy_tenant.account, &[kind.limit_option_and_value().0, value])
+            .await
     }
 }
 
@@ -284,7 +287,7 @@ impl RoundResult {
 
 /// Returns the ways in which the quiet accounts were affected more than allowed, and prints the stats that are
 /// evaluated.
-fn evaluate(p99_ratio_max: f64, kind: NoiseKind, rounds: &[RoundResult]) -> Vec<String> {
+fn print_stats_and_find_violations(p99_ratio_max: f64, kind: NoiseKind, rounds: &[RoundResult]) -> Vec<String> {
     let kind = kind.name();
     let (errors, rejected) = rounds.iter().fold((0, 0), |(errors, rejected), round| {
         (errors + round.with_noise.errors.values().sum::<u64>(), rejected + round.with_noise.rejected_count)
@@ -326,7 +329,7 @@ fn evaluate(p99_ratio_max: f64, kind: NoiseKind, rounds: &[RoundResult]) -> Vec<
 
 /// Returns the median of sorted values. For an even count, this is the mean of the two middle values.
 fn median(sorted: &[f64]) -> f64 {
-    let value_at = |value_at: usize| sorted.get(value_at).copied().unwrap_or(f64::NAN);
+    let value_at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
     let half = sorted.len() / 2;
     if sorted.len().is_multiple_of(2) {
         (value_at(half.wrapping_sub(1)) + value_at(half)) / 2.0
@@ -356,7 +359,7 @@ mod tests {
 
     #[test]
     fn higher_p99_and_failed_requests_are_violations() {
-        let violations = |rounds: &[RoundResult]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
+        let violations = |rounds: &[RoundResult]| print_stats_and_find_violations(1.25, NoiseKind::SmallPuts, rounds);
         assert_eq!(violations(&[round(100, 120)]), Vec::<String>::new());
         assert!(violations(&[round(100, 130)])[0].contains("p99"));
         let mut round_with_rejection = round(100, 100);
@@ -366,7 +369,7 @@ mod tests {
 
     #[test]
     fn one_slow_round_passes_but_a_slow_majority_fails() {
-        let violations = |rounds: &[RoundResult]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
+        let violations = |rounds: &[RoundResult]| print_stats_and_find_violations(1.25, NoiseKind::SmallPuts, rounds);
         assert!(violations(&[round(10, 11), round(10, 40), round(20, 22)]).is_empty());
         assert_eq!(violations(&[round(10, 11), round(10, 14), round(10, 13)]).len(), 1);
         assert!((median(&[1.0, 2.0, 4.0, 9.0]) - 3.0).abs() < 1e-9);

@@ -1,16 +1,17 @@
-//! The noisy account of the `neighbours` test: its requests, its limits, and its clients, which send a multiple of
-//! those limits.
+//! The noisy account of the `neighbours` test: its requests (the *noise*), its rate limits, and its clients, which send
+//! a multiple of those limits.
 //!
 //! Each request limit is half of the capacity that the `dev` blueprint declares for that kind of request. The limit on
 //! uploaded bytes is a quarter of the declared byte rate, because half of that rate is for reads. The `aws-small`
-//! blueprint gives an account the same share by default. The remaining capacity is left to the quiet accounts.
+//! blueprint gives an account the same share by default. The remaining capacity is left to the other (*quiet*)
+//! accounts.
 
 use super::tenants::{SMALL_OBJECT_BYTES, Tenant, key_to_delete};
 use crate::idle_priority::run_at_idle_priority;
 use bulkhead_loadtest::{
     client::{ListQuery, Outcome, Session},
     clock,
-    driver::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
+    closed_loop::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
     limits::POLL_INTERVAL,
     null_server,
 };
@@ -58,7 +59,7 @@ impl NoiseKind {
         }
     }
 
-    /// Requests per second within the limit.
+    /// The number of requests per second that the account's limit allows.
     pub fn allowed_rate(self) -> f64 {
         match self {
             Self::LargePuts => self.limit_option_and_value().1 as f64 / LARGE_OBJECT_BYTES as f64,
@@ -86,7 +87,7 @@ pub struct NoiseOptions {
 
 /// The receiver of the noisy account's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Destination {
+pub enum NoiseDestination {
     /// The service under test.
     Service,
     /// A server that rejects everything, so that only the cost of sending remains.
@@ -102,11 +103,11 @@ pub async fn generate(
     tenant: &Tenant,
     noise_options: NoiseOptions,
     run_timing: RunTiming,
-    destination: Destination,
+    destination: NoiseDestination,
 ) -> anyhow::Result<WindowStats> {
     let tenant = tenant.clone();
     let work = move || async move {
-        if destination == Destination::Service {
+        if destination == NoiseDestination::Service {
             return Ok(run_clients(&tenant, noise_options, run_timing).await);
         }
         let (listener, address) = null_server::listen(0).await?;

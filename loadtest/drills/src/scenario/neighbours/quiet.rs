@@ -1,5 +1,5 @@
-//! The quiet accounts of the `neighbours` test. Each sends a few small requests per second on a fixed schedule and
-//! records the results.
+//! The quiet (well-behaved) accounts of the `neighbours` test. Each sends a few small requests per second on a fixed
+//! schedule and records the results.
 
 use super::tenants::{QUIET_READ_KEY, SMALL_OBJECT_BYTES, Tenant};
 use anyhow::Context as _;
@@ -33,7 +33,8 @@ pub enum Operation {
     Write,
 }
 
-/// The due requests of one account: the time at which each was due, and its number.
+/// The requests of one account that are due but not yet sent. Each entry has the time at which the request was due, and
+/// its sequence number.
 type RequestQueue = Queue<(Instant, u32)>;
 
 impl QuietStats {

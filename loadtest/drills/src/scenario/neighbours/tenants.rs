@@ -1,9 +1,10 @@
-//! Creates the accounts of the `neighbours` test and the initial objects in their buckets.
+//! Creates the accounts of the `neighbours` test and the initial objects in their buckets. The *noisy* account exceeds
+//! its rate limits, and the *quiet* accounts measure the effect.
 
 use super::noise::NoiseKind;
 use crate::{
     scenario::create_unique_bucket,
-    settings::{NewAccount, ServiceUnderTest},
+    service_under_test::{NewAccount, ServiceUnderTest},
 };
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, ResponseError, S3Target, Session},

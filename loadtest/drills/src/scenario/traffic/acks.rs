@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 /// Tracks the acknowledged writes of all writers.
 #[derive(Debug)]
 pub struct WriteAckTracker {
-    inner: Mutex<Inner>,
+    state: Mutex<AckState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct AckState {
     last_ack_at: Instant,
     longest_pause: Duration,
     count_since_reset: u64,
@@ -21,33 +21,37 @@ impl WriteAckTracker {
     /// Starts measuring now.
     pub fn new() -> Self {
         Self {
-            inner: Mutex::new(Inner { last_ack_at: clock::now(), longest_pause: Duration::ZERO, count_since_reset: 0 }),
+            state: Mutex::new(AckState {
+                last_ack_at: clock::now(),
+                longest_pause: Duration::ZERO,
+                count_since_reset: 0,
+            }),
         }
     }
 
     /// Resets the measurement. The first pause counts from `time`.
     pub fn reset(&self, time: Instant) {
-        *self.inner.lock() = Inner { last_ack_at: time, longest_pause: Duration::ZERO, count_since_reset: 0 };
+        *self.state.lock() = AckState { last_ack_at: time, longest_pause: Duration::ZERO, count_since_reset: 0 };
     }
 
     /// Records an acknowledged write.
     pub fn record(&self, time: Instant) {
-        let mut inner = self.inner.lock();
-        let pause = time.saturating_duration_since(inner.last_ack_at);
-        inner.longest_pause = inner.longest_pause.max(pause);
-        inner.last_ack_at = inner.last_ack_at.max(time);
-        inner.count_since_reset += 1;
+        let mut state = self.state.lock();
+        let pause = time.saturating_duration_since(state.last_ack_at);
+        state.longest_pause = state.longest_pause.max(pause);
+        state.last_ack_at = state.last_ack_at.max(time);
+        state.count_since_reset += 1;
     }
 
     /// Returns the number of acknowledged writes since the last reset.
     pub fn count_since_reset(&self) -> u64 {
-        self.inner.lock().count_since_reset
+        self.state.lock().count_since_reset
     }
 
     /// Returns the longest pause since the last reset, including one that continues at `now`.
     pub fn longest_pause(&self, now: Instant) -> Duration {
-        let inner = self.inner.lock();
-        inner.longest_pause.max(now.saturating_duration_since(inner.last_ack_at))
+        let state = self.state.lock();
+        state.longest_pause.max(now.saturating_duration_since(state.last_ack_at))
     }
 }
 

@@ -18,7 +18,7 @@ use bulkhead_loadtest::{
         ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session, WriteCondition,
     },
     clock,
-    driver::{LoadWorker, run_worker},
+    closed_loop::{LoadWorker, run_worker},
     limits::{REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
     workload::ObjectContent,
 };
@@ -64,7 +64,7 @@ impl ErrorCounts {
     }
 }
 
-/// The object sizes and the pace of the clients.
+/// The object sizes that the clients use, and whether they pause between operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrafficProfile {
     /// From 0 to 9 MiB.
@@ -73,7 +73,7 @@ pub enum TrafficProfile {
     /// been collected yet must fit on the disk.
     MostlySmall,
     /// From 4 KiB to 16 MiB, with a pause after each operation. For runs that measure latency.
-    Paced,
+    WithPauses,
 }
 
 /// State shared by all clients.
@@ -195,8 +195,8 @@ pub fn key_prefix(number: usize) -> String {
     format!("client-{number:02}/")
 }
 
-/// The content of a key's version. Bytes and length are derived from key and version.
-pub fn version_content(key: &str, version: WriteId, profile: TrafficProfile) -> ObjectContent {
+/// Returns the content of one version of a key. Its bytes and length are derived from the key and the version.
+pub fn content_of_version(key: &str, version: WriteId, profile: TrafficProfile) -> ObjectContent {
     let mut random = [0; 8];
     ObjectContent::new(key, version.0, 0).fill(0, &mut random);
     let random = u64::from_le_bytes(random);
@@ -206,10 +206,10 @@ pub fn version_content(key: &str, version: WriteId, profile: TrafficProfile) -> 
 fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
     let permille = random % 1000;
     let random = random / 1000;
-    let (tiny_below_permille, medium_below_permille, large_below_permille) = match profile {
+    let (below_8_kib_permille, below_100_kib_permille, below_1_mib_permille) = match profile {
         TrafficProfile::WideSizeRange => (600, 850, 970),
         TrafficProfile::MostlySmall => (700, 980, 998),
-        TrafficProfile::Paced => {
+        TrafficProfile::WithPauses => {
             let (from, to): (u64, u64) = match permille {
                 0..600 => (4 << 10, 64 << 10),
                 600..900 => (64 << 10, 1 << 20),
@@ -220,9 +220,9 @@ fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
     };
 
     match permille {
-        permille if permille < tiny_below_permille => random % (8 << 10),
-        permille if permille < medium_below_permille => random % (100 << 10),
-        permille if permille < large_below_permille => random % (1 << 20),
+        permille if permille < below_8_kib_permille => random % (8 << 10),
+        permille if permille < below_100_kib_permille => random % (100 << 10),
+        permille if permille < below_1_mib_permille => random % (1 << 20),
         _ => (4 << 20) + random % (5 << 20),
     }
 }
@@ -249,7 +249,7 @@ async fn read_key_counting_errors(
         .and_then(async |download| match download.content_version.map(WriteId) {
             None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
             Some(version) => {
-                let outcome = download.verify(version_content(key, version, profile), 0).await;
+                let outcome = download.verify(content_of_version(key, version, profile), 0).await;
                 outcome.map(|result| (version, result))
             }
         })
@@ -288,11 +288,13 @@ impl LoadWorker<()> for Client {
     async fn run_operation(&mut self) {
         let shared = self.shared.clone();
         let guard = shared.pause_lock.read().await;
-        let step_result = self.random_operation().await;
+        let operation_result = self.random_operation().await;
         drop(guard);
 
-        match step_result {
-            Ok(true) if shared.profile == TrafficProfile::Paced => tokio::time::sleep(PAUSE_BETWEEN_OPERATIONS).await,
+        match operation_result {
+            Ok(true) if shared.profile == TrafficProfile::WithPauses => {
+                tokio::time::sleep(PAUSE_BETWEEN_OPERATIONS).await
+            }
             Ok(true) => {}
             Ok(false) => {
                 shared.latencies.record_failure();
@@ -334,7 +336,7 @@ impl Client {
 
     async fn put(&mut self, key: &str) -> Result<bool, String> {
         let version = self.ledger().begin_put(key);
-        let content = version_content(key, version, self.shared.profile);
+        let content = content_of_version(key, version, self.shared.profile);
         let put = PutRequest {
             bucket: &self.bucket,
             key,
@@ -348,20 +350,24 @@ impl Client {
             self.shared.latencies.record_success(LatencyCategory::for_put(content.len()), clock::now() - started_at);
         }
 
-        let (outcome, step_result) = self.classify(outcome, key);
+        let (outcome, operation_result) = self.record_and_classify_write(outcome, key);
         self.ledger().end_put(key, outcome);
-        step_result
+        operation_result
     }
 
     async fn delete(&mut self, key: &str) -> Result<bool, String> {
         self.ledger().begin_delete(key);
         let outcome = self.session.delete(&self.bucket, key).await;
-        let (outcome, step_result) = self.classify(outcome, key);
+        let (outcome, operation_result) = self.record_and_classify_write(outcome, key);
         self.ledger().end_delete(key, outcome);
-        step_result
+        operation_result
     }
 
-    fn classify<T>(&self, request_outcome: Outcome<T>, key: &str) -> (WriteOutcome, Result<bool, String>) {
+    fn record_and_classify_write<T>(
+        &self,
+        request_outcome: Outcome<T>,
+        key: &str,
+    ) -> (WriteOutcome, Result<bool, String>) {
         self.shared.errors.record(&request_outcome);
         match request_outcome {
             Outcome::Ok(_) => {

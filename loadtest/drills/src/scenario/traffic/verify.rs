@@ -1,4 +1,5 @@
-//! Verification after a round: reads and compares every key and every listing while no client writes.
+//! Verification after a round of a fault test: pauses the clients, and checks every key and every listing against the
+//! clients' ledgers (the histories of their writes).
 
 use super::{TrafficClients, TrafficProfile, key_prefix, read_key};
 use crate::{

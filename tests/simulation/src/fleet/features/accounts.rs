@@ -5,8 +5,8 @@ use crate::fleet::{
     history::{CLOCK_SKEW_MS, DAY_MS, History, ObjectWrite, Outcome},
     operator::WAIT_OPTION,
     oracle::{self, exemptions},
-    plan::{ACCOUNT_COUNT, Step},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
     tenant::Request,
 };
 use async_trait::async_trait;
@@ -74,7 +74,7 @@ impl Feature for Accounts {
         });
 
         // Usually reactivate the account, because few other actions have an effect on a suspended or deleted account.
-        if action_name != "purge" && !step.one_in("stays closed", 3) {
+        if action_name != "purge" && !step.with_chance_one_in("stays closed", 3) {
             fleet.sleep_ms(step.pick("closed", &[100, 1_000, 4_000])).await;
             let action_name = if action_name == "suspend" { "resume" } else { "undelete" };
             fleet.run_cli_and_record(action_name, account, format!("account {action_name} {id}")).await;
@@ -89,8 +89,8 @@ impl Feature for Accounts {
             let purge =
                 history().events_of_kinds(account, &["purge"]).filter(|purge| purge.is_success()).last().cloned();
 
-            // The directory and the account's cell each keep a tombstone, so a purge can be forgotten only if both the
-            // directory and a cell were lost.
+            // The directory and the account's cell each keep a tombstone, so every record of a purge can be lost only
+            // if both the directory and a cell were lost.
             let may_have_lost_tombstone =
                 |time| history().has_event_since(time, account, &["recover"]) && !history().lost_cells.is_empty();
             let exists_despite_purge = purge.is_some_and(|purge| {

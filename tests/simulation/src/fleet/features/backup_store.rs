@@ -8,9 +8,9 @@ use crate::{
     fleet::{
         history::Outcome,
         operator::WAIT_OPTION,
-        plan::Step,
         programs::{RUN_DIR, write_file},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
     },
     net::{CLIENT_HOST, host_address},
 };
@@ -155,7 +155,7 @@ impl Feature for BackupStore {
         }
     }
 
-    /// Injects the faults whose result is predictable only in a fleet that is otherwise healthy.
+    /// Injects the backup store faults whose result is predictable only in a fleet that is otherwise healthy.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
         let Some(account) = fleet.account_if_seed_matches(3, 8) else { return };
         // Skip accounts with a damaged chunk, because `backup start` then fails regardless of the store's behaviour.
@@ -165,7 +165,7 @@ impl Feature for BackupStore {
 
         match fleet.seed / 8 % 4 {
             0 => self.check_transient_errors_are_retried(fleet, account).await,
-            1 => self.fault_injector.hang_requests(".pack", cancel_drill(fleet, account)).await,
+            1 => self.fault_injector.hang_requests(".pack", start_and_cancel_drill(fleet, account)).await,
             2 => {
                 fleet.log("# the store ignores If-None-Match");
                 self.store.lock().ignores_if_none_match = true;
@@ -175,8 +175,8 @@ impl Feature for BackupStore {
             }
             _ => {
                 fleet.log("# another fleet takes over the target");
-                let owner = format!(r#"{{"fleet": "{}", "since": 0}}"#, FleetId(1));
-                self.store.lock().files.insert("owners/00000001.json".into(), owner.into());
+                let owner_json = format!(r#"{{"fleet": "{}", "since": 0}}"#, FleetId(1));
+                self.store.lock().files.insert("owners/00000001.json".into(), owner_json.into());
                 fleet.require(!back_up(fleet, account).await, Invariant::SingleWritableCell, || {
                     "two fleets write to one target".into()
                 });
@@ -190,7 +190,7 @@ impl Feature for BackupStore {
     }
 }
 
-async fn cancel_drill(fleet: &Fleet, account: usize) {
+async fn start_and_cancel_drill(fleet: &Fleet, account: usize) {
     let id = fleet.account_id(account);
     if fleet
         .run_cli_and_record("drill", account, format!("backup drill {id} --wait 1"))

@@ -1,14 +1,14 @@
-//! The fleet simulation's backups: accounts are backed up, and restored completely, by bucket or in drills (test
-//! restores).
+//! The fleet simulation's backups: accounts are backed up, and are then restored as a whole, one bucket at a time, or
+//! in drills (test restores).
 
 use super::{Action, Actor, Feature, Invariant, VersionExpectation, accounts, cells, objects};
 use crate::fleet::{
-    audit,
     history::{AccountRollback, CLOCK_SKEW_MS, History, ObjectWrite},
+    object_audit,
     operator::{CommandResult, WAIT_OPTION, reports_unknown_outcome},
-    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, cell_number},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
 };
 use async_trait::async_trait;
 use bulkhead_api::{self as api, BackupRestore, RestoreKind};
@@ -37,7 +37,9 @@ impl Feature for Backups {
         let id = fleet.account_id(step.account);
         match name {
             "backup" => drop(back_up(fleet, account).await),
-            "restore" if step.one_in("by id", 3) => drop(restore(fleet, Some(account), &id.to_string()).await),
+            "restore" if step.with_chance_one_in("by id", 3) => {
+                drop(restore(fleet, Some(account), &id.to_string()).await)
+            }
             "restore" => drop(restore(fleet, None, "--all").await),
             "drill" => drill(fleet, account).await,
             "cancel-restore" => {
@@ -65,7 +67,7 @@ impl Feature for Backups {
                         format!("a restore of {bucket} says: {}", command_result.text)
                     });
 
-                    audit::check_objects_restored(
+                    object_audit::check_objects_restored(
                         fleet,
                         account,
                         &bucket,
@@ -87,8 +89,8 @@ impl Feature for Backups {
         let mut result = Ok(());
         for account in 0..ACCOUNT_COUNT {
             let id = fleet.account_id(account);
-            let is_purged = accounts::may_be_purged(&fleet.history(), account, fleet.now_ms());
-            if !is_purged
+            let may_be_purged = accounts::may_be_purged(&fleet.history(), account, fleet.now_ms());
+            if !may_be_purged
                 && last_intact_backup_at(&fleet.history(), account, u64::MAX).is_some()
                 && fleet.fetch_account(account).await?.is_none()
             {
@@ -125,7 +127,8 @@ impl Feature for Backups {
     }
 }
 
-/// The start time of the last backup that succeeded before `time`, if no fault or command can have damaged it.
+/// Returns the start time of the last backup that succeeded before `time`, provided that no fault or command can have
+/// damaged that backup.
 fn last_intact_backup_at(history: &History, account: usize, time: u64) -> Option<u64> {
     let last_backup = history
         .events_of_kinds(account, &["backup"])
@@ -145,17 +148,19 @@ pub async fn back_up(fleet: &Fleet, account: usize) -> bool {
     let command_result = fleet
         .run_cli_and_record("backup", account, format!("backup start {} {WAIT_OPTION}", fleet.account_id(account)))
         .await;
-    let Ok(Some(backup)) = command_result.json::<Vec<api::AccountBackupStatus>>().map(|mut backups| backups.pop())
+    let Ok(Some(backup_status)) =
+        command_result.json::<Vec<api::AccountBackupStatus>>().map(|mut backups| backups.pop())
     else {
         return false;
     };
-    let is_backup_new =
-        backup.last_backup.is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
+    let is_backup_new = backup_status
+        .last_backup
+        .is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
     fleet.require(is_backup_new || !command_result.is_success(), Invariant::CommandsReportAccurately, || {
         format!("no backup was made: {}", command_result.text)
     });
 
-    if backup.last_error.is_some() {
+    if backup_status.last_error.is_some() {
         fleet.sleep_ms(3_500).await;
         let interfering_event_kinds =
             ["backup", "stop-backups", "recover", "jump", "purge", "drill", "restore", "restore-objects", "write-off"];
@@ -181,10 +186,10 @@ pub async fn drill(fleet: &Fleet, account: usize) {
     let command_result = fleet
         .run_cli_and_record("drill", account, format!("backup drill {} {WAIT_OPTION}", fleet.account_id(account)))
         .await;
-    let is_intact = last_intact_backup_at(&fleet.history(), account, command_result.started_at).is_some();
-    let finds_damage =
+    let is_backup_intact = last_intact_backup_at(&fleet.history(), account, command_result.started_at).is_some();
+    let drill_reports_damage =
         command_result.text.contains("is damaged") && !fleet.history().has_event_since(0, account, &["damage-chunk"]);
-    fleet.require(!(is_intact && finds_damage), Invariant::CommandsReportAccurately, || {
+    fleet.require(!(is_backup_intact && drill_reports_damage), Invariant::CommandsReportAccurately, || {
         format!("a backup succeeded, but: {}", command_result.text)
     });
 

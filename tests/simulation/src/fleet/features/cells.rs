@@ -5,9 +5,9 @@ use super::{Action, Actor, Feature, Invariant, backups, standbys};
 use crate::fleet::{
     history::Outcome,
     operator::WAIT_OPTION,
-    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, REGIONS, cell_number, region_index},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
 };
 use async_trait::async_trait;
 use bulkhead_api::{self as api, CellState, RecoveryStatus};
@@ -40,7 +40,7 @@ impl Feature for Cells {
         let lost_cells: Vec<CellNumber> = fleet.history().lost_cells.keys().copied().collect();
         match (step.action.name, step.try_pick("lost", &lost_cells)) {
             ("lose-cell", _) => destroy_cell_if_allowed(fleet, target_cell),
-            (_, Some(cell)) if step.is_scripted() || step.one_in("runbook", 2) => {
+            (_, Some(cell)) if step.is_scripted() || step.with_chance_one_in("runbook", 2) => {
                 follow_lost_cell_runbook(fleet, cell).await
             }
             (_, cell) => write_off(fleet, cell.unwrap_or(target_cell)).await,
@@ -100,8 +100,8 @@ fn destroy_cell(fleet: &Fleet, cell: CellNumber) {
     }
 }
 
-/// Writes off a cell. The cell may only be down and not lost, so its machines are destroyed afterwards, as the operator
-/// would remove them.
+/// Writes off a cell. Its machines may still be intact, so they are destroyed afterwards, as a real operator would
+/// remove them.
 async fn write_off(fleet: &Fleet, cell: CellNumber) {
     let command_result =
         fleet.run_cli_and_record("write-off", None, format!("cell write-off c{cell} --yes {WAIT_OPTION}")).await;

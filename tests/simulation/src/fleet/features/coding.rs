@@ -3,11 +3,11 @@
 
 use super::{Action, Actor, Feature, Invariant, outages::run_with_outage};
 use crate::{
-    coding::audit::{self, RunningNode},
+    coding::shard_audit::{self, RunningNode},
     disk_slots::DiskDefect,
     fleet::{
-        history::MINUTE_MS, layout::ERASURE_CODING_STEP, oracle::exemptions, plan::Step, programs::Program,
-        provisioner::FIRST_REPLACEMENT_HOST, scenario::Fleet,
+        history::MINUTE_MS, layout::ERASURE_CODING_STEP, oracle::exemptions, programs::Program,
+        provisioner::FIRST_REPLACEMENT_HOST, run::Fleet, steps::Step,
     },
     host::CrashKind,
     net::HostId,
@@ -30,7 +30,7 @@ impl Feature for ErasureCoding {
         [ERASURE_CODING_STEP, DEGRADE_CELL_STEP].map(|name| Actor::Fault.action(name, 0)).into()
     }
 
-    /// Enables erasure coding for some seeds. The `disks` feature also injects disk faults for half of these seeds.
+    /// Enables erasure coding for some seeds. The `disks` module also injects disk faults for half of these seeds.
     fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
         if matches!(seed % 42, 22 | 33) { vec![ERASURE_CODING_STEP, DEGRADE_CELL_STEP] } else { Vec::new() }
     }
@@ -50,8 +50,8 @@ impl Feature for ErasureCoding {
         }
     }
 
-    /// Temporarily fails the last AZ and one disk of the second. The first AZ is left alone, because the `disks`
-    /// feature may destroy its disks permanently.
+    /// Temporarily fails the third AZ and one disk in the second AZ. The first AZ is left alone, because the `disks`
+    /// module may destroy its disks permanently.
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
         if step.action.name != DEGRADE_CELL_STEP || !fleet.layout.is_erasure_coded(1) {
             return;
@@ -76,8 +76,8 @@ impl Feature for ErasureCoding {
         node.disk_slots.set_defect(0, None);
     }
 
-    /// Checks that coding finishes and that all objects are still readable. This advances the time, so it runs here and
-    /// not in `check`, where it would affect other features.
+    /// Checks that erasure coding finishes and that all objects are still readable. This advances the clocks, so it
+    /// runs here and not in `check_invariants`, where it would affect the checks of other features.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
         if !has_intact_coded_cell(fleet) {
             return;
@@ -87,13 +87,13 @@ impl Feature for ErasureCoding {
         fleet.require(coding_result.is_ok(), Invariant::LargeBlobsErasureCoded, || format!("{coding_result:?}"));
         if matches!(coding_result, Ok(1..)) && fleet.finish_operations().await {
             fleet.increment_counter(CODED_BLOB_CHECKS.into());
-            crate::fleet::audit::verify_all_objects(fleet).await;
+            crate::fleet::object_audit::verify_all_objects(fleet).await;
         }
     }
 }
 
-/// Replaces a node of the erasure-coded cell. This must be the last feature to run, because the others assume that each
-/// cell still has its original hosts.
+/// Replaces a node of the erasure-coded cell. This must be the last [`Feature`] to run, because the others assume that
+/// each cell still has its original hosts.
 pub struct CodedNodeReplacement;
 
 #[async_trait(?Send)]
@@ -122,7 +122,7 @@ impl Feature for CodedNodeReplacement {
             format!("node 1 is replaced, but {coding_result:?}")
         });
         fleet.increment_counter("replacements in coded cells".into());
-        crate::fleet::audit::verify_all_objects(fleet).await;
+        crate::fleet::object_audit::verify_all_objects(fleet).await;
     }
 }
 
@@ -142,9 +142,9 @@ pub async fn finish_coding(fleet: &Fleet) -> Result<u64, String> {
     completion.await
 }
 
-/// Applies [`audit::check_coding_finished`] to these hosts, which are assigned to the three AZs round-robin.
+/// Applies [`shard_audit::check_coding_finished`] to these hosts, which are assigned to the three AZs round-robin.
 async fn check_shards(fleet: &Fleet, hosts: &[HostId]) -> Result<u64, String> {
-    let erasure = fleet.layout.blueprint_of(1).erasure().expect("the cell is coded");
+    let erasure = fleet.layout.blueprint_of(1).erasure_config().expect("the cell is coded");
     let mut nodes = Vec::new();
     for (position, host) in hosts.iter().copied().enumerate() {
         let (replica, chunk_store) = fleet
@@ -154,5 +154,5 @@ async fn check_shards(fleet: &Fleet, hosts: &[HostId]) -> Result<u64, String> {
             .ok_or("a node is down")?;
         nodes.push(RunningNode { az: position % 3, replica, chunk_store });
     }
-    audit::check_coding_finished(&nodes, erasure)
+    shard_audit::check_coding_finished(&nodes, erasure)
 }

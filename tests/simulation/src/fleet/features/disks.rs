@@ -8,9 +8,9 @@ use crate::{
     fleet::{
         layout::SEVERAL_DISKS_STEP,
         oracle::exemptions,
-        plan::Step,
         programs::{CellNumber, Program},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
     },
     host::CrashKind,
     net::HostId,
@@ -77,33 +77,27 @@ impl Feature for Disks {
             return;
         }
 
-        // A write is acknowledged with two copies, so only one AZ of the first cell loses copies.
-        let is_permanent = step.is_scripted() || defect == Some(DiskDefect::Emptied) || step.one_in("permanent", 3);
-        let nodes = match is_permanent {
+        // A write is acknowledged with two copies, so permanent defects are limited to one AZ of the first cell.
+        let is_permanent =
+            step.is_scripted() || defect == Some(DiskDefect::Emptied) || step.with_chance_one_in("permanent", 3);
+        let candidate_hosts = match is_permanent {
             true => fleet.layout.initial_node_hosts(1).into_iter().step_by(3).collect(),
             false => fleet.layout.initial_node_hosts(fleet.pick_affected_cell(step).await),
         };
 
         put_non_inline_objects(fleet, step).await;
-        let Some(disk_node) = find_node(fleet, step.pick("node", &nodes)).await else { return };
+        let Some(node) = find_node(fleet, step.pick("node", &candidate_hosts)).await else { return };
         let disk_event = async {
             match defect {
-                Some(defect) => break_disk(fleet, step, &disk_node, defect, is_permanent).await,
-                None => self.add_disk(fleet, &disk_node).await,
+                Some(defect) => break_disk(fleet, step, &node, defect, is_permanent).await,
+                None => self.add_disk(fleet, &node).await,
             }
         };
 
         let power_cut = async {
-            if !step.is_scripted() && step.one_in("power cut", 3) {
+            if !step.is_scripted() && step.with_chance_one_in("power cut", 3) {
                 fleet.sleep_ms(step.pick("delay", &[10, 25, 300, 2_000])).await;
-                run_with_outage(
-                    fleet,
-                    &disk_node.name,
-                    vec![disk_node.host],
-                    Some(CrashKind::Power),
-                    fleet.sleep_ms(200),
-                )
-                .await;
+                run_with_outage(fleet, &node.name, vec![node.host], Some(CrashKind::Power), fleet.sleep_ms(200)).await;
             }
         };
 
@@ -113,20 +107,19 @@ impl Feature for Disks {
     async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let multi_disk_nodes = multi_disk_nodes(fleet).await;
         let mut result = Ok(());
-        for disk_node in &multi_disk_nodes {
-            if !reopen_working_disks(fleet, disk_node).await? {
-                result = Err(format!("a blank disk of {} is not in service yet", disk_node.name));
+        for node in &multi_disk_nodes {
+            if !reopen_working_disks(fleet, node).await? {
+                result = Err(format!("a blank disk of {} is not in service yet", node.name));
             }
         }
 
-        for disk_node in &multi_disk_nodes {
-            let defective_slots: Vec<_> = (0..disk_node.disk_slots.count())
-                .filter(|disk_slot| disk_node.disk_slots.defect(*disk_slot).is_some())
-                .collect();
-            if !defective_slots.is_empty() {
-                check_defective_disks_are_handled(fleet, disk_node, &defective_slots).await?;
-                defective_slots.into_iter().for_each(|disk_slot| disk_node.disk_slots.replace_disk(disk_slot));
-                result = Err(format!("{} has new disks", disk_node.name));
+        for node in &multi_disk_nodes {
+            let defective_disk_slots: Vec<_> =
+                (0..node.disk_slots.count()).filter(|disk_slot| node.disk_slots.defect(*disk_slot).is_some()).collect();
+            if !defective_disk_slots.is_empty() {
+                check_defective_disks_are_handled(fleet, node, &defective_disk_slots).await?;
+                defective_disk_slots.into_iter().for_each(|disk_slot| node.disk_slots.replace_disk(disk_slot));
+                result = Err(format!("{} has new disks", node.name));
             }
         }
 
@@ -134,31 +127,31 @@ impl Feature for Disks {
     }
 
     async fn check_invariants(&self, fleet: &Fleet) {
-        for disk_node in multi_disk_nodes(fleet).await {
-            let added_disks = self.added_disks.borrow().clone().into_iter().filter(|(host, _)| *host == disk_node.host);
+        for node in multi_disk_nodes(fleet).await {
+            let added_disks = self.added_disks.borrow().clone().into_iter().filter(|(host, _)| *host == node.host);
             let expected: Vec<_> = (0..INITIAL_DISK_COUNT).chain(added_disks.map(|(_, disk_slot)| disk_slot)).collect();
             let redundancy_check = fleet.eventually(async || {
-                let in_service = disk_slots_in_service(&disk_node).await?;
+                let in_service = disk_slots_in_service(&node).await?;
                 match expected.iter().find(|disk_slot| !in_service.contains(disk_slot)) {
                     Some(disk_slot) => Err(format!("disk {disk_slot} is not in service")),
-                    None => check_all_copies(fleet, disk_node.host).await,
+                    None => check_all_copies(fleet, node.host).await,
                 }
             });
 
             let redundancy_check = redundancy_check.await;
             fleet.require(redundancy_check.is_ok(), Invariant::RedundancyRestored, || {
-                format!("{}: {redundancy_check:?}", disk_node.name)
+                format!("{}: {redundancy_check:?}", node.name)
             });
         }
     }
 }
 
 impl Disks {
-    async fn add_disk(&self, fleet: &Fleet, disk_node: &MultiDiskNode) {
-        let Some(disk_slot) = disk_node.disk_slots.add_disk() else { return };
-        let command_line = format!("disk add {} {}", disk_node.name, mount_point(disk_slot).display());
+    async fn add_disk(&self, fleet: &Fleet, node: &MultiDiskNode) {
+        let Some(disk_slot) = node.disk_slots.add_disk() else { return };
+        let command_line = format!("disk add {} {}", node.name, mount_point(disk_slot).display());
         if fleet.run_cli_and_record(ADD_DISK, None, command_line).await.is_success() {
-            self.added_disks.borrow_mut().push((disk_node.host, disk_slot));
+            self.added_disks.borrow_mut().push((node.host, disk_slot));
         }
     }
 }
@@ -174,8 +167,8 @@ async fn find_node(fleet: &Fleet, host: HostId) -> Option<MultiDiskNode> {
     })
 }
 
-/// Returns the machines that have several disks. If there are none, this takes no simulated time, so that saved
-/// simulation runs replay unchanged.
+/// Returns the nodes that have several disks. If there are none, this takes no simulated time, so that the recorded
+/// regression runs replay unchanged.
 async fn multi_disk_nodes(fleet: &Fleet) -> Vec<MultiDiskNode> {
     let hosts = fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_node_hosts(cell));
     let multi_disk_nodes = hosts.filter(|_| fleet.layout.data_disk_count > 0).map(|host| find_node(fleet, host));
@@ -189,18 +182,18 @@ async fn put_non_inline_objects(fleet: &Fleet, step: Step) {
     }
 }
 
-async fn break_disk(fleet: &Fleet, step: Step, disk_node: &MultiDiskNode, defect: DiskDefect, is_permanent: bool) {
+async fn break_disk(fleet: &Fleet, step: Step, node: &MultiDiskNode, defect: DiskDefect, is_permanent: bool) {
     // A permanent defect never hits the first disk, so that the node keeps space for its chunks.
     let working_disk_slots = (usize::from(is_permanent)..INITIAL_DISK_COUNT)
-        .filter(|disk_slot| disk_node.disk_slots.defect(*disk_slot).is_none());
+        .filter(|disk_slot| node.disk_slots.defect(*disk_slot).is_none());
     let Some(disk_slot) = step.try_pick("disk", &working_disk_slots.collect::<Vec<_>>()) else { return };
-    let subject = format!("disk {disk_slot} of {}", disk_node.name);
+    let subject = format!("disk {disk_slot} of {}", node.name);
     fleet.record_fault(step.action.name, None, subject.clone());
-    disk_node.disk_slots.set_defect(disk_slot, Some(defect));
+    node.disk_slots.set_defect(disk_slot, Some(defect));
 
     if !is_permanent {
         fleet.sleep_ms(step.pick("duration", &[300, 3_000, 6_000, 20_000])).await;
-        disk_node.disk_slots.set_defect(disk_slot, None);
+        node.disk_slots.set_defect(disk_slot, None);
         fleet.record_fault(DISKS_RECOVERED_EVENT, None, subject);
     }
 }
@@ -210,11 +203,11 @@ async fn start_without_disks(fleet: &Fleet, step: Step) {
     put_non_inline_objects(fleet, step).await;
     let cell = fleet.pick_affected_cell(step).await;
     let mut multi_disk_nodes = multi_disk_nodes(fleet).await;
-    multi_disk_nodes.retain(|disk_node| disk_node.cell == cell);
+    multi_disk_nodes.retain(|node| node.cell == cell);
 
     let set_defects = |defect| {
         (1..INITIAL_DISK_COUNT).for_each(|disk_slot| {
-            multi_disk_nodes.iter().for_each(|disk_node| disk_node.disk_slots.set_defect(disk_slot, defect))
+            multi_disk_nodes.iter().for_each(|node| node.disk_slots.set_defect(disk_slot, defect))
         })
     };
 
@@ -232,13 +225,13 @@ async fn start_without_disks(fleet: &Fleet, step: Step) {
     fleet.record_fault(DISKS_RECOVERED_EVENT, None, format!("all of c{cell}"));
 }
 
-async fn list_disks(disk_node: &MultiDiskNode) -> Result<Vec<(usize, NodeDisk)>, String> {
-    let disks = leaks::admin_get::<NodeStorage>(disk_node.host, "/admin/v1/storage").await?.disks;
+async fn list_disks(node: &MultiDiskNode) -> Result<Vec<(usize, NodeDisk)>, String> {
+    let disks = leaks::admin_get::<NodeStorage>(node.host, "/admin/v1/storage").await?.disks;
     Ok(disks.into_iter().filter_map(|disk| Some((disk_slot_of(disk.path.as_ref())?, disk))).collect())
 }
 
-async fn disk_slots_in_service(disk_node: &MultiDiskNode) -> Result<Vec<usize>, String> {
-    Ok(list_disks(disk_node)
+async fn disk_slots_in_service(node: &MultiDiskNode) -> Result<Vec<usize>, String> {
+    Ok(list_disks(node)
         .await?
         .into_iter()
         .filter(|(_, disk)| disk.state.is_in_service())
@@ -249,15 +242,13 @@ async fn disk_slots_in_service(disk_node: &MultiDiskNode) -> Result<Vec<usize>, 
 /// Puts blank disks into service, and retries disks that had errors. Hung and unmounted disks are skipped, because they
 /// must recover by themselves. Returns false if a blank disk was rejected, for example because the node has not yet
 /// noticed that the old disk failed.
-async fn reopen_working_disks(fleet: &Fleet, disk_node: &MultiDiskNode) -> Result<bool, String> {
+async fn reopen_working_disks(fleet: &Fleet, node: &MultiDiskNode) -> Result<bool, String> {
     let mut are_all_replaced = true;
-    for (disk_slot, disk) in list_disks(disk_node)
-        .await?
-        .into_iter()
-        .filter(|(disk_slot, _)| disk_node.disk_slots.defect(*disk_slot).is_none())
+    for (disk_slot, disk) in
+        list_disks(node).await?.into_iter().filter(|(disk_slot, _)| node.disk_slots.defect(*disk_slot).is_none())
     {
-        let arguments = format!("{} {}", disk_node.name, mount_point(disk_slot).display());
-        if disk_node.disk_slots.is_blank(disk_slot) {
+        let arguments = format!("{} {}", node.name, mount_point(disk_slot).display());
+        if node.disk_slots.is_blank(disk_slot) {
             let lost_flag = if exemptions::has_unrepairable_chunk(&fleet.history()) { "--lost" } else { "" };
             let command_line = format!("disk replace {arguments} {lost_flag} --yes");
             are_all_replaced &= fleet.run_cli_and_record(REPLACE_DISK, None, command_line).await.is_success();
@@ -272,37 +263,35 @@ async fn reopen_working_disks(fleet: &Fleet, disk_node: &MultiDiskNode) -> Resul
 /// Checks that the node rebuilds the chunks of defective disks by itself, and that `health` still reports the disks.
 async fn check_defective_disks_are_handled(
     fleet: &Fleet,
-    disk_node: &MultiDiskNode,
-    defective_slots: &[usize],
+    node: &MultiDiskNode,
+    defective_disk_slots: &[usize],
 ) -> Result<(), String> {
     let rebuild_check = fleet.retry_for(REPAIR_TIMEOUT_MS, async || {
-        match disk_slots_in_service(disk_node).await?.iter().find(|disk_slot| defective_slots.contains(disk_slot)) {
+        match disk_slots_in_service(node).await?.iter().find(|disk_slot| defective_disk_slots.contains(disk_slot)) {
             Some(disk_slot) => Err(format!("the defective disk {disk_slot} is in service")),
-            None => check_all_copies(fleet, disk_node.host).await,
+            None => check_all_copies(fleet, node.host).await,
         }
     });
 
     let rebuild_check = rebuild_check.await;
-    fleet.require(rebuild_check.is_ok(), Invariant::RedundancyRestored, || {
-        format!("{}: {rebuild_check:?}", disk_node.name)
-    });
+    fleet.require(rebuild_check.is_ok(), Invariant::RedundancyRestored, || format!("{}: {rebuild_check:?}", node.name));
     fleet.increment_counter(DISKS_REBUILT_COUNTER.into());
     fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
 
     let problems = fleet.query_cli::<HealthReport>("health").await?.problems;
-    let is_reported = defective_slots.iter().all(|disk_slot| {
+    let is_reported = defective_disk_slots.iter().all(|disk_slot| {
         let path = mount_point(*disk_slot).display().to_string();
-        problems.iter().any(|problem| problem.subject.contains(&disk_node.name) && problem.description.contains(&path))
+        problems.iter().any(|problem| problem.subject.contains(&node.name) && problem.description.contains(&path))
     });
 
-    let is_retired = !fleet.provisioner.cells().contains(&disk_node.cell);
+    let is_retired = !fleet.provisioner.cells().contains(&node.cell);
     fleet.require(is_reported || is_retired, Invariant::HealthReportsRisks, || {
-        format!("a disk of {} is out, but {problems:?}", disk_node.name)
+        format!("a disk of {} is out, but {problems:?}", node.name)
     });
     Ok(())
 }
 
-/// Compares the node's chunks with its index, without relying on the node's own census.
+/// Checks that the node stores every chunk that the index places on it, without relying on the node's own census.
 pub async fn check_all_copies(fleet: &Fleet, host: HostId) -> Result<(), String> {
     let (replica, chunk_store) = fleet
         .world

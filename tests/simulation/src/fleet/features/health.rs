@@ -2,7 +2,7 @@
 //! follows its advice.
 
 use super::{Feature, backups};
-use crate::fleet::{oracle::exemptions, plan::ACCOUNT_COUNT, scenario::Fleet};
+use crate::fleet::{oracle::exemptions, run::Fleet, steps::ACCOUNT_COUNT};
 use async_trait::async_trait;
 use bulkhead_api::health::{self, Problem, ProblemKind};
 

@@ -4,15 +4,15 @@
 use super::{Action, Actor, Feature, VersionExpectation, objects};
 use crate::fleet::{
     history::{DAY_MS, History, MINUTE_MS, ObjectWrite},
-    plan::Step,
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
     tenant::Request,
 };
 use async_trait::async_trait;
 use serde_json::Value;
 use std::{cell::RefCell, collections::BTreeMap};
 
-const KEY_DELETION_WAIT_MS: u64 = 7 * DAY_MS - MINUTE_MS;
+const KEY_DELETION_WAITING_PERIOD_MS: u64 = 7 * DAY_MS - MINUTE_MS;
 
 #[derive(Default)]
 pub struct Kms {
@@ -26,14 +26,14 @@ fn kms_request(action: &str, body: String) -> Request {
     request.header("x-amz-target", format!("TrentService.{action}"))
 }
 
-async fn change_key_state(fleet: &Fleet, account: usize, action: &'static str, key: &str) {
+async fn change_key_state(fleet: &Fleet, account: usize, action: &'static str, key_id: &str) {
     let pending_window_field = if action == "ScheduleKeyDeletion" { r#", "PendingWindowInDays": 7"# } else { "" };
     fleet
         .send_and_record(
             action,
             account,
-            key.into(),
-            kms_request(action, format!(r#"{{"KeyId": "{key}"{pending_window_field}}}"#)),
+            key_id.into(),
+            kms_request(action, format!(r#"{{"KeyId": "{key_id}"{pending_window_field}}}"#)),
         )
         .await;
 }
@@ -50,15 +50,15 @@ impl Feature for Kms {
             let create_reply =
                 fleet.send_and_record("CreateKey", account, String::new(), kms_request("CreateKey", "{}".into())).await;
             let create_reply: Value = serde_json::from_slice(&create_reply.body).unwrap_or_default();
-            let Some(key) = create_reply["KeyMetadata"]["KeyId"].as_str() else { return };
-            self.key_ids.borrow_mut().entry(account).or_insert_with(|| key.into());
+            let Some(key_id) = create_reply["KeyMetadata"]["KeyId"].as_str() else { return };
+            self.key_ids.borrow_mut().entry(account).or_insert_with(|| key_id.into());
         }
 
-        let key = self.key_ids.borrow()[&account].clone();
-        let write = ObjectWrite { kms_key: Some(key.clone()), ..objects::choose_write(fleet, step) };
+        let key_id = self.key_ids.borrow()[&account].clone();
+        let write = ObjectWrite { kms_key: Some(key_id.clone()), ..objects::choose_write(fleet, step) };
         let add_encryption_headers = |request: Request| {
             let request = request.header("x-amz-server-side-encryption", "aws:kms");
-            request.header("x-amz-server-side-encryption-aws-kms-key-id", &key)
+            request.header("x-amz-server-side-encryption-aws-kms-key-id", &key_id)
         };
 
         objects::put(fleet, step, write, add_encryption_headers).await;
@@ -66,31 +66,31 @@ impl Feature for Kms {
             change_key_state(
                 fleet,
                 account,
-                if step.one_in("disable", 3) { "DisableKey" } else { "ScheduleKeyDeletion" },
-                &key,
+                if step.with_chance_one_in("disable", 3) { "DisableKey" } else { "ScheduleKeyDeletion" },
+                &key_id,
             )
             .await;
 
             fleet.sleep_ms(step.pick("closed", &[1_500, 5_000])).await;
-            change_key_state(fleet, account, "CancelKeyDeletion", &key).await;
-            change_key_state(fleet, account, "EnableKey", &key).await;
+            change_key_state(fleet, account, "CancelKeyDeletion", &key_id).await;
+            change_key_state(fleet, account, "EnableKey", &key_id).await;
         }
     }
 
     async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let key_ids = self.key_ids.borrow().clone();
         let mut result = Ok(());
-        for (account, key) in key_ids {
+        for (account, key_id) in key_ids {
             let describe_reply =
-                fleet.send(account, kms_request("DescribeKey", format!(r#"{{"KeyId": "{key}"}}"#))).await;
+                fleet.send(account, kms_request("DescribeKey", format!(r#"{{"KeyId": "{key_id}"}}"#))).await;
             if describe_reply.is_success() && !describe_reply.text().contains(r#""KeyState":"Enabled""#) {
-                change_key_state(fleet, account, "CancelKeyDeletion", &key).await;
-                change_key_state(fleet, account, "EnableKey", &key).await;
+                change_key_state(fleet, account, "CancelKeyDeletion", &key_id).await;
+                change_key_state(fleet, account, "EnableKey", &key_id).await;
             } else if (200..500).contains(&describe_reply.status) {
                 continue;
             }
 
-            result = Err(format!("key {key} is not enabled: {describe_reply}"));
+            result = Err(format!("key {key_id} is not enabled: {describe_reply}"));
         }
 
         result
@@ -100,18 +100,19 @@ impl Feature for Kms {
         let account = write.account;
         let has_waiting_period_expired = |scheduled_at: u64, acknowledged_at: u64| {
             let mut cancels = history.events_of_kinds(account, &["CancelKeyDeletion"]);
-            now >= scheduled_at + KEY_DELETION_WAIT_MS
+            now >= scheduled_at + KEY_DELETION_WAITING_PERIOD_MS
                 && !cancels.any(|event| {
-                    event.started_at > acknowledged_at && event.latest_effect_at() < scheduled_at + KEY_DELETION_WAIT_MS
+                    event.started_at > acknowledged_at
+                        && event.latest_effect_at() < scheduled_at + KEY_DELETION_WAITING_PERIOD_MS
                 })
         };
 
-        // A forced failover or a restore can undo the cancellation of a key deletion. The key is then destroyed if the
-        // operator confirms the account's paused actions.
+        // A forced failover or a restore can undo the cancellation of a key deletion. The deletion is then paused, and
+        // the key is destroyed if the operator confirms it.
         let is_destroyed = history.events_of_kinds(account, &["ScheduleKeyDeletion"]).any(|event| {
             has_waiting_period_expired(event.started_at, event.ended_at)
                 || history.rollbacks(account).any(|(_, rollback)| {
-                    now >= rollback.started_at + KEY_DELETION_WAIT_MS
+                    now >= rollback.started_at + KEY_DELETION_WAITING_PERIOD_MS
                         && history.has_event_since(rollback.started_at, account, &["confirm-rules"])
                 })
         });

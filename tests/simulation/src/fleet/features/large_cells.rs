@@ -6,11 +6,11 @@ use crate::{
     builds::FORMAT_BEFORE_SLOTS,
     final_checks::required_chunks,
     fleet::{
-        audit,
         layout::{FIVE_VOTERS_STEP, LARGE_CELL_NODES, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP, THREE_VOTERS_STEP},
+        object_audit,
         operator::WAIT_OPTION,
-        plan::Step,
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
     },
     host::CrashKind,
     net::HostId,
@@ -47,12 +47,12 @@ impl Feature for LargeCells {
         }
     }
 
-    /// Moves account 0, on which most actions operate, to the first cell if that cell is erasure-coded or larger than
-    /// the others.
+    /// Moves account 0, on which most actions operate, to the first cell if that cell is erasure-coded or has more
+    /// nodes than the others.
     async fn set_up(&self, fleet: &Fleet) {
-        let is_larger = !fleet.layout.is_single_large_cell()
+        let is_first_cell_larger = !fleet.layout.is_single_large_cell()
             && fleet.layout.initial_node_hosts(1).len() > fleet.layout.initial_node_hosts(2).len();
-        if (is_larger || fleet.layout.is_erasure_coded(1)) && fleet.current_cell(0).await != 1 {
+        if (is_first_cell_larger || fleet.layout.is_erasure_coded(1)) && fleet.current_cell(0).await != 1 {
             let move_result = fleet
                 .run_cli_and_record("move", 0, format!("account move {} --to c1 {WAIT_OPTION}", fleet.account_id(0)))
                 .await;
@@ -91,7 +91,7 @@ async fn run_new_cell_scenario(fleet: &Fleet) {
         fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
         fleet.expect_health_warning("node-down", || true).await;
         write_objects(fleet, OBJECT_COUNT / 5).await;
-        audit::verify_all_objects(fleet).await;
+        object_audit::verify_all_objects(fleet).await;
     };
 
     run_with_outage(fleet, "the AZ of the leader", hosts, Some(CrashKind::Power), during_outage).await;
@@ -99,7 +99,7 @@ async fn run_new_cell_scenario(fleet: &Fleet) {
     let mut placement = await_chunk_placement(fleet).await;
     let (voters, learners): (Vec<_>, Vec<_>) = lost_nodes.into_iter().partition(|node| status.voters.contains(node));
 
-    // The seed decides whether the voter or the learner is dead when it is replaced.
+    // The seed decides which of the two nodes, the voter or the learner, is dead when it is replaced.
     replace_node(fleet, &mut placement, voters[0], fleet.seed % 2 == 1).await;
     replace_node(fleet, &mut placement, learners[0], fleet.seed % 2 != 1).await;
     upgrade(fleet).await;

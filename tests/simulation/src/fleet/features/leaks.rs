@@ -7,9 +7,9 @@ use crate::{
         history::{DAY_MS, MINUTE_MS},
         operator::WAIT_OPTION,
         oracle::exemptions,
-        plan::ACCOUNT_COUNT,
         programs::{admin_address, cell_number},
-        scenario::Fleet,
+        run::Fleet,
+        steps::ACCOUNT_COUNT,
     },
     host::token,
 };
@@ -73,8 +73,8 @@ impl Feature for Leaks {
         fleet.jump_clocks(61 * DAY_MS).await;
         fleet.sleep_ms(3_000).await;
         for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
-            // Confirm the account's paused actions first. Otherwise the purge would skip versions whose object lock may
-            // have been lost in a failover or restore.
+            // First confirm any of the account's actions that a failover or restore has paused. Otherwise the purge
+            // would skip versions whose object lock may have been lost in that failover or restore.
             fleet.run_cli(&format!("account timers {} --confirm --yes", fleet.account_id(account))).await;
             fleet
                 .run_cli_and_record(

@@ -4,8 +4,8 @@
 use super::{Action, Actor, Feature, VersionExpectation, objects};
 use crate::fleet::{
     history::{DAY_MS, Event, History, ObjectWrite},
-    plan::Step,
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
     tenant::Request,
 };
 use async_trait::async_trait;
@@ -46,14 +46,15 @@ impl Feature for Lifecycle {
         let target = format!("{}?lifecycle=", write.bucket);
         fleet.send_and_record(name, account, bucket.clone(), Request::new("PUT", &target).body(RULE)).await;
         objects::put(fleet, step, write, |request| request).await;
-        if !step.one_in("stays", 4) {
+        if !step.with_chance_one_in("stays", 4) {
             fleet.sleep_ms(step.pick("in force", &[1_500, 4_000])).await;
             fleet.send_and_record("remove-rule", account, bucket, Request::new("DELETE", target)).await;
         }
     }
 
     fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
-        // Look for the first part too, because a multipart object is dated from the start of its upload.
+        // Look for the upload of the first part too, because the age of a multipart object counts from the start of its
+        // upload.
         let first_event = history
             .events_of_kinds(write.account, &["upload-part", "put"])
             .find(|event| event.subject == write.label());

@@ -3,8 +3,8 @@
 use super::{Action, Actor, Feature, Invariant, VersionExpectation, objects};
 use crate::fleet::{
     history::{DAY_MS, History, MINUTE_MS, ObjectWrite},
-    plan::Step,
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
     tenant::Request,
 };
 use async_trait::async_trait;
@@ -15,12 +15,15 @@ use std::{cell::RefCell, collections::BTreeMap};
 #[derive(Default)]
 pub struct Locks {
     /// The end of each write's retention period, keyed by [`ObjectWrite::label`].
-    retained_until: RefCell<BTreeMap<String, u64>>,
+    retain_until_by_write: RefCell<BTreeMap<String, u64>>,
 }
 
 impl Locks {
     fn is_retained(&self, write: &ObjectWrite, now: u64) -> bool {
-        self.retained_until.borrow().get(&write.label()).is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
+        self.retain_until_by_write
+            .borrow()
+            .get(&write.label())
+            .is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
     }
 }
 
@@ -42,7 +45,7 @@ impl Feature for Locks {
             let write =
                 ObjectWrite { bucket: objects::versioned_bucket(account), ..objects::choose_write(fleet, step) };
             let retain_until = fleet.now_ms() + step.pick("days", &[3, 60]) * DAY_MS;
-            self.retained_until.borrow_mut().insert(write.label(), retain_until);
+            self.retain_until_by_write.borrow_mut().insert(write.label(), retain_until);
             fleet.log(format!("# {} is locked until {}", write.label(), format_time(Timestamp(retain_until))));
 
             let add_lock_headers = |request: Request| {
@@ -65,7 +68,7 @@ impl Feature for Locks {
         let legal_hold_xml = format!("<LegalHold><Status>{status}</Status></LegalHold>");
         let request = Request::for_version("PUT", &write, Some("legal-hold")).body(legal_hold_xml);
         fleet
-            .send_and_record(kind, account, write.label(), request.via(objects::public_entry_point(fleet, step)))
+            .send_and_record(kind, account, write.label(), request.via(objects::choose_public_entry_point(fleet, step)))
             .await;
     }
 

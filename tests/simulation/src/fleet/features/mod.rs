@@ -3,8 +3,8 @@
 
 use super::{
     history::{History, ObjectWrite},
-    plan::Step,
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
 };
 use async_trait::async_trait;
 use std::fmt;
@@ -13,8 +13,8 @@ mod accounts;
 mod backup_store;
 mod backups;
 mod cells;
+mod chunk_damage;
 mod coding;
-mod damage;
 pub mod disasters;
 mod disks;
 pub mod endpoints;
@@ -26,7 +26,7 @@ mod leaks;
 mod lifecycle;
 mod locks;
 mod moves;
-mod nodes;
+mod node_replacements;
 mod objects;
 mod operator_revocations;
 mod outages;
@@ -41,7 +41,7 @@ mod standbys;
 mod upgrades;
 mod webhooks;
 mod workers;
-mod written_off;
+mod written_off_cells;
 
 /// All features, in the order in which their methods are called.
 pub fn all() -> Vec<Box<dyn Feature>> {
@@ -50,7 +50,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(cells::Cells),
         Box::new(accounts::Accounts),
         Box::new(large_cells::LargeCells),
-        Box::new(written_off::WrittenOffCells),
+        Box::new(written_off_cells::WrittenOffCells),
         Box::new(operator_revocations::OperatorRevocations),
         Box::<recovery::Recoveries>::default(),
         Box::new(objects::Objects),
@@ -68,11 +68,11 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<revocations::Revocations>::default(),
         Box::<webhooks::Webhooks>::default(),
         Box::<rewind::Rewinds>::default(),
-        Box::new(damage::ChunkDamage),
+        Box::new(chunk_damage::ChunkDamage),
         Box::new(outages::Outages),
-        Box::new(nodes::NodeReplacements),
+        Box::new(node_replacements::NodeReplacements),
         Box::<disks::Disks>::default(),
-        Box::new(inline_cap::InlineBytesLimit),
+        Box::new(inline_cap::InlineBytesCap),
         Box::new(upgrades::Upgrades),
         Box::new(health::Health),
         Box::<sharing::DataSharing>::default(),
@@ -131,8 +131,8 @@ pub trait Feature {
         Vec::new()
     }
 
-    /// The counters that must be above zero after a full range of seeds. Otherwise an invariant could hold only because
-    /// it was never checked.
+    /// The counters that must be above zero after enough seeds have run to include every scripted scenario. Otherwise
+    /// an invariant could hold only because it was never checked.
     fn required_coverage_counters(&self) -> &'static [&'static str] {
         &[]
     }
@@ -143,8 +143,8 @@ pub trait Feature {
     async fn perform_action(&self, _: &Fleet, _: Step) {}
 
     /// Takes the steps that an operator would take after the faults have ended. Returns an error that describes any
-    /// unfinished work. It is called until no feature reports any. `_is_stuck` is set once several rounds have left
-    /// work unfinished.
+    /// unfinished work. It is called in rounds until no feature reports unfinished work. `_is_stuck` is set once
+    /// several rounds have left work unfinished.
     async fn follow_runbook(&self, _: &Fleet, _is_stuck: bool) -> Result<(), String> {
         Ok(())
     }
@@ -192,8 +192,8 @@ pub enum Actor {
 pub struct Action {
     pub name: &'static str,
     pub actor: Actor,
-    /// The relative probability of choosing the action. An action with a weight of 10 or more is in every run, and one
-    /// with 0 is never chosen at random.
+    /// The relative probability of choosing the action. An action with a weight of 10 or more is enabled in every run,
+    /// and one with a weight of 0 is never chosen at random.
     pub weight: usize,
     pub is_prerequisite: bool,
     pub changes_current_version: bool,

@@ -6,16 +6,16 @@ use crate::fleet::{
     history::Outcome,
     operator::WAIT_OPTION,
     oracle::exemptions,
-    plan::{ACCOUNT_COUNT, Step},
     programs::{ROUTER_HOSTS, cell_number},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
     tenant::Request,
 };
 use async_trait::async_trait;
 use bulkhead_api::{self as api, Account, AccountMove, MoveState};
 
 /// The commands after which an account may be in another cell.
-pub const RELOCATING_COMMANDS: [&str; 6] = ["move", "undo", "drain", "failover", "restore", "recover"];
+pub const CELL_CHANGING_COMMANDS: [&str; 6] = ["move", "undo", "drain", "failover", "restore", "recover"];
 
 pub struct Moves;
 
@@ -71,7 +71,7 @@ impl Feature for Moves {
             || format!("a move to c{requested_cell} says: {}", command_result.text),
         );
 
-        if !account_move.is_failover {
+        if !account_move.is_forced_failover {
             fleet
                 .history_mut()
                 .copies_complete_until
@@ -80,15 +80,15 @@ impl Feature for Moves {
 
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let history = fleet.history();
-        let other_relocation_count = history
-            .events_of_kinds(account, &RELOCATING_COMMANDS)
+        let other_cell_change_count = history
+            .events_of_kinds(account, &CELL_CHANGING_COMMANDS)
             .filter(|event| event.latest_effect_at() >= command_result.started_at)
             .count()
             - 1;
 
         let is_served_by_target = !reply.is_success()
             || reply.cell() == target_cell
-            || other_relocation_count > 0
+            || other_cell_change_count > 0
             || exemptions::may_still_serve_after_rollback(&history, account, reply.cell());
 
         fleet.require(is_served_by_target, Invariant::CommandsReportAccurately, || {
@@ -146,7 +146,7 @@ impl Feature for Moves {
 async fn drain(fleet: &Fleet, step: Step) {
     let cell = fleet.pick_affected_cell(step).await;
     let command_result = fleet.run_cli_and_record("drain", None, format!("cell drain c{cell} {WAIT_OPTION}")).await;
-    if command_result.is_success() && step.one_in("retire", 2) && fleet.provisioner.cells().len() > 3 {
+    if command_result.is_success() && step.with_chance_one_in("retire", 2) && fleet.provisioner.cells().len() > 3 {
         fleet.run_cli_and_record("retire", None, format!("cell retire c{cell} --yes {WAIT_OPTION}")).await;
     }
 

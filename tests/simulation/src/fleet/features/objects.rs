@@ -3,12 +3,12 @@
 
 use super::{Action, Actor, Feature, Invariant, VersionExpectation, endpoints};
 use crate::fleet::{
-    audit,
     history::{History, ObjectWrite},
+    object_audit,
     oracle::exemptions,
-    plan::{ACCOUNT_COUNT, Step},
     programs::ROUTER_HOSTS,
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
     tenant::{EntryPoint, Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
@@ -51,7 +51,7 @@ impl Feature for Objects {
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
-        let entry_point = public_entry_point(fleet, step);
+        let entry_point = choose_public_entry_point(fleet, step);
         let earlier_write = step.try_pick("write", &fleet.history().acknowledged_writes(account));
         match (name, earlier_write) {
             ("put", _) => drop(put(fleet, step, choose_write(fleet, step), |request| request).await),
@@ -191,26 +191,27 @@ pub fn create_bucket_request(bucket: &str) -> Request {
 }
 
 /// Chooses a router or a cell endpoint for a request.
-pub fn public_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
-    endpoints::choose_entry_point(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTER_HOSTS).into())
+pub fn choose_public_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
+    endpoints::choose_cell_endpoint(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTER_HOSTS).into())
 }
 
-/// Chooses a router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
-pub fn any_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
-    let previous_cells: Vec<_> =
+/// Chooses a router, a cell endpoint, or sometimes the internal S3 listener (which only routers normally use) of a node
+/// whose cell has served the account.
+pub fn choose_any_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
+    let cells_that_served_puts: Vec<_> =
         fleet.history().events_of_kinds(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = step.try_pick("old cell", &previous_cells).filter(|_| step.one_in("direct", 8));
+    let cell = step.try_pick("old cell", &cells_that_served_puts).filter(|_| step.with_chance_one_in("direct", 8));
     match cell {
         Some(cell) => step.pick("entrance", &fleet.layout.initial_node_hosts(cell)).into(),
         None => {
-            endpoints::choose_entry_point(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTER_HOSTS).into())
+            endpoints::choose_cell_endpoint(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTER_HOSTS).into())
         }
     }
 }
 
 pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> ObjectWrite {
     fleet.increment_counter("objects".into());
-    let size = fleet.counters.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
+    let size = fleet.coverage_counters.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
     ObjectWrite {
         account,
         bucket,
@@ -227,7 +228,7 @@ pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static st
 pub fn choose_write(fleet: &Fleet, step: Step) -> ObjectWrite {
     let bucket = step.pick("bucket", &[unversioned_bucket(step.account), versioned_bucket(step.account)]);
     let key = step.pick("key", &["first", "second", "third", "temporary"]);
-    new_write(fleet, step.account, bucket, key, step.one_in("large", 2))
+    new_write(fleet, step.account, bucket, key, step.with_chance_one_in("large", 2))
 }
 
 pub fn put_request(write: &ObjectWrite) -> Request {
@@ -240,7 +241,7 @@ pub async fn put(
     write: ObjectWrite,
     customize_request: impl FnOnce(Request) -> Request,
 ) -> Reply {
-    let request = put_request(&write).via(any_entry_point(fleet, step));
+    let request = put_request(&write).via(choose_any_entry_point(fleet, step));
     send_and_record_write(fleet, write, customize_request(request)).await
 }
 
@@ -263,7 +264,7 @@ pub async fn multipart_upload(
 ) {
     let account = write.account;
     let path = write.path();
-    let entry_point = endpoints::choose_entry_point(fleet, step).unwrap_or(EntryPoint::Host(ROUTER_HOSTS[0]));
+    let entry_point = endpoints::choose_cell_endpoint(fleet, step).unwrap_or(EntryPoint::RouterOrNode(ROUTER_HOSTS[0]));
     let create_request =
         Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.storage_class());
     let create_reply = fleet.send(account, create_request.via(entry_point)).await;
@@ -304,6 +305,6 @@ async fn get(fleet: &Fleet, write: &ObjectWrite, entry_point: EntryPoint) {
     if let Some(expected) =
         history.known_value_during(write.account, &path, (started_at, fleet.now_ms())).filter(|_| is_from_current_cell)
     {
-        audit::check_get_response(fleet, Invariant::SingleWritableCell, &path, expected, &reply);
+        object_audit::check_get_response(fleet, Invariant::SingleWritableCell, &path, expected, &reply);
     }
 }

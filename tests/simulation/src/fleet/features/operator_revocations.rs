@@ -1,13 +1,14 @@
-//! A fleet simulation feature in which the operator revokes a token, withdraws a region from an account, and changes a
-//! setting. A recovery of the directory must not undo these.
+//! A fleet simulation feature in which the operator revokes an API token, removes a region from an account's allowed
+//! regions, and restricts the trusted identity providers in a setting. All three count as revocations, which a recovery
+//! of the directory must not undo.
 
 use super::{Action, Actor, Feature, Invariant};
 use crate::fleet::{
     history::Event,
     oracle,
-    plan::{ACCOUNT_COUNT, Step},
     programs::{REGIONS, region_index},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
 };
 use async_trait::async_trait;
 
@@ -23,7 +24,7 @@ pub struct OperatorRevocations;
 
 #[async_trait(?Send)]
 impl Feature for OperatorRevocations {
-    /// These operator actions are declared as faults. Declaring them as operator commands would require extra seeds to
+    /// These operator actions are declared with `Actor::Fault`. With `Actor::Operator`, extra seeds would be needed to
     /// run each one concurrently with every other operator command.
     fn actions(&self) -> Vec<Action> {
         [REVOKE_TOKEN, RESTRICT_REGION, CHANGE_SETTING].map(|name| Actor::Fault.action(name, 0)).into()

@@ -5,9 +5,9 @@ use super::{Action, Actor, Feature};
 use crate::{
     fleet::{
         history::{DAY_MS, MINUTE_MS},
-        plan::Step,
         programs::{ROUTER_HOSTS, WORKER_HOSTS, region_index},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
     },
     host::CrashKind,
     net::{CLIENT_HOST, HostId, host_address},
@@ -148,7 +148,7 @@ impl ServiceFaults {
 
     pub async fn fail_requests(&self, fleet: &Fleet, step: Step, request_pattern: &'static str, duration_ms: u64) {
         let status = step.pick("status", &[Some(403), Some(409), Some(500), Some(503), None]);
-        let is_executed_anyway = matches!(status, None | Some(500)) && step.one_in("executed", 2);
+        let is_executed_anyway = matches!(status, None | Some(500)) && step.with_chance_one_in("executed", 2);
         let failure = InjectedFailure { request_pattern, status, is_executed_anyway };
         fleet.record_fault(step.action.name, None, format!("{failure:?} for {duration_ms} ms"));
         self.0.lock().push((step.start_ms, failure));

@@ -6,10 +6,10 @@ use crate::{
     fleet::{
         fsync,
         history::Outcome,
-        oracle::{copies::Inventory, exemptions},
-        plan::Step,
+        oracle::{exemptions, inventory::Inventory},
         programs::{Program, ROUTER_HOSTS, data_dir},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
         world::SimulatedWorld,
     },
     host::CrashKind,
@@ -85,7 +85,7 @@ fn replace_data(world: &mut SimulatedWorld, nodes: &[HostId], source: &RecoveryS
 }
 
 impl Recoveries {
-    async fn take_snapshots(&self, fleet: &Fleet) {
+    async fn save_recovery_sources(&self, fleet: &Fleet) {
         let name = format!("directory-{}", fleet.history().events.len());
         let nodes = fleet.layout.control_plane_hosts();
         let file = format!("{name}.copy");
@@ -114,11 +114,11 @@ impl Recoveries {
     }
 }
 
-/// Checks that a recovery did not finish without a lost cell, unless the operator has written that cell off (declared
+/// Checks that a directory recovery waited for every lost cell, unless the operator has written that cell off (declared
 /// it permanently lost).
-fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, is_explicit_recovery: bool) {
+fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, used_recover_command: bool) {
     let history = fleet.history();
-    let may_skip_lost_cell = exemptions::may_skip_lost_cell(&history, is_explicit_recovery);
+    let may_skip_lost_cell = exemptions::recovery_may_skip_lost_cell(&history, used_recover_command);
     for (cell, _) in
         history.lost_cells.iter().filter(|(_, lost_at)| **lost_at <= history.events[event_index].started_at)
     {
@@ -128,10 +128,10 @@ fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, is_explicit_rec
     }
 }
 
-async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
+async fn recover(fleet: &Fleet, source: RecoverySource, skips_unresponsive_cells: bool) {
     let event_index = fleet.begin_event("recover", None, String::new());
     let nodes = fleet.layout.control_plane_hosts();
-    let is_explicit_recovery = !matches!(source, RecoverySource::DiskCopies(_));
+    let used_recover_command = !matches!(source, RecoverySource::DiskCopies(_));
     let replace_directory_data = async {
         fleet.log(match &source {
             RecoverySource::Cells => "bulkhead control-plane recover --from-cells".into(),
@@ -154,10 +154,14 @@ async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
         fleet.sleep_ms(1_000).await;
         match fleet.query_cli::<RecoveryStatus>("control-plane recovery").await {
             Ok(recovery) if recovery.is_complete => {
-                check_no_lost_cell_skipped(fleet, event_index, is_explicit_recovery);
+                check_no_lost_cell_skipped(fleet, event_index, used_recover_command);
                 return fleet.end_event(event_index, Outcome::Succeeded);
             }
-            Ok(recovery) if !recovery.publishes_routes && !recovery.unresponsive_cells.is_empty() && forces_finish => {
+            Ok(recovery)
+                if !recovery.publishes_routes
+                    && !recovery.unresponsive_cells.is_empty()
+                    && skips_unresponsive_cells =>
+            {
                 fleet.run_cli_and_record("finish", None, "control-plane recovery --finish".into()).await;
             }
             Ok(_) | Err(_) => {}
@@ -168,7 +172,7 @@ async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
 /// Takes a snapshot now. Returns a function that loses the directory and recovers it from that snapshot.
 pub async fn prepare_recovery(fleet: &Fleet) -> impl AsyncFnOnce() {
     let recoveries = Recoveries::default();
-    recoveries.take_snapshots(fleet).await;
+    recoveries.save_recovery_sources(fleet).await;
     let source = recoveries.sources.take().into_iter().next().expect("a snapshot");
     async move || recover(fleet, source, false).await
 }
@@ -180,7 +184,7 @@ impl Feature for Recoveries {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        self.take_snapshots(fleet).await;
+        self.save_recovery_sources(fleet).await;
     }
 
     fn scripted_scenarios(&self) -> &'static [&'static str] {
@@ -189,20 +193,20 @@ impl Feature for Recoveries {
 
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
         if step.action.name == "snapshot" {
-            return self.take_snapshots(fleet).await;
+            return self.save_recovery_sources(fleet).await;
         }
 
         let cell = fleet.pick_affected_cell(step).await;
-        let source = if step.one_in("from cells", 4) {
+        let source = if step.with_chance_one_in("from cells", 4) {
             RecoverySource::Cells
         } else {
             step.pick("source", &self.sources.borrow())
         };
 
-        let recovery = recover(fleet, source, step.one_in("finish", 2));
+        let recovery = recover(fleet, source, step.with_chance_one_in("finish", 2));
         // Sometimes stop or destroy a cell too, because a real incident that destroys the directory often affects a
         // cell.
-        if step.one_in("cell down", 4) {
+        if step.with_chance_one_in("cell down", 4) {
             return run_with_outage(
                 fleet,
                 &format!("cell c{cell}"),
@@ -213,7 +217,7 @@ impl Feature for Recoveries {
             .await;
         }
 
-        if step.one_in("cell lost", 4) {
+        if step.with_chance_one_in("cell lost", 4) {
             cells::destroy_cell_if_allowed(fleet, cell);
         }
         recovery.await;
@@ -224,8 +228,8 @@ impl Feature for Recoveries {
         if recovery.is_complete { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.blockers)) }
     }
 
-    /// Checks that the routing version increases across a recovery, so that a router that missed the recovery does not
-    /// mistake the new table for one that it already has.
+    /// Checks that the routing table's version increases across a directory recovery, so that a router that missed the
+    /// recovery does not mistake the new table for one that it already has.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
         if fleet.seed % 16 != 7 || fleet.provisioner.cells() != [1, 2, 3, 4] {
             return;

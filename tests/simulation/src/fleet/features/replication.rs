@@ -3,11 +3,10 @@
 
 use super::{Action, Actor, Feature, Invariant, VersionExpectation, accounts, objects};
 use crate::fleet::{
-    audit,
     history::ObjectWrite,
-    oracle,
-    plan::{ACCOUNT_COUNT, Step},
-    scenario::Fleet,
+    object_audit, oracle,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
     tenant::Request,
 };
 use async_trait::async_trait;
@@ -20,7 +19,7 @@ const TRUST_POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
 pub struct Replication;
 
 fn iam_request(action: &str, parameter: &str, value: &str) -> Request {
-    Request::for_query_action("iam", action, &[("RoleName", "replication"), (parameter, value)])
+    Request::query_action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
 async fn has_replication_status(fleet: &Fleet, write: &ObjectWrite, status: &str) -> bool {
@@ -45,7 +44,7 @@ async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<ObjectWrite> {
 
         for write in writes
             .into_iter()
-            .filter(|write| audit::version_expectation(fleet, write) != VersionExpectation::MayBeDestroyed)
+            .filter(|write| object_audit::version_expectation(fleet, write) != VersionExpectation::MayBeDestroyed)
         {
             matching.extend(has_replication_status(fleet, &write, status).await.then_some(write));
         }
@@ -94,12 +93,12 @@ impl Feature for Replication {
     async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let Some(write) = versions_with_status(fleet, "PENDING").await.into_iter().next() else { return Ok(()) };
 
-        // Replication waits while the ACLs or tags of a bucket's objects are paused after a failover or restore.
-        // Confirm them, as the operator would.
+        // After a failover or restore, the ACLs and tags of a bucket's objects may be outdated, and replication waits
+        // until the operator confirms them. Confirm them here.
         let id = fleet.account_id(write.account);
         let paused_actions = fleet.query_cli::<Vec<PausedActions>>(&format!("account timers {id}")).await?;
         if paused_actions.iter().any(|paused_actions| !paused_actions.paused_object_access.is_empty()) {
-            oracle::check_risk_reported(fleet, format!("paused rules of account {id}")).await;
+            oracle::check_health_warns_of(fleet, format!("paused rules of account {id}")).await;
             let confirm_command = format!("account timers {id} --confirm --object-access --yes");
             fleet.run_cli_and_record("confirm-object-access", write.account, confirm_command).await;
         }
@@ -111,7 +110,7 @@ impl Feature for Replication {
         for account in
             BTreeSet::from_iter(versions_with_status(fleet, "FAILED").await.iter().map(|write| write.account))
         {
-            oracle::check_risk_reported(fleet, format!("replication of account {}", fleet.account_id(account))).await;
+            oracle::check_health_warns_of(fleet, format!("replication of account {}", fleet.account_id(account))).await;
         }
 
         for write in versions_with_status(fleet, "COMPLETED").await {

@@ -4,8 +4,8 @@
 use super::{Action, Actor, Feature, Invariant, objects};
 use crate::fleet::{
     oracle,
-    plan::Step,
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
     tenant::{Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
@@ -60,7 +60,7 @@ async fn grant(fleet: &Fleet, kind: RevocationKind) -> GrantedAccess {
     let bucket = objects::versioned_bucket(ACCOUNT);
     let send = |request| fleet.send_with_retries(ACCOUNT, request);
     let iam = |action, parameters: &[(&str, &str)]| {
-        Request::for_query_action("iam", action, &[parameters, &[("UserName", &name)]].concat())
+        Request::query_action("iam", action, &[parameters, &[("UserName", &name)]].concat())
     };
     let put_policy =
         |effect| iam("PutUserPolicy", &[("PolicyName", effect), ("PolicyDocument", &policy(effect, &name))]);
@@ -68,7 +68,7 @@ async fn grant(fleet: &Fleet, kind: RevocationKind) -> GrantedAccess {
 
     let credentials_reply = if kind == RevocationKind::ShareLink {
         let object = [("Bucket", &*bucket), ("Key", "missing"), ("DurationSeconds", "604800")];
-        let credentials_reply = send(Request::for_query_action("sts", "GetShareCredentials", &object)).await;
+        let credentials_reply = send(Request::query_action("sts", "GetShareCredentials", &object)).await;
         access_test_request =
             access_test_request.header("x-amz-security-token", xml_field(&credentials_reply, "SessionToken"));
         credentials_reply
@@ -86,7 +86,7 @@ async fn grant(fleet: &Fleet, kind: RevocationKind) -> GrantedAccess {
         RevocationKind::DisabledKey => (iam("UpdateAccessKey", &[("AccessKeyId", &key), ("Status", "Inactive")]), key),
         RevocationKind::DeletedPolicy => (iam("DeleteUserPolicy", &[("PolicyName", "Allow")]), name.clone()),
         RevocationKind::AddedDenial => (put_policy("Deny"), name.clone()),
-        RevocationKind::ShareLink => (Request::for_query_action("sts", "RevokeSession", &[("AccessKeyId", &key)]), key),
+        RevocationKind::ShareLink => (Request::query_action("sts", "RevokeSession", &[("AccessKeyId", &key)]), key),
     };
     GrantedAccess { name, access_test_request, revoke_request, search_text }
 }

@@ -2,12 +2,12 @@
 
 use super::{Action, Actor, Feature, Invariant, VersionExpectation};
 use crate::fleet::{
-    audit,
     history::{CLOCK_SKEW_MS, DAY_MS, History, ObjectWrite, Outcome},
+    object_audit,
     operator::WAIT_OPTION,
     oracle::exemptions,
-    plan::{ACCOUNT_COUNT, Step},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
 };
 use async_trait::async_trait;
 use bulkhead_control_plane::http::periods::format_with_millis;
@@ -56,7 +56,8 @@ impl Feature for Rewinds {
 
         let command_result = fleet.run_cli_and_record("rewind", account, command_line).await;
         if command_result.is_success() {
-            audit::check_objects_restored(fleet, account, "", (target_time, command_result.started_at), true).await;
+            object_audit::check_objects_restored(fleet, account, "", (target_time, command_result.started_at), true)
+                .await;
         }
     }
 
@@ -64,10 +65,10 @@ impl Feature for Rewinds {
         let put = &history.events[write.event_index];
         let undoes_write = |&(event_index, target_time): &(usize, u64)| {
             let rewind = &history.events[event_index];
-            let is_newer = put.ended_at + CLOCK_SKEW_MS >= target_time || history.may_be_rolled_back(put);
+            let is_write_after_target = put.ended_at + CLOCK_SKEW_MS >= target_time || history.may_be_rolled_back(put);
             rewind.account == put.account
                 && rewind.outcome != Outcome::Rejected
-                && is_newer
+                && is_write_after_target
                 && put.started_at <= rewind.latest_effect_at()
         };
 

@@ -8,9 +8,9 @@ use super::{
 use crate::{
     fleet::{
         history::Outcome,
-        plan::Step,
         programs::{CellNumber, cell_number, write_file},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
     },
     host::CrashKind,
     net::{CLIENT_HOST, host_address},
@@ -28,7 +28,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 const VAULT_PORT: u16 = 5_000;
 
-/// For each cell, the range of key versions that can decrypt. The last version is used to encrypt.
+/// For each cell, the range of root key versions that can decrypt. The last version is used to encrypt.
 type KeyVersions = Arc<Mutex<BTreeMap<CellNumber, RangeInclusive<u32>>>>;
 
 #[derive(Default)]
@@ -52,8 +52,8 @@ async fn handle_vault_transit_request(
 }
 
 impl RootKeys {
-    /// Adds a version of the cell's key, and returns its number. The first call also switches the cell from its key
-    /// file to Vault.
+    /// Adds a version of the cell's root key, and returns its number. The first call also switches the cell from its
+    /// key file to Vault.
     fn rotate(&self, cell: CellNumber) -> u32 {
         let vault = format!(
             "address = 'http://{}', key = 'c{cell}', token_file = 'machine.token'",
@@ -92,7 +92,8 @@ impl Feature for RootKeys {
             let uses_vault = fleet.seed.is_multiple_of(3);
             // A long failure lasts three times `HEALTH_DETECTION_MS`, because several requests may have to time out
             // before `health` reports it.
-            let duration_ms = if uses_vault && step.one_in("long", 2) { 3 * HEALTH_DETECTION_MS } else { 4_000 };
+            let duration_ms =
+                if uses_vault && step.with_chance_one_in("long", 2) { 3 * HEALTH_DETECTION_MS } else { 4_000 };
 
             let health_check = async {
                 fleet.sleep_ms(duration_ms).await;

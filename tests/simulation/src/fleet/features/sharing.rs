@@ -6,8 +6,8 @@ use crate::{
     fleet::{
         history::{DAY_MS, ObjectWrite, Outcome},
         oracle::exemptions,
-        plan::{ACCOUNT_COUNT, Step},
-        scenario::Fleet,
+        run::Fleet,
+        steps::{ACCOUNT_COUNT, Step},
         tenant::{Request, xml_elements},
     },
     pieces::{self, PIECE_BYTES},
@@ -16,8 +16,8 @@ use crate::{
 use async_trait::async_trait;
 use bulkhead_api::Standby;
 use bulkhead_cell_index::{
+    account_scan::bucket_content_rows,
     bookkeeping::BlobState,
-    copy::bucket_content_rows,
     format, keys,
     record::{BlobId, Object},
     testing::{consistency, sharing},
@@ -45,7 +45,7 @@ const EMPTIED_FLEETS_COUNTER: &str = "fleets emptied by their tenants";
 pub struct DataSharing {
     /// Has an entry for each account that has performed one of this feature's actions. The value is whether the account
     /// has tried to enable deduplication.
-    tried_deduplication: RefCell<BTreeMap<usize, bool>>,
+    tried_deduplication_by_account: RefCell<BTreeMap<usize, bool>>,
 }
 
 #[async_trait(?Send)]
@@ -78,14 +78,15 @@ impl Feature for DataSharing {
     }
 
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
-        let has_tried_deduplication = *self.tried_deduplication.borrow_mut().entry(step.account).or_default();
+        let has_tried_deduplication =
+            *self.tried_deduplication_by_account.borrow_mut().entry(step.account).or_default();
         match step.action.name {
-            "copy" if step.one_in("archive", 3) => put_and_copy_in_batches(fleet, step).await,
+            "copy" if step.with_chance_one_in("archive", 3) => put_and_copy_in_batches(fleet, step).await,
             "copy" => copy(fleet, step).await,
             "copy-range" => copy_range(fleet, step).await,
             _ => {
                 if !has_tried_deduplication {
-                    self.tried_deduplication.borrow_mut().insert(step.account, true);
+                    self.tried_deduplication_by_account.borrow_mut().insert(step.account, true);
                     enable_deduplication(fleet, step).await;
                 }
 
@@ -100,10 +101,10 @@ impl Feature for DataSharing {
         self.check_invariants(fleet).await;
     }
 
-    /// Checks the reference counts, and that no shared data is stored twice. In runs without these actions the check
-    /// takes no simulated time, so that saved simulation runs replay unchanged.
+    /// Checks the blob reference counts, and that no shared data is stored twice. In runs without this feature's
+    /// actions the check takes no simulated time, so that the recorded regression runs replay unchanged.
     async fn check_invariants(&self, fleet: &Fleet) {
-        if self.tried_deduplication.borrow().is_empty() {
+        if self.tried_deduplication_by_account.borrow().is_empty() {
             return;
         }
 
@@ -144,7 +145,7 @@ impl Feature for DataSharing {
     /// Makes the tenants delete everything, and checks that all space, including in the standbys, is freed once the
     /// undo logs have expired.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
-        if self.tried_deduplication.borrow().is_empty() {
+        if self.tried_deduplication_by_account.borrow().is_empty() {
             return;
         }
 
@@ -161,7 +162,7 @@ impl Feature for DataSharing {
             for bucket in xml_elements(buckets.text(), "Name") {
                 empty_bucket(fleet, account, bucket).await;
             }
-            expire_unsent_writes(fleet, account).await;
+            let_unsent_writes_expire(fleet, account).await;
         }
 
         fleet.sleep_ms(2_500).await;
@@ -170,8 +171,8 @@ impl Feature for DataSharing {
             fleet.sleep_ms(2_500).await;
             for (host, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
                 let view = replica.local_view();
-                // Once no blobs remain, this recount also verifies that no sharing records, savings counters or
-                // deduplication index entries remain.
+                // Once no blobs remain, this check also verifies that the index has no leftover records of shared
+                // blobs, counters of saved bytes or entries for deduplicated pieces.
                 consistency::check_references(&view);
                 for family in [keys::blobs::FAMILY, keys::inline::FAMILY] {
                     let mut cursor = view.cursor(family);
@@ -214,7 +215,7 @@ impl Feature for DataSharing {
     }
 }
 
-async fn expire_unsent_writes(fleet: &Fleet, account: usize) {
+async fn let_unsent_writes_expire(fleet: &Fleet, account: usize) {
     let id = fleet.account_id(account);
     for paused_actions in fleet.query_cli_with_retries::<Vec<PausedActions>>(&format!("account timers {id}")).await {
         for paused in paused_actions.paused_rules.iter().filter(|paused| unsent::is_hidden_bucket(&paused.bucket)) {
@@ -254,7 +255,7 @@ async fn enable_deduplication(fleet: &Fleet, step: Step) {
     for bucket in
         [objects::unversioned_bucket(account), objects::versioned_bucket(account), format!("replicas-{account}")]
     {
-        if step.is_scripted() || !step.one_in(&bucket, 4) {
+        if step.is_scripted() || !step.with_chance_one_in(&bucket, 4) {
             let setting = "<DeduplicationConfiguration><Status>Enabled</Status></DeduplicationConfiguration>";
             let request = Request::new("PUT", format!("{bucket}?deduplication=")).body(setting);
             fleet.send_and_record("deduplicate", account, bucket, request).await;
@@ -263,8 +264,8 @@ async fn enable_deduplication(fleet: &Fleet, step: Step) {
 }
 
 /// Returns a write of `piece_count` deduplication pieces plus a remainder. The remainder is larger than every other
-/// object. The `damage-chunk` fault finds chunks by their length, and could otherwise mistake this write's pack for
-/// another object's chunk.
+/// object. The `damage-chunk` fault finds chunks by their length, and could otherwise mistake the pack that stores this
+/// write's pieces for another object's chunk.
 fn overlapping_write(fleet: &Fleet, step: Step, piece_count: usize) -> ObjectWrite {
     let write = objects::choose_write(fleet, step);
     let size = piece_count * PIECE_BYTES + 4_000 + write.size;
@@ -299,7 +300,7 @@ async fn copy(fleet: &Fleet, step: Step) {
         objects::send_and_record_write(
             fleet,
             write,
-            add_copy_source(request).via(objects::any_entry_point(fleet, step)),
+            add_copy_source(request).via(objects::choose_any_entry_point(fleet, step)),
         )
         .await;
     }
@@ -309,7 +310,7 @@ async fn copy(fleet: &Fleet, step: Step) {
 /// classes and return no version ids.
 async fn put_and_copy_in_batches(fleet: &Fleet, step: Step) {
     let bucket = objects::unversioned_bucket(step.account);
-    let entry_point = objects::any_entry_point(fleet, step);
+    let entry_point = objects::choose_any_entry_point(fleet, step);
     let standard_write =
         (0..3).map(|_| objects::choose_write(fleet, step)).find(|write| write.storage_class() == "STANDARD");
     let write = ObjectWrite {
@@ -365,7 +366,7 @@ async fn copy_range(fleet: &Fleet, step: Step) {
         add_copy_source(part).header("x-amz-copy-source-range", range)
     })
     .await;
-    if step.one_in("deletes the source", 2) {
+    if step.with_chance_one_in("deletes the source", 2) {
         fleet.send_and_record("delete", step.account, source.path(), Request::new("DELETE", source.path())).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Standbys in the fleet simulation. Accounts get a standby copy in another region, fail over and back, and have their
-//! unsent writes (those that had not reached the standby) merged.
+//! Standbys in the fleet simulation. Accounts get a standby copy in another region, and fail over and back. Their
+//! unsent writes (those that had not reached the standby) are then merged back into their buckets.
 
 use super::{
     Action, Actor, Feature, Invariant,
@@ -8,9 +8,9 @@ use super::{
 use crate::fleet::{
     history::{AccountRollback, Outcome},
     operator::{WAIT_OPTION, reports_unknown_outcome},
-    plan::Step,
     programs::{cell_number, region_index},
-    scenario::Fleet,
+    run::Fleet,
+    steps::Step,
 };
 use async_trait::async_trait;
 use bulkhead_api::{MoveOverview, Standby, StandbyState};

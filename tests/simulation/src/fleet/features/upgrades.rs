@@ -3,7 +3,7 @@
 
 use super::{Action, Actor, Feature, Invariant};
 use crate::{
-    fleet::{installer::NEW_BUILD, plan::Step, programs::admin_address, scenario::Fleet},
+    fleet::{installer::NEW_BUILD, programs::admin_address, run::Fleet, steps::Step},
     host::TOKEN,
 };
 use async_trait::async_trait;
@@ -59,7 +59,8 @@ impl Feature for Upgrades {
     }
 }
 
-/// Starts a rollout through the API, because `rollout start` would install a real executable.
+/// Starts a rollout through the control plane's API, because the `rollout start` command would install a real
+/// executable.
 pub async fn start_rollout(fleet: &Fleet) {
     let build_info = BuildInfo {
         build: NEW_BUILD.into(),
@@ -68,7 +69,7 @@ pub async fn start_rollout(fleet: &Fleet) {
 
     let request = StartRollout {
         build_info,
-        pace: RolloutCriteria { bake_seconds: 0, requests_min: 1, finishes_automatically: true },
+        criteria: RolloutCriteria { bake_seconds: 0, requests_min: 1, finishes_automatically: true },
         certify_in_new_cell: false,
     };
 

@@ -1,13 +1,13 @@
-//! Webhooks in the fleet simulation: a topic delivers to two webhooks. One must get every message, and the other none
-//! after the tenant has removed it.
+//! Webhooks in the fleet simulation: an SNS topic delivers to two webhooks. One must get every message. The other must
+//! get none after the tenant has unsubscribed it.
 
 use super::{Action, Actor, Feature, Invariant, accounts};
 use crate::{
     fleet::{
         history::{DAY_MS, Event, MINUTE_MS},
         oracle,
-        plan::Step,
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
         tenant::{Request, xml_elements},
     },
     net::{CLIENT_HOST, host_address},
@@ -30,11 +30,11 @@ const REMOVED_WEBHOOK_PATH: &str = "removed";
 
 #[derive(Default)]
 pub struct Webhooks {
-    /// The path and the body of each request.
+    /// The path and the body of each request that the webhooks have received.
     received: Arc<Mutex<Vec<(String, Value)>>>,
-    topic: OnceCell<String>,
+    topic_arn: OnceCell<String>,
     /// The ARN of the subscription that the tenant removes.
-    removed_subscription: OnceCell<String>,
+    removed_subscription_arn: OnceCell<String>,
 }
 
 fn is_enabled(seed: u64) -> bool {
@@ -43,19 +43,19 @@ fn is_enabled(seed: u64) -> bool {
 
 async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], response_field: &str) -> String {
     let attempt = async || {
-        let reply = fleet.send(ACCOUNT, Request::for_query_action("sns", action, parameters)).await;
+        let reply = fleet.send(ACCOUNT, Request::query_action("sns", action, parameters)).await;
         xml_elements(reply.text(), response_field).next().map(str::to_owned).ok_or(reply.to_string())
     };
     fleet.eventually(attempt).await.expect(action)
 }
 
 impl Webhooks {
-    async fn subscribe(&self, fleet: &Fleet, topic: &str, path: &str) -> String {
+    async fn subscribe(&self, fleet: &Fleet, topic_arn: &str, path: &str) -> String {
         let url = format!("http://{}/{path}", host_address(PORT, CLIENT_HOST));
         call_sns(
             fleet,
             "Subscribe",
-            &[("TopicArn", topic), ("Protocol", "http"), ("Endpoint", &url)],
+            &[("TopicArn", topic_arn), ("Protocol", "http"), ("Endpoint", &url)],
             "SubscriptionArn",
         )
         .await;
@@ -64,7 +64,7 @@ impl Webhooks {
             .eventually(async || self.received_fields(path, "Token").pop().ok_or(String::new()))
             .await
             .expect("a confirmation request");
-        call_sns(fleet, "ConfirmSubscription", &[("TopicArn", topic), ("Token", &token)], "SubscriptionArn").await
+        call_sns(fleet, "ConfirmSubscription", &[("TopicArn", topic_arn), ("Token", &token)], "SubscriptionArn").await
     }
 
     fn received_fields(&self, path: &str, name: &str) -> Vec<String> {
@@ -76,9 +76,9 @@ impl Webhooks {
             .collect()
     }
 
-    async fn publish(&self, fleet: &Fleet, topic: &str) -> String {
+    async fn publish(&self, fleet: &Fleet, topic_arn: &str) -> String {
         let message = format!("notification {}", fleet.history().events.len());
-        let request = Request::for_query_action("sns", "Publish", &[("TopicArn", topic), ("Message", &message)]);
+        let request = Request::query_action("sns", "Publish", &[("TopicArn", topic_arn), ("Message", &message)]);
         fleet.send_and_record(NOTIFY, ACCOUNT, message.clone(), request).await;
         message
     }
@@ -126,28 +126,28 @@ impl Feature for Webhooks {
                 .is_success()
         );
 
-        let topic = call_sns(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
-        let (_, removed_subscription) = tokio::join!(
-            self.subscribe(fleet, &topic, KEPT_WEBHOOK_PATH),
-            self.subscribe(fleet, &topic, REMOVED_WEBHOOK_PATH)
+        let topic_arn = call_sns(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
+        let (_, removed_subscription_arn) = tokio::join!(
+            self.subscribe(fleet, &topic_arn, KEPT_WEBHOOK_PATH),
+            self.subscribe(fleet, &topic_arn, REMOVED_WEBHOOK_PATH)
         );
-        self.removed_subscription.get_or_init(|| removed_subscription);
-        self.topic.get_or_init(|| topic);
+        self.removed_subscription_arn.get_or_init(|| removed_subscription_arn);
+        self.topic_arn.get_or_init(|| topic_arn);
     }
 
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
-        let (topic, removed_subscription) =
-            self.topic.get().zip(self.removed_subscription.get()).expect("this seed has webhooks");
+        let (topic_arn, removed_subscription_arn) =
+            self.topic_arn.get().zip(self.removed_subscription_arn.get()).expect("this seed has webhooks");
         if step.action.name == NOTIFY {
-            self.publish(fleet, topic).await;
+            self.publish(fleet, topic_arn).await;
         } else {
-            let id = removed_subscription.rsplit(':').next().expect("an ARN");
+            let id = removed_subscription_arn.rsplit(':').next().expect("an ARN");
             fleet
                 .send_and_record(
                     UNSUBSCRIBE,
                     ACCOUNT,
                     id.into(),
-                    Request::for_query_action("sns", "Unsubscribe", &[("SubscriptionArn", removed_subscription)]),
+                    Request::query_action("sns", "Unsubscribe", &[("SubscriptionArn", removed_subscription_arn)]),
                 )
                 .await;
         }
@@ -156,8 +156,8 @@ impl Feature for Webhooks {
     async fn check_invariants(&self, fleet: &Fleet) {
         let is_account_missing = fleet.history().missing_accounts.contains(&ACCOUNT)
             || accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now_ms());
-        let Some(topic) = self.topic.get().filter(|_| !is_account_missing) else { return };
-        let latest_message = self.publish(fleet, topic).await;
+        let Some(topic_arn) = self.topic_arn.get().filter(|_| !is_account_missing) else { return };
+        let latest_message = self.publish(fleet, topic_arn).await;
 
         let must_be_delivered = |event: &&Event| {
             event.is_success()

@@ -1,11 +1,11 @@
-//! The cases in which a check of the fleet simulation is skipped, in addition to the data loss that the parent module's
-//! three rules allow. The comment on each function explains why the behaviour is acceptable.
+//! The cases in which a check of the fleet simulation is skipped, in addition to the data loss that the rules in the
+//! parent module allow. The comment on each function explains why the behaviour is acceptable.
 
 use crate::fleet::{
     history::{CLOCK_SKEW_MS, Event, History},
-    plan::ACCOUNT_COUNT,
     programs::CellNumber,
-    scenario::Fleet,
+    run::Fleet,
+    steps::ACCOUNT_COUNT,
 };
 use bulkhead_api::health::{Problem, ProblemKind};
 use bulkhead_cell_index::record::BlobId;
@@ -14,8 +14,9 @@ use std::collections::BTreeSet;
 impl History {
     /// Whether a forced failover or a restore may have discarded a change.
     ///
-    /// Versions, messages and revocations must be recovered afterwards. Deletions, tags, settings, receipts and open
-    /// uploads need not be: the tenant has continued without them, so applying them later could destroy newer work.
+    /// Object versions, queue messages and revocations must be brought back afterwards. Deletions, tags, settings, SQS
+    /// receipt handles and open uploads need not be: the tenant has continued without them, so applying them later
+    /// could destroy newer work.
     pub fn may_be_rolled_back(&self, change: &Event) -> bool {
         self.rollbacks(change.account.expect("a change of one account")).any(|(rollback, event)| {
             let is_in_new_cell = change.started_at > event.latest_effect_at()
@@ -52,14 +53,15 @@ pub fn may_be_redelivered(history: &History, send_event: Option<&Event>, deletio
     })
 }
 
-/// Returns the margin in milliseconds that two events must be apart before their sequencers are compared. If two cells
-/// served the account at the same time, only their clocks order the events, so the margin allows for clock skew.
+/// Returns how many milliseconds two changes must be apart for the `sequencer` values of their S3 notifications to be
+/// compared. If two cells served the account at the same time, only their clocks order the changes, so the margin
+/// allows for clock skew.
 pub fn sequencer_margin_ms(history: &History, first: &Event, second: &Event) -> u64 {
     if history.may_be_rolled_back(first) || history.may_be_rolled_back(second) { CLOCK_SKEW_MS } else { 0 }
 }
 
 /// Whether a chunk was damaged on every node of a cell. There is then no source for its repair, so the cell cannot
-/// reach full redundancy. The `damage` feature checks the affected object separately.
+/// reach full redundancy. The `chunk_damage` module checks the affected object separately.
 pub fn has_unrepairable_chunk(history: &History) -> bool {
     (0..ACCOUNT_COUNT).any(|account| history.has_event_since(0, account, &["damage-chunk"]))
 }
@@ -67,15 +69,15 @@ pub fn has_unrepairable_chunk(history: &History) -> bool {
 /// Whether a directory recovery may finish without waiting for a lost cell. A recovery waits only for cells that some
 /// record lists as in service. If the control plane's disks were merely rolled back, no recovery starts unless a cell
 /// reports newer state.
-pub fn may_skip_lost_cell(history: &History, is_explicit_recovery: bool) -> bool {
-    !is_explicit_recovery
+pub fn recovery_may_skip_lost_cell(history: &History, used_recover_command: bool) -> bool {
+    !used_recover_command
         || history.has_event_since(0, 0, &["write-off", "retire", "drain"])
         || history.events_of_kinds(0, &["recover"]).count() > 1
 }
 
 /// Whether the control plane may be unable to detect that a written-off cell is running again. A directory that is
 /// recovered while a cell is lost may never learn the addresses of the cell's nodes.
-pub async fn may_have_forgotten_write_off(fleet: &Fleet) -> bool {
+pub async fn may_lack_written_off_cell_addresses(fleet: &Fleet) -> bool {
     let are_addresses_recorded = super::is_recorded_in_cells(fleet, &[r#""record":{"nodes":[{"#]).await;
     let history = fleet.history();
     history.has_event_since(0, 0, &["recover"]) && !(are_addresses_recorded && history.lost_cells.len() == 1)
@@ -87,17 +89,17 @@ pub fn reports_unsalvageable_writes(health_output: &str) -> bool {
     ["cannot be copied", "object locks"].iter().any(|reason| health_output.contains(reason))
 }
 
-/// Whether the account's cell may still believe that it has a standby that was lost. A recovered directory may have no
-/// record of a standby in a lost cell, so it never tells the account's cell. That cell's endpoints keep relaying
-/// requests to the routers, which is slower but safe.
-pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
+/// Whether the endpoints of the account's cell may still relay requests to the routers because of a standby that was
+/// lost. A recovered directory may have no record of a standby in a lost cell, so it never tells the account's cell
+/// that the standby is gone. Relaying is slower but safe.
+pub fn may_still_relay_for_lost_standby(history: &History, account: usize) -> bool {
     let mut add_events = history.events_of_kinds(account, &["add-standby", "failover"]);
     !history.lost_cells.is_empty()
         && add_events.any(|add_event| history.has_event_since(add_event.started_at, account, &["recover"]))
 }
 
-/// Whether a rollout may have left its test object behind. A recovered directory has no record of a rollout that was in
-/// progress, so the object stays until the next rollout.
+/// Whether a rollout may have left behind the object that it writes to test a cell. A recovered directory has no record
+/// of a rollout that was in progress, so the object stays until the next rollout.
 pub fn may_have_leftover_rollout_object(history: &History) -> bool {
     history.events_of_kinds(0, &["upgrade"]).any(|upgrade| history.has_event_since(upgrade.started_at, 0, &["recover"]))
 }
@@ -110,12 +112,12 @@ pub fn may_have_duplicate_blobs(history: &History, account: usize) -> bool {
         || ["damage-chunk", "restore-objects"].iter().all(|kind| history.has_event_since(0, account, &[kind]))
 }
 
-/// Whether a cell may store the same body as the two blobs in `blobs`. `origin` is the body's blob id in the cell that
-/// first wrote it.
+/// Whether it is acceptable that a cell stores one body as all the blobs in `blobs`. `origin` is the body's blob id in
+/// the cell that first wrote it.
 ///
-/// There are two cases. A cell does not record the bucket of an inline body that it wrote itself, so it does not
-/// recognise the first copy of that body that arrives from another cell. Also, a body that was stored as a chunk
-/// because the index was full cannot be shared with its inline form.
+/// Two blobs are acceptable in two cases. A cell does not record the bucket of an inline body that it wrote itself, so
+/// it does not recognise the first copy of that body that arrives from another cell. Also, a body that was stored as a
+/// chunk because the index was full cannot be shared with its inline form.
 pub fn may_be_stored_twice(origin: BlobId, blobs: &BTreeSet<BlobId>, is_inline: impl Fn(BlobId) -> bool) -> bool {
     let has_inline_original = blobs.contains(&origin) && is_inline(origin);
     let has_both_forms = blobs.iter().filter(|blob| is_inline(**blob)).count() == 1;
@@ -137,8 +139,8 @@ pub fn is_expected_health_problem(history: &History, Problem { kind, subject, de
         // Replication fails if a rewind deleted its IAM role or its destination was lost. Only the tenants can fix
         // that.
         ProblemKind::JobFailing => subject.starts_with("replication"),
-        // The simulated operator does not confirm paused rules or unsent writes, so that the audit can check that
-        // nothing is deleted without confirmation.
+        // The simulated operator does not confirm paused lifecycle rules or the expiry of unsent writes, so that the
+        // final checks can verify that nothing is deleted without confirmation.
         ProblemKind::OperationStuck => subject.starts_with("paused rules") || subject.starts_with("unsent writes"),
         _ => false,
     }

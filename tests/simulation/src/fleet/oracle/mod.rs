@@ -9,30 +9,30 @@
 //!
 //! Every other reason for skipping a check is in `exemptions`.
 
-pub mod copies;
 pub mod exemptions;
+pub mod inventory;
 
 use super::{
     features::Invariant,
     history::{Event, History},
     programs::Program,
-    scenario::Fleet,
+    run::Fleet,
 };
-use copies::Inventory;
+use inventory::Inventory;
 
 /// The commands that delete a copy of an account despite a warning, from the command or from `health`, that it may be
 /// the last one.
-const DISCARDING_COMMANDS: [&str; 4] = ["give-up", "advice", "remove-standby", "release"];
+const COPY_DISCARDING_COMMANDS: [&str; 4] = ["give-up", "advice", "remove-standby", "release"];
 
 /// Returns whether every copy of a write may have been destroyed, so that rule 1 of this module allows it to be
 /// missing. `inventory_entry` identifies the write in an `Inventory`.
 pub fn may_have_lost_all_copies(history: &History, write: &Event, inventory_entry: &str) -> bool {
     let account = write.account.expect("a write of one account");
-    // A backup can be ruled out as a source if the account is missing, because the `backups` feature checks that an
-    // account with an intact backup is restored.
+    // If the account is missing, no backup can have the write, because the `backups` module checks that an account with
+    // an intact backup is restored.
     let may_be_missing_from_backup = history.missing_accounts.contains(&account) || history.may_be_rolled_back(write);
     let is_discarded = history.has_cell_loss_affecting(write)
-        && history.has_event_since(write.started_at, account, &DISCARDING_COMMANDS);
+        && history.has_event_since(write.started_at, account, &COPY_DISCARDING_COMMANDS);
     may_be_missing_from_backup && (is_discarded || was_last_copy_lost(history, write, &[inventory_entry]))
 }
 
@@ -115,13 +115,15 @@ pub fn check_loss_reported(fleet: &Fleet, write: &Event) {
     });
 }
 
-/// Checks that `health` warns of an impending loss by mentioning `subject` (rule 3 of this module).
-pub async fn check_risk_reported(fleet: &Fleet, subject: String) {
+/// Checks that `health` warns of an impending loss with a message that contains `expected_text` (rule 3 of this
+/// module).
+pub async fn check_health_warns_of(fleet: &Fleet, expected_text: String) {
     let is_reported = async || {
         let health = fleet.query_cli::<serde_json::Value>("health").await?.to_string();
-        if health.contains(&subject) { Ok(()) } else { Err(health) }
+        if health.contains(&expected_text) { Ok(()) } else { Err(health) }
     };
     let result = fleet.eventually(is_reported).await;
     fleet.increment_counter("risks reported".into());
-    fleet.require(result.is_ok(), Invariant::LossesReported, || format!("health omits the {subject}: {result:?}"));
+    fleet
+        .require(result.is_ok(), Invariant::LossesReported, || format!("health omits the {expected_text}: {result:?}"));
 }

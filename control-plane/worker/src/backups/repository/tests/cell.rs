@@ -18,22 +18,22 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc};
 
-const SERVING: AccountPresence = AccountPresence::Serving { epoch: Epoch(1) };
+const SERVING_PRESENCE: AccountPresence = AccountPresence::Serving { epoch: Epoch(1) };
 pub const OBJECT_BYTES: u32 = 1_000;
 
 type Hook = Box<dyn FnOnce(&mut FakeCell) + Send>;
 
 #[derive(Default)]
 pub struct FakeCell {
-    /// The keys in write order. An object's blob id is its index in this list.
+    /// The object keys in write order. An object's blob id is its position in this list.
     pub keys: Vec<String>,
     /// The chunks that restores have sent, by the id of their blob.
     pub restored_chunks: BTreeMap<u64, Bytes>,
     /// The inline object bodies that are included in every exported page.
-    pub bodies: Vec<(u128, Bytes)>,
+    pub inline_bodies: Vec<(u128, Bytes)>,
     /// The name of the change feed consumer for which the cell retains changes.
     pub feed_consumer: String,
-    /// The number of pages that a restore has imported.
+    /// The number of pages (batches of metadata) that a restore has imported.
     pub imported_pages: u64,
     /// If set, the next call fails with this error.
     pub next_failure: Option<TransferFailure>,
@@ -137,11 +137,11 @@ impl FakeCell {
         BackupPage {
             exported: ExportedPage { page: Some(Bytes::from_static(b"rows")), position, is_last: true, is_busy: false },
             digests: Some(AccountDigests {
-                presence: SERVING,
+                presence: SERVING_PRESENCE,
                 account: Digest { rows: 0, checksum: [0; 4] },
                 buckets: BTreeMap::new(),
             }),
-            inline_bodies: self.bodies.clone(),
+            inline_bodies: self.inline_bodies.clone(),
             blobs: new_objects.iter().map(|(id, _)| blob(*id)).collect(),
             catalogue: Catalogue {
                 buckets: vec![CatalogueBucket { name: "bucket".into(), claim: Some(ClaimId(1)), objects }],
@@ -152,7 +152,7 @@ impl FakeCell {
 
     fn status(&self) -> AccountStatus {
         AccountStatus {
-            presence: SERVING,
+            presence: SERVING_PRESENCE,
             import_step: self.imported_pages,
             position: Bytes::new(),
             next_feed_entry: None,

@@ -1,4 +1,5 @@
-//! Tests of writing, restoring and pruning backup chains, including chains with damaged files.
+//! Tests of writing, restoring and pruning backup chains, including chains with damaged files. A chain stores metadata
+//! in *index files*, and object data in *pack files*.
 
 use super::{BackupFixture, account, cell::blob_content, chain_names};
 use crate::backups::{
@@ -48,8 +49,8 @@ impl BackupFixture {
 
     /// Returns the path of the chain's only pack file.
     pub(super) fn pack_file_path(&self, point: &BackupPoint) -> PathBuf {
-        let mut packs = fs::read_dir(self.path(&format!("{}/{}/packs", account(), point.chain))).expect("listed");
-        packs.next().expect("a pack").expect("listed").path()
+        let mut pack_files = fs::read_dir(self.path(&format!("{}/{}/packs", account(), point.chain))).expect("listed");
+        pack_files.next().expect("a pack").expect("listed").path()
     }
 
     /// Restores the bucket. Also returns whether the backup was found damaged.
@@ -95,12 +96,12 @@ async fn incremental_backup_restores_newest_version_of_every_key() {
 async fn restore_counts_stored_and_intact_objects_and_lists_skipped_ones() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first = fixture.put_and_back_up(&repository, "in a damaged pack").await.expect("backed up");
-    let pack = fixture.pack_file_path(&first);
+    let first_backup = fixture.put_and_back_up(&repository, "in a damaged pack").await.expect("backed up");
+    let pack_file = fixture.pack_file_path(&first_backup);
     fixture.cell.lock().keys.extend(["skipped", "intact"].map(String::from));
 
     let point = fixture.put_and_back_up(&repository, "damaged at its end").await.expect("backed up");
-    Damage::CorruptLastRecord.apply(&pack);
+    Damage::CorruptLastRecord.apply(&pack_file);
     let (outcome, has_found_damage) = fixture.restore(&repository, &point).await;
     assert_eq!((outcome.objects, outcome.skipped_count, has_found_damage), (2, 2, true));
     assert_eq!(outcome.skipped_examples[0], "bucket/skipped: the cell's reason");
@@ -112,27 +113,30 @@ async fn restore_counts_stored_and_intact_objects_and_lists_skipped_ones() {
 async fn unusable_backup_is_replaced_even_if_chain_is_not_marked_damaged() {
     let mut fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     fixture.source.needs_full_backup = true;
-    assert_ne!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, first.chain);
+    assert_ne!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, first_backup.chain);
 }
 
 #[tokio::test]
 async fn damaged_index_file_or_incomplete_pack_file_starts_new_chain() {
-    let index_faults = [Damage::Truncate, Damage::CorruptFirstRecord, Damage::CorruptLastRecord, Damage::Delete];
-    let pack_faults = [Damage::Truncate, Damage::Delete];
-    for (is_index_file, damage) in
-        index_faults.map(|damage| (true, damage)).into_iter().chain(pack_faults.map(|damage| (false, damage)))
+    let index_file_damages = [Damage::Truncate, Damage::CorruptFirstRecord, Damage::CorruptLastRecord, Damage::Delete];
+    let pack_file_damages = [Damage::Truncate, Damage::Delete];
+    for (is_index_file, damage) in index_file_damages
+        .map(|damage| (true, damage))
+        .into_iter()
+        .chain(pack_file_damages.map(|damage| (false, damage)))
     {
         let fixture = BackupFixture::new().await;
         let repository = fixture.open_repository().await;
-        let first = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
-        let file = if is_index_file { fixture.index_file_path(&first) } else { fixture.pack_file_path(&first) };
+        let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+        let file =
+            if is_index_file { fixture.index_file_path(&first_backup) } else { fixture.pack_file_path(&first_backup) };
         fixture.put_and_back_up(&repository, "b").await.expect("backed up");
         damage.apply(&file);
 
         let point = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
-        assert_ne!(point.chain, first.chain, "{damage:?} of {file:?}");
+        assert_ne!(point.chain, first_backup.chain, "{damage:?} of {file:?}");
         assert_eq!(fixture.restore(&repository, &point).await.0.objects, 3);
         assert_eq!(
             repository.list_backups(account(), Vec::new()).await.expect("listed").unreadable_backup_error,
@@ -146,13 +150,13 @@ async fn damaged_index_file_or_incomplete_pack_file_starts_new_chain() {
 async fn damaged_newest_index_file_is_reported_as_unreadable_backup() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
-    let second = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
-    Damage::CorruptFirstRecord.apply(&fixture.index_file_path(&second));
+    let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let second_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+    Damage::CorruptFirstRecord.apply(&fixture.index_file_path(&second_backup));
 
     let BackupListing { backups: stored, unreadable_backup_error, .. } =
         repository.list_backups(account(), Vec::new()).await.expect("listed");
-    assert_eq!(stored.points, [first]);
+    assert_eq!(stored.points, [first_backup]);
     assert!(matches!(unreadable_backup_error, Some(BackupError::Damaged { .. })), "{unreadable_backup_error:?}");
 }
 
@@ -160,19 +164,19 @@ async fn damaged_newest_index_file_is_reported_as_unreadable_backup() {
 async fn chain_marked_damaged_is_replaced_once_even_if_clock_goes_back() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     for _ in 0..2 {
         repository
-            .add_marker(account(), &first.chain, ChainMarker::Damaged)
+            .add_marker(account(), &first_backup.chain, ChainMarker::Damaged)
             .await
             .expect("adding a marker is idempotent");
     }
 
-    fixture.env.clock.set_manual_time(first.at.minus(days(1)));
-    let second = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
-    let third = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
-    assert_eq!(chain_names(&repository).await, [first.chain, second.chain.clone()]);
-    assert_eq!((third.chain, third.last_index_number), (second.chain, 1));
+    fixture.env.clock.set_manual_time(first_backup.at.minus(days(1)));
+    let second_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+    let third_backup = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
+    assert_eq!(chain_names(&repository).await, [first_backup.chain, second_backup.chain.clone()]);
+    assert_eq!((third_backup.chain, third_backup.last_index_number), (second_backup.chain, 1));
 }
 
 #[tokio::test]
@@ -191,19 +195,23 @@ async fn expired_chain_is_removed_only_after_newer_one_is_verified() {
     assert_eq!(chain_names(&repository).await, [intact_backup.chain, damaged_backup.chain.clone()]);
     assert!(fixture.path(&format!("{}/{}/damaged", account(), damaged_backup.chain)).exists());
 
-    let newest = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
-    fixture.prune(&repository, &newest.chain).await.expect("pruned");
-    assert_eq!(chain_names(&repository).await, [damaged_backup.chain, newest.chain]);
+    let newest_backup = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
+    fixture.prune(&repository, &newest_backup.chain).await.expect("pruned");
+    assert_eq!(chain_names(&repository).await, [damaged_backup.chain, newest_backup.chain]);
 }
 
 #[tokio::test]
 async fn expired_chains_are_kept_if_leader_finds_damage_that_worker_missed() {
     let cases: [fn(&BackupFixture, &BackupPoint); 5] = [
-        |fixture, new| fs::write(fixture.index_file_path(new).with_file_name("damaged"), "").expect("writable"),
-        |fixture, new| fs::write(fixture.index_file_path(new).with_file_name("00000001.index"), "").expect("writable"),
-        |fixture, new| Damage::Delete.apply(&fixture.index_file_path(new)),
-        |fixture, new| Damage::Truncate.apply(&fixture.index_file_path(new)),
-        |fixture, new| Damage::Delete.apply(&fixture.pack_file_path(new)),
+        |fixture, new_backup| {
+            fs::write(fixture.index_file_path(new_backup).with_file_name("damaged"), "").expect("writable")
+        },
+        |fixture, new_backup| {
+            fs::write(fixture.index_file_path(new_backup).with_file_name("00000001.index"), "").expect("writable")
+        },
+        |fixture, new_backup| Damage::Delete.apply(&fixture.index_file_path(new_backup)),
+        |fixture, new_backup| Damage::Truncate.apply(&fixture.index_file_path(new_backup)),
+        |fixture, new_backup| Damage::Delete.apply(&fixture.pack_file_path(new_backup)),
     ];
 
     for (case, damage) in cases.into_iter().enumerate() {
@@ -212,13 +220,13 @@ async fn expired_chains_are_kept_if_leader_finds_damage_that_worker_missed() {
         fixture.target.keep_days = 0;
 
         let repository = fixture.open_repository().await;
-        let old = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
-        let new = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
-        damage(&fixture, &new);
+        let old_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+        let new_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+        damage(&fixture, &new_backup);
 
-        let result = repository.prune(account(), &new.chain, |_| async { Ok(()) }).await;
+        let result = repository.prune(account(), &new_backup.chain, |_| async { Ok(()) }).await;
         assert!(matches!(result, Err(BackupError::Damaged { .. })), "case {case}: {result:?}");
-        assert_eq!(chain_names(&repository).await, [old.chain, new.chain]);
+        assert_eq!(chain_names(&repository).await, [old_backup.chain, new_backup.chain]);
     }
 }
 
@@ -245,7 +253,7 @@ async fn byte_order_mark_in_key_file_is_ignored() {
 }
 
 #[test]
-fn summary_without_account_name_is_readable() {
+fn index_file_summary_without_account_name_is_readable() {
     let json = r#"{"cell":"c1","epoch":1,"regions":[],"position":"","packs":[],"pages":[9],"blobs":[],"point":null}"#;
     let summary: IndexFileSummary = serde_json::from_str(json).expect("the original format is still readable");
     assert_eq!((summary.page_sizes, summary.account_name), (vec![9], None));

@@ -67,24 +67,25 @@ async fn late_worker_or_event_does_not_recreate_removed_backups() {
 async fn backup_finished_after_failover_gets_time_of_failover() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     let delayed_chain = start_delayed_backup(&fixture, &repository).await;
-    let left_at = first.at.plus(days(1));
+    let left_at = first_backup.at.plus(days(1));
 
     let left_cell = |cell: &str, epoch, at| HistoryEvent::LeftCell {
-        cell: cell.parse().expect("a label"),
+        cell: cell.parse().expect("a valid name"),
         epoch: Epoch(epoch),
         at,
     };
 
-    let events = [left_cell("c1", 1, left_at), left_cell("c1", 0, first.at), left_cell("c2", 1, first.at)];
+    let events =
+        [left_cell("c1", 1, left_at), left_cell("c1", 0, first_backup.at), left_cell("c2", 1, first_backup.at)];
     repository.record_events(account(), &events).await.expect("recorded");
     fixture.advance_clock(days(2));
     fixture.write_backup(&repository, delayed_chain).await.expect("backed up");
 
-    // The control plane, if recovered from an older snapshot, can use the cell again at the same epoch. Such a backup
-    // keeps its own date.
+    // A control plane that was recovered from an older snapshot can use the cell again at the same epoch. A backup in a
+    // chain that starts after the failover therefore keeps its own time.
     let next_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
     let dates: Vec<_> = repository.stored_backups().await.points.iter().map(|point| point.at).collect();
-    assert_eq!(dates, [first.at, left_at, next_backup.at]);
+    assert_eq!(dates, [first_backup.at, left_at, next_backup.at]);
 }

@@ -80,7 +80,7 @@ impl BackupFixture {
         let node_address = serve(&env, cell::routes(Arc::clone(&cell))).await;
         let source = BackupSource {
             cell_client: CellClient::new(
-                "c1".parse().expect("a label"),
+                "c1".parse().expect("a valid name"),
                 account(),
                 Client::new(None, None),
                 &[node_address],
@@ -94,7 +94,7 @@ impl BackupFixture {
         Self { env, dir, cell, source, target, reports: Arc::default() }
     }
 
-    /// Runs a task as a worker does.
+    /// Runs a task as a transfer worker does, after converting it to JSON and back.
     async fn run_task<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
         let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
         let throttle = Throttle::new(self.env.clock.clone(), u64::MAX, &InFlightWindow::default());

@@ -22,7 +22,7 @@ async fn assert_read_only(fixture: &BackupFixture, repository: &BackupRepository
     assert_eq!(repository.stored_backups().await.points.len(), 2);
 }
 
-/// A target with two chains, of which the first has expired.
+/// Returns a fixture whose backup target has two chains, of which the first has expired.
 async fn fixture_with_two_chains() -> (BackupFixture, BackupRepository) {
     let mut fixture = BackupFixture::new().await;
     fixture.target.full_interval_days = 0;

@@ -7,7 +7,7 @@ use bulkhead_transfer::damage::{LostChunk, PortableChunkName};
 
 fn lost_chunk(blob: u128) -> LostChunk {
     let key = blob.to_string();
-    let cell = "c1".parse().expect("a label");
+    let cell = "c1".parse().expect("a valid name");
     let name =
         PortableChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
     let object = DamagedObject {
@@ -27,9 +27,9 @@ fn lost_chunk(blob: u128) -> LostChunk {
 async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    fixture.cell.lock().bodies.push((9, "inline".into()));
+    fixture.cell.lock().inline_bodies.push((9, "inline".into()));
     fixture.put_and_back_up(&repository, "0").await.expect("backed up");
-    fixture.cell.lock().bodies.clear();
+    fixture.cell.lock().inline_bodies.clear();
 
     let point = fixture.put_and_back_up(&repository, "1").await.expect("backed up");
     let chain = repository.chain_handle(&repository.load_chain(account(), &point).await.expect("a chain"));

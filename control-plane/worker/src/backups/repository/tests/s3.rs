@@ -38,7 +38,7 @@ pub struct Fault {
 }
 
 type S3Response = (StatusCode, Bytes);
-type Parameters = BTreeMap<String, String>;
+type QueryParameters = BTreeMap<String, String>;
 
 fn error_response(status: u16, code: &str) -> S3Response {
     let body = format!("<Error><Code>{code}</Code><Message>m</Message></Error>");
@@ -55,7 +55,7 @@ pub fn routes(store: Arc<Mutex<FakeS3>>) -> Router {
 
 async fn handle(
     State(store): State<Arc<Mutex<FakeS3>>>,
-    Query(query): Query<Parameters>,
+    Query(query): Query<QueryParameters>,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -82,7 +82,7 @@ impl FakeS3 {
     fn handle_object_request(
         &mut self,
         method: &Method,
-        (key, query): (&str, &Parameters),
+        (key, query): (&str, &QueryParameters),
         headers: &HeaderMap,
         body: Bytes,
     ) -> S3Response {
@@ -114,7 +114,7 @@ impl FakeS3 {
         (StatusCode::PARTIAL_CONTENT, file.slice(first..file.len().min(last + 1)))
     }
 
-    fn handle_bucket_request(&self, query: &Parameters) -> S3Response {
+    fn handle_bucket_request(&self, query: &QueryParameters) -> S3Response {
         if query.contains_key("object-lock") {
             let enabled = xml_response("ObjectLockConfiguration", "<ObjectLockEnabled>Enabled</ObjectLockEnabled>");
             return if self.has_object_lock {

@@ -1,4 +1,5 @@
-//! Tests of workers that see a different target than the control plane, or have lost contact with it.
+//! Tests of transfer workers that see different contents in the backup target than the control plane does, or that have
+//! lost contact with the control plane.
 
 use super::{BackupFixture, account, chain_names};
 use crate::{
@@ -24,15 +25,15 @@ async fn fixture_with_one_backup() -> (BackupFixture, BackupRepository, BackupPo
 
 #[tokio::test]
 async fn worker_needs_no_key_file_and_cannot_open_other_chains_or_secrets() {
-    let (mut fixture, repository, first, handle) = fixture_with_one_backup().await;
+    let (mut fixture, repository, first_backup, handle) = fixture_with_one_backup().await;
     fs::remove_file(&fixture.target.key_file).expect("removable");
     fixture.source.needs_full_backup = true;
 
-    let other = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+    let other_chain_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
     let (worker_repository, chain) = handle.open(&fixture.env).await.expect("the handle opens its own chain");
-    assert_eq!(chain.backup_points(), [first]);
+    assert_eq!(chain.backup_points(), [first_backup]);
     assert!(
-        worker_repository.load_chain(account(), &other).await.is_err()
+        worker_repository.load_chain(account(), &other_chain_backup).await.is_err()
             && worker_repository.secrets_key(&handle).is_err()
     );
 }
@@ -62,8 +63,8 @@ async fn file_missing_only_on_worker_is_not_damage() {
 
 #[tokio::test]
 async fn reported_backup_is_accepted_only_if_new_and_in_target() {
-    let (fixture, repository, old, _) = fixture_with_one_backup().await;
-    for reported_point in [BackupPoint { last_index_number: 1, ..old.clone() }, old] {
+    let (fixture, repository, existing_backup, _) = fixture_with_one_backup().await;
+    for reported_point in [BackupPoint { last_index_number: 1, ..existing_backup.clone() }, existing_backup] {
         let result =
             backup::back_up(&repository, &fixture.source, &|_| ready(Ok(reported_point.clone())).boxed()).await;
         assert!(matches!(result, Err(BackupError::Unavailable(_))), "{result:?}");
@@ -72,14 +73,14 @@ async fn reported_backup_is_accepted_only_if_new_and_in_target() {
 
 #[tokio::test]
 async fn backup_dated_in_future_is_rejected() {
-    let (fixture, repository, first, _) = fixture_with_one_backup().await;
+    let (fixture, repository, first_backup, _) = fixture_with_one_backup().await;
     let write = |chain| {
         fixture.advance_clock(days(1));
-        fixture.write_backup(&repository, chain).inspect(|_| fixture.env.clock.set_manual_time(first.at)).boxed()
+        fixture.write_backup(&repository, chain).inspect(|_| fixture.env.clock.set_manual_time(first_backup.at)).boxed()
     };
     let result = backup::back_up(&repository, &fixture.source, &write).await;
     assert!(matches!(&result, Err(BackupError::Unavailable(message)) if message.contains("future")), "{result:?}");
-    assert_eq!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, first.chain);
+    assert_eq!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, first_backup.chain);
 }
 
 #[tokio::test]
@@ -120,8 +121,8 @@ async fn clock_jump_during_a_backup_does_not_date_it_in_the_future() {
     fixture.cell.lock().keys.push("b".into());
     fixture.cell.lock().after_page_hook = Some(Box::new(move |cell| {
         clock.set_manual_time(tomorrow);
-        // Fail the next call, so that the writer exports the page again and takes the backup's date after the clock has
-        // jumped.
+        // Fail the next call, so that the backup writer fetches the page again and determines the backup's time after
+        // the clock has jumped.
         cell.next_failure = Some(TransferFailure::Transient("an election".into()));
     }));
 
@@ -138,13 +139,13 @@ async fn writer_reports_transient_failure_and_retries() {
 
 #[tokio::test]
 async fn completed_but_unrecorded_full_backup_is_not_repeated() {
-    let (mut fixture, repository, first, _) = fixture_with_one_backup().await;
+    let (mut fixture, repository, first_backup, _) = fixture_with_one_backup().await;
     fixture.source.needs_full_backup = true;
-    fixture.source.due_at = first.at;
-    fixture.source.last_recorded_chain = Some(first.chain.clone());
-    let full = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+    fixture.source.due_at = first_backup.at;
+    fixture.source.last_recorded_chain = Some(first_backup.chain.clone());
+    let full_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
     fixture.put_and_back_up(&repository, "c").await.expect("backed up");
-    assert_eq!(chain_names(&repository).await, [first.chain, full.chain]);
+    assert_eq!(chain_names(&repository).await, [first_backup.chain, full_backup.chain]);
 }
 
 #[tokio::test]

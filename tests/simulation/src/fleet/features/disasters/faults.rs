@@ -30,8 +30,8 @@ impl DisasterFault {
     /// Chooses one fault for each node, such that at least one index stays intact.
     pub fn choose(node_count: usize, rng: &Rng) -> Vec<Self> {
         let other_faults = [Self::None, Self::DamagedIndex, Self::LateDisk, Self::LostDataDisk, Self::LostMachine];
-        let choose = |_| other_faults.get(rng.below(9) as usize).copied().unwrap_or(Self::LostIndexDisk);
-        let mut faults: Vec<_> = (0..node_count).map(choose).collect();
+        let random_fault = |_| other_faults.get(rng.below(9) as usize).copied().unwrap_or(Self::LostIndexDisk);
+        let mut faults: Vec<_> = (0..node_count).map(random_fault).collect();
         if faults.iter().all(|fault| fault.loses_index() || *fault == Self::DamagedIndex) {
             faults[rng.below(node_count as u64) as usize] = Self::None;
         }

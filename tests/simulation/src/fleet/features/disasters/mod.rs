@@ -10,9 +10,9 @@ use crate::{
     fleet::{
         history::MINUTE_MS,
         layout::{DISASTER_STEP, ERASURE_CODING_STEP, FIVE_VOTERS_STEP, SEVERAL_DISKS_STEP, THREE_VOTERS_STEP},
-        plan::Step,
         programs::{NodeProgram, Program},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
         tenant::Request,
     },
     host::CrashKind,
@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 pub const FIRST_SEED: u64 = 1_000_000;
 /// The object sizes for an inline body, one chunk and two chunks.
 const OBJECT_SIZES: [usize; 3] = [500, 9_000, 70_000];
-/// The time allowed for repair to finish, or to find that no intact source remains.
+/// The time allowed for repair to finish, or to find that a chunk has no intact copy left.
 const REPAIR_TIMEOUT_MS: u64 = 90_000;
 
 /// Returns the actions that make up the run of a disaster seed.
@@ -68,7 +68,7 @@ impl Feature for Disasters {
 
         let surviving_data = SurvivingData::examine(nodes.clone(), &original_records, self.0.read());
         let expected_states: Vec<_> = objects.iter().map(|object| surviving_data.expected_state(object)).collect();
-        let was_group_recreated =
+        let was_raft_group_recreated =
             follow_cell_recovery_runbook(fleet, &Vec::from_iter(faults.into_iter().zip(nodes))).await;
 
         for (object, expected_state) in objects.iter().zip(expected_states).filter(|_| !fleet.has_violation.get()) {
@@ -81,7 +81,7 @@ impl Feature for Disasters {
             });
 
             if expected_state == ExpectedState::MissingFromIndex {
-                fleet.require(was_group_recreated, Invariant::CommandsReportAccurately, || {
+                fleet.require(was_raft_group_recreated, Invariant::CommandsReportAccurately, || {
                     format!("{} was lost without a warning", object.key)
                 });
                 check_chunks_are_kept(fleet, object, &surviving_data).await;
@@ -163,10 +163,10 @@ async fn write_objects_and_power_off(fleet: &Fleet, backup_pack_files: &BackupPa
     }
     fleet.sleep_ms(500).await;
 
-    let first_az = fleet.env.rng.below(3) as usize;
-    let (first_az_hosts, other_hosts) =
-        fleet.layout.initial_node_hosts(1).into_iter().partition(|host| host % 3 == first_az);
-    power_off(fleet, first_az_hosts).await;
+    let early_outage_az = fleet.env.rng.below(3) as usize;
+    let (early_outage_hosts, other_hosts) =
+        fleet.layout.initial_node_hosts(1).into_iter().partition(|host| host % 3 == early_outage_az);
+    power_off(fleet, early_outage_hosts).await;
     fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
     objects.extend(write_objects(fleet, "recent", None).await);
     power_off(fleet, other_hosts).await;
@@ -214,8 +214,8 @@ async fn follow_cell_recovery_runbook(fleet: &Fleet, nodes: &[(DisasterFault, No
         });
     }
 
-    // Advance the time until the periodic check of the index and the census are due, and the old upload epochs can be
-    // closed.
+    // Advance the clocks until the periodic index integrity check and the census are due, and the upload epochs from
+    // before the disaster can be closed.
     fleet.jump_clocks(26 * 60 * MINUTE_MS).await;
     fleet.sleep_ms(5_000).await;
     recover_result.is_success()
@@ -242,8 +242,8 @@ async fn check_object_state(
 }
 
 async fn check_chunks_are_kept(fleet: &Fleet, object: &AcknowledgedObject, surviving_data: &SurvivingData) {
-    // Advance the time again, because only a census that starts after the old upload epochs have closed could wrongly
-    // free the chunks.
+    // Advance the clocks again, because only a census that starts after the upload epochs from before the disaster have
+    // closed could wrongly free the chunks.
     fleet.jump_clocks(26 * 60 * MINUTE_MS).await;
     fleet.sleep_ms(5_000).await;
 

@@ -67,7 +67,7 @@ pub struct AcknowledgedObject {
     pub body: Bytes,
     /// The chunks that the object's upload added to the disks. Empty if the body is stored in the index.
     pub chunks: BTreeSet<ChunkId>,
-    /// The pack files that the object's backup added to the backup store.
+    /// The `.pack` files (backup files that contain object data) that the object's backup added to the backup store.
     pub backup_packs: Option<BTreeSet<Bytes>>,
     /// The object's full copies were deleted after erasure coding, although their bytes may not have been overwritten
     /// yet.

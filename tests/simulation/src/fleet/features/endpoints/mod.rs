@@ -3,20 +3,20 @@
 
 mod scenarios;
 
-use super::{Action, Actor, Feature, Invariant, moves::RELOCATING_COMMANDS, objects};
+use super::{Action, Actor, Feature, Invariant, moves::CELL_CHANGING_COMMANDS, objects};
 use crate::fleet::{
     oracle::exemptions,
-    plan::{ACCOUNT_COUNT, Step},
     programs::{ROUTER_HOSTS, admin_address, cell_number},
-    scenario::Fleet,
+    run::Fleet,
+    steps::{ACCOUNT_COUNT, Step},
     tenant::{EntryPoint, Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
 use bulkhead_api::{Account, Standby};
 use std::collections::BTreeSet;
 
-/// Gives the nodes endpoints for the whole run. Endpoints are opt-in, so that saved simulation runs without this step
-/// replay unchanged.
+/// An action whose presence in a run enables the cell endpoint on every node, for the whole run. Endpoints are off by
+/// default, so that the recorded regression runs without this action replay unchanged.
 pub const ENABLE_ENDPOINTS: Action = Actor::Tenant.action("enable-endpoints", 0);
 
 const DIRECT_WRITES_COUNTER: &str = "writes served directly";
@@ -78,22 +78,22 @@ pub fn are_enabled_by(action: Action) -> bool {
     Endpoints.actions().iter().any(|endpoint_action| endpoint_action.name == action.name)
 }
 
-/// Chooses the endpoint that a step uses, if any. It belongs to the cell that last served the account, or to one that
-/// served it earlier.
-pub fn choose_entry_point(fleet: &Fleet, step: Step) -> Option<EntryPoint> {
-    if !fleet.provisioner.has_endpoints || step.one_in("no endpoint", 3) {
+/// Chooses the cell endpoint that a step uses, if any. It belongs to the cell that last served the account, or to one
+/// that served it earlier.
+pub fn choose_cell_endpoint(fleet: &Fleet, step: Step) -> Option<EntryPoint> {
+    if !fleet.provisioner.has_endpoints || step.with_chance_one_in("no endpoint", 3) {
         return None;
     }
 
-    let previous_cells: Vec<_> =
+    let cells_that_served_puts: Vec<_> =
         fleet.history().events_of_kinds(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = if step.one_in("stale endpoint", 2) {
-        step.try_pick("old cell", &previous_cells)?
+    let cell = if step.with_chance_one_in("stale endpoint", 2) {
+        step.try_pick("old cell", &cells_that_served_puts)?
     } else {
-        *previous_cells.last()?
+        *cells_that_served_puts.last()?
     };
 
-    Some(EntryPoint::Endpoint(step.pick("endpoint", &fleet.layout.initial_node_hosts(cell))))
+    Some(EntryPoint::CellEndpoint(step.pick("endpoint", &fleet.layout.initial_node_hosts(cell))))
 }
 
 /// Determines whether a request was relayed, by searching the captured traffic to the routers for the request's unique
@@ -124,7 +124,7 @@ pub fn check_relayed_if_standby_exists(fleet: &Fleet, account: usize, started_at
     let has_standby = history.events_of_kinds(account, &["add-standby"]).any(|add_event| {
         add_event.latest_effect_at() < started_at
             && !history.has_event_since(add_event.started_at, account, &standby_removal_event_kinds)
-            && !history.has_event_since(add_event.started_at, account, &RELOCATING_COMMANDS)
+            && !history.has_event_since(add_event.started_at, account, &CELL_CHANGING_COMMANDS)
     });
 
     if has_standby {
@@ -146,10 +146,11 @@ async fn check_all_accounts_reachable(fleet: &Fleet) -> Result<(), String> {
             let expected =
                 if cell == current_cell && !has_standby { EndpointRouting::Direct } else { EndpointRouting::Relayed };
             for node in fleet.layout.initial_node_hosts(cell) {
-                let reply =
-                    fleet.send(fleet.account_index(id), Request::new("GET", "").via(EntryPoint::Endpoint(node))).await;
+                let reply = fleet
+                    .send(fleet.account_index(id), Request::new("GET", "").via(EntryPoint::CellEndpoint(node)))
+                    .await;
                 let may_be_relayed_anyway = expected == EndpointRouting::Direct
-                    && exemptions::may_have_forgotten_standby(&fleet.history(), fleet.account_index(id));
+                    && exemptions::may_still_relay_for_lost_standby(&fleet.history(), fleet.account_index(id));
                 if !reply.is_success()
                     || reply.cell() != Some(current_cell)
                     || reply.endpoint_routing != Some(expected) && !may_be_relayed_anyway
@@ -163,8 +164,8 @@ async fn check_all_accounts_reachable(fleet: &Fleet) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that each write created at most one version. Skipped after a restore, rewind or merge, because these may copy
-/// a version.
+/// Checks that each write created at most one version. Skipped after a restore, a rewind or a merge of unsent writes,
+/// because these may copy a version.
 async fn check_writes_executed_once(fleet: &Fleet, account: usize) {
     if fleet.history().has_event_since(0, account, &fleet.history().version_changing_event_kinds) {
         return;

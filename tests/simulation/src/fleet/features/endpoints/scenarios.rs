@@ -10,7 +10,7 @@ use crate::{
         history::{DAY_MS, ObjectWrite},
         operator::WAIT_OPTION,
         programs::{CellNumber, ROUTER_HOSTS, data_dir, region_index},
-        scenario::Fleet,
+        run::Fleet,
         tenant::{EntryPoint, Reply, Request},
     },
     host::CrashKind,
@@ -26,7 +26,7 @@ const ACCOUNT: usize = 0;
 const SMALL_OBJECT: (&str, usize) = ("small", 0);
 const CHUNKED_OBJECT: (&str, usize) = ("chunked", objects::INLINE_BYTES_MAX);
 const STREAMED_OBJECT: (&str, usize) = ("streamed", RESENDABLE_BODY_BYTES_MAX as usize);
-/// A node that can reach a router notices a changed route within this time.
+/// A node that can reach a router notices within this time that an account is now routed to another cell.
 const ROUTE_UPDATE_TIMEOUT_MS: u64 = 3_100;
 
 /// Clients keep using the first cell's endpoint while their account moves away and back.
@@ -52,10 +52,10 @@ pub async fn move_under_load(fleet: &Fleet) {
         let objects_with_endpoints = [SMALL_OBJECT, CHUNKED_OBJECT, STREAMED_OBJECT]
             .into_iter()
             .zip(endpoints(fleet, old_cell).into_iter().cycle());
-        let router_writing_client = (("routed", 0), ROUTER_HOSTS[0].into(), endpoints(fleet, old_cell)[0]);
+        let client_writing_via_router = (("routed", 0), ROUTER_HOSTS[0].into(), endpoints(fleet, old_cell)[0]);
         let clients = objects_with_endpoints
             .map(|(object, entry_point)| (object, entry_point, entry_point))
-            .chain([router_writing_client])
+            .chain([client_writing_via_router])
             .map(&run_client);
         let run_move = async {
             move_to(fleet, to).await;
@@ -125,7 +125,7 @@ pub async fn fail_over_while_cut_off(fleet: &Fleet) {
 }
 
 /// A cell restarts after its account has failed over to the copy that was kept from an earlier move. The control plane
-/// is down and cannot fence the cell.
+/// is down, and so cannot fence the restarted cell.
 pub async fn restart_old_cell_after_failover(fleet: &Fleet) {
     let (kept_copy_cell, old_cell) = wait_for_endpoints_and_pick_cells(fleet).await;
     move_to(fleet, old_cell).await;
@@ -191,16 +191,16 @@ pub async fn stop_control_plane_and_routers(fleet: &Fleet) {
     await_quorum(fleet, current_cell).await;
     expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
 
-    // A time jump skips the regular rotation of upload epochs. The leader may close an epoch that is 25 hours old,
-    // which would fail a streamed write, so write only small objects from here on.
+    // A clock jump skips the regular start of new upload epochs. The leader may close an upload epoch that is 25 hours
+    // old, which would fail a streamed write, so write only small objects from here on.
     fleet.jump_clocks(DAY_MS).await;
     await_quorum(fleet, current_cell).await;
     for entry_point in endpoints(fleet, current_cell) {
         write_and_read(fleet, SMALL_OBJECT, entry_point, entry_point).await;
     }
 
-    // After the whole cell restarts, it must not serve the account until its routes are confirmed, because the account
-    // could have failed over in the meantime.
+    // After the whole cell restarts, it must not serve the account until it is told that the account is still routed to
+    // it, because the account could have failed over in the meantime.
     restart_cell(fleet, current_cell).await;
     expect_unavailable(fleet, current_cell).await;
     confirm_routes(fleet, current_cell).await;
@@ -208,8 +208,8 @@ pub async fn stop_control_plane_and_routers(fleet: &Fleet) {
     start_hosts(fleet, [fleet.layout.control_plane_hosts(), ROUTER_HOSTS.into()].concat()).await;
 }
 
-/// Tells one node that its saved account routes are still valid, as the operator would. That node passes the
-/// confirmation on to the others.
+/// Tells one node, as the operator would, that the accounts in its index are still routed to its cell. That node passes
+/// the confirmation on to the others.
 async fn confirm_routes(fleet: &Fleet, cell: CellNumber) {
     std::fs::write(data_dir(fleet.layout.initial_node_hosts(cell)[0]).join("confirm-routes"), "")
         .expect("a writable directory");
@@ -260,8 +260,8 @@ async fn restart_cell(fleet: &Fleet, cell: CellNumber) {
     await_quorum(fleet, cell).await;
 }
 
-/// Waits until the nodes' internal listeners serve the account. Any later rejection must then come from the endpoint,
-/// and not from a missing quorum.
+/// Waits until the nodes serve the account on the internal S3 listeners that routers use. Any later rejection must then
+/// come from the cell endpoint, and not from a missing quorum.
 async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
     for node in fleet.layout.initial_node_hosts(cell) {
         let attempts = fleet.eventually(async || {
@@ -273,7 +273,7 @@ async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
 }
 
 fn endpoints(fleet: &Fleet, cell: CellNumber) -> Vec<EntryPoint> {
-    fleet.layout.initial_node_hosts(cell).into_iter().map(EntryPoint::Endpoint).collect()
+    fleet.layout.initial_node_hosts(cell).into_iter().map(EntryPoint::CellEndpoint).collect()
 }
 
 fn new_object_write(fleet: &Fleet, (key, size): (&'static str, usize)) -> ObjectWrite {
@@ -330,8 +330,8 @@ async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber
     }
 }
 
-/// Requires server errors or timeouts from the endpoints of a cell that may have lost the account but has not been told
-/// so.
+/// Requires server errors or timeouts from the endpoints of a cell whose account may have failed over without the cell
+/// being told.
 async fn expect_unavailable(fleet: &Fleet, cell: CellNumber) {
     await_quorum(fleet, cell).await;
     for reply in read_and_write_at_each_node(fleet, cell).await {

@@ -1,20 +1,21 @@
-//! Queues in the fleet simulation: buckets and tenants send messages, and consumers delete or abandon them.
+//! Queues in the fleet simulation: bucket notifications and tenants send messages, and consumers receive them and
+//! either delete them or leave them in the queue.
 //!
 //! ```text
-//!  plain bucket, SendMessage ─► work ──► dead       after two receives
-//!                                ▲
-//!  versioned bucket, Publish ─► topic ─► copies     in SNS envelopes
+//!  unversioned bucket, SendMessage ─► queue "work" ──► queue "dead"     after two receives
+//!                                       ▲
+//!  versioned bucket, Publish ───────► topic ─────────► queue "copies"   in SNS envelopes
 //! ```
 
-mod rules;
+mod checks;
 
 use super::{Action, Actor, Feature, Invariant, accounts, objects};
 use crate::{
     fleet::{
         history::DAY_MS,
-        plan::{ACCOUNT_COUNT, Step},
         programs::ROUTER_HOSTS,
-        scenario::Fleet,
+        run::Fleet,
+        steps::{ACCOUNT_COUNT, Step},
         tenant::{EntryPoint, Request, xml_elements},
     },
     net::{S3_PORT, host_address},
@@ -73,7 +74,7 @@ impl Feature for Queues {
     }
 
     fn required_coverage_counters(&self) -> &'static [&'static str] {
-        &rules::COVERAGE_COUNTERS
+        &checks::COVERAGE_COUNTERS
     }
 
     async fn set_up(&self, fleet: &Fleet) {
@@ -85,7 +86,7 @@ impl Feature for Queues {
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
-        let entry_point = objects::any_entry_point(fleet, step);
+        let entry_point = objects::choose_any_entry_point(fleet, step);
         let send_event_index = fleet.history().events.len();
         let request = match name {
             "consume" => return self.consume(fleet, step).await,
@@ -142,7 +143,7 @@ impl Feature for Queues {
 
                 read_result?;
                 let deliveries = self.deliveries.borrow();
-                rules::check_acknowledged_delivered(
+                checks::check_acknowledged_delivered(
                     fleet,
                     account,
                     self.first_event_index.get(),
@@ -159,16 +160,17 @@ impl Feature for Queues {
 
         let deliveries = self.deliveries.borrow();
         for delivery in deliveries.iter() {
-            rules::check_has_causing_request(fleet, delivery);
+            checks::check_has_causing_request(fleet, delivery);
         }
 
-        rules::check_deletions(fleet, &deliveries);
-        rules::check_sequencers(fleet, &deliveries);
+        checks::check_deletions(fleet, &deliveries);
+        checks::check_sequencers(fleet, &deliveries);
     }
 }
 
 impl Queues {
-    /// Receives messages and deletes them after a delay, so that the receipts must survive a move of their account.
+    /// Receives messages and deletes them after a delay, so that the receipt handles must survive a move of their
+    /// account.
     async fn consume(&self, fleet: &Fleet, step: Step) {
         let queue = if step.is_scripted() {
             WORK_QUEUE
@@ -183,7 +185,8 @@ impl Queues {
             step.pick("wait", &[0, 2])
         );
 
-        let Some(received) = self.receive(fleet, source_queue, objects::any_entry_point(fleet, step), &options).await
+        let Some(received) =
+            self.receive(fleet, source_queue, objects::choose_any_entry_point(fleet, step), &options).await
         else {
             return;
         };
@@ -192,7 +195,7 @@ impl Queues {
         for Delivery { event_subject, receipt_handle, .. } in received {
             let request =
                 queue_request(fleet, source_queue, "DeleteMessage", &format!(r#""ReceiptHandle": "{receipt_handle}""#));
-            let request = request.via(objects::public_entry_point(fleet, step));
+            let request = request.via(objects::choose_public_entry_point(fleet, step));
             let reply = fleet.send_and_record("delete-message", step.account, event_subject.clone(), request).await;
             fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Invariant::MessagesDelivered, || {
                 format!("the receipt of {event_subject} is rejected: {reply}")

@@ -9,15 +9,15 @@ use crate::{
     fleet::{
         features::outages::run_with_outage,
         history::{CLOCK_SKEW_MS, MINUTE_MS},
-        scenario::Fleet,
+        run::Fleet,
     },
     host::CrashKind,
 };
 use bulkhead_api::StoredBackups;
 use bulkhead_transfer::limits::CALL_TIMEOUT;
 
-/// Checks that a backup which is read from the old cell after a forced failover is dated before the failover. The old
-/// cell restarts, and only the worker, which is cut off from the control plane, can reach it.
+/// Checks that a backup which is read from the old cell after a forced failover is dated before the failover. When the
+/// old cell restarts, both it and the worker are cut off from the control plane, but they can reach each other.
 pub async fn run_outdated_job(fleet: &Fleet) {
     let current_cell = fleet.current_cell(ACCOUNT).await;
     let standby_cell = add_standby(fleet).await;

@@ -1,5 +1,5 @@
-//! Fleet simulation scenarios in which a transfer worker crashes at each kind of call in a transfer and stays down.
-//! Another worker must finish the transfer without help from the operator.
+//! Fleet simulation scenarios in which a transfer worker crashes and stays down, once for each kind of call that it
+//! makes to a cell. Another worker must finish the transfer without help from the operator.
 
 use super::{
     is_worker,
@@ -12,8 +12,8 @@ use crate::{
     fleet::{
         features::{Feature as _, objects, replication::Replication},
         history::AccountRollback,
-        plan::{ACCOUNT_COUNT, Step},
-        scenario::Fleet,
+        run::Fleet,
+        steps::{ACCOUNT_COUNT, Step},
         tenant::Request,
     },
     host::CrashKind,

@@ -1,6 +1,6 @@
 //! Transfer workers in the fleet simulation. Workers copy the data of moves, standbys, backups and replication. They
-//! crash, or lose the control plane and continue with outdated jobs. Data must pass only through its account's allowed
-//! regions.
+//! crash, or are cut off from the control plane and continue with outdated jobs, which the control plane has since
+//! ended or reassigned. Data must pass only through its account's allowed regions.
 
 mod backups;
 mod crashes;
@@ -11,9 +11,9 @@ use super::{Action, Actor, Feature, Invariant, outages::run_with_outage};
 use crate::{
     fleet::{
         layout::WORKERS_REPLICATION_STEP,
-        plan::{ACCOUNT_COUNT, Step},
         programs::WORKER_HOSTS,
-        scenario::Fleet,
+        run::Fleet,
+        steps::{ACCOUNT_COUNT, Step},
     },
     host::CrashKind,
     net::HostId,
@@ -99,13 +99,13 @@ fn is_worker(host: &HostId) -> bool {
 
 /// Returns the first of these hosts to make a transfer call about the account to a cell, or `None` if none does within
 /// three seconds.
-async fn wait_for_caller(fleet: &Fleet, account: usize, hosts: Vec<HostId>) -> Option<HostId> {
+async fn wait_for_transfer_call_from(fleet: &Fleet, account: usize, hosts: Vec<HostId>) -> Option<HostId> {
     let caller = fleet.transfer_observer.watch_calls(fleet.account_id(account), move |call| hosts.contains(&call.from));
     timeout(Duration::from_secs(3), caller).await.ok()?.ok()
 }
 
 async fn inject_fault_in_busy_worker(fleet: &Fleet, step: Step) {
-    let Some(worker) = wait_for_caller(fleet, step.account, WORKER_HOSTS.concat()).await else { return };
+    let Some(worker) = wait_for_transfer_call_from(fleet, step.account, WORKER_HOSTS.concat()).await else { return };
     fleet.increment_counter(BUSY_WORKER_FAULTS_COUNTER.into());
     fleet.sleep_ms(step.pick("delay", &[0, 10, 30, 100])).await;
     if step.action.name == ISOLATE_WORKER {

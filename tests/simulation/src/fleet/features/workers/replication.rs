@@ -9,9 +9,9 @@ use crate::{
     fleet::{
         features::{Feature as _, replication::Replication, standbys},
         history::MINUTE_MS,
-        plan::Step,
         programs::{REGIONS, WORKER_HOSTS, admin_address, region_index},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
         tenant::Request,
     },
     host::token,
@@ -74,14 +74,14 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
 }
 
 /// Checks two events, other than a failover, that revoke a replication job's tickets. The first is a `BeginReplication`
-/// call from a former control-plane leader, after which the job must recover. The second is a change of the account's
-/// allowed regions, which must revoke the tickets even if the job's destinations stay allowed.
+/// call from a former control-plane leader, after which replication must resume. The second is a change of the
+/// account's allowed regions, which must revoke the tickets even if the job's destinations stay allowed.
 async fn check_job_access_revocations(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
     let nodes: Vec<_> = fleet.layout.initial_node_hosts(current_cell).into_iter().map(admin_address).collect();
     let cell_client = CellClient::new(
-        format!("c{current_cell}").parse().expect("a label"),
+        format!("c{current_cell}").parse().expect("a valid name"),
         id,
         Client::new(Some(&token()), None),
         &nodes,
@@ -91,11 +91,11 @@ async fn check_job_access_revocations(fleet: &Fleet) {
     write_and_expect_replica(fleet).await;
     assert_eq!(region_index(current_cell), region_index(fleet.current_cell(DESTINATION_ACCOUNT).await));
 
-    let mut revocation_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "BeginReplication");
+    let mut begin_replication_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "BeginReplication");
     let command_line = format!("account regions {id} {}", REGIONS[region_index(current_cell)]);
     assert!(fleet.run_cli_and_record("regions", ACCOUNT, command_line).await.is_success());
     write_and_expect_replica(fleet).await;
-    assert!(revocation_signal.try_recv().is_ok(), "the tickets of workers in other regions were not revoked");
+    assert!(begin_replication_signal.try_recv().is_ok(), "the tickets of workers in other regions were not revoked");
 }
 
 /// Waits until `health` reports stalled replication with this reason or, if `reason` is `None`, no stalled replication.

@@ -1,7 +1,7 @@
 //! Fleet simulation scenarios for transfer workers. No random actions or faults run at the same time, so the scenarios
 //! can require every command to succeed.
 
-use super::{is_worker, isolate_from_control_plane, wait_for_caller};
+use super::{is_worker, isolate_from_control_plane, wait_for_transfer_call_from};
 use crate::{
     fleet::{
         features::{
@@ -9,9 +9,9 @@ use crate::{
             standbys,
         },
         history::{CLOCK_SKEW_MS, MINUTE_MS, ObjectWrite},
-        plan::Step,
         programs::{CellNumber, REGIONS, WORKER_HOSTS, region_index},
-        scenario::Fleet,
+        run::Fleet,
+        steps::Step,
         tenant::Request,
     },
     host::CrashKind,
@@ -37,7 +37,8 @@ pub const NO_WORKER_MESSAGE: &str = "no transfer worker is running";
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
     let current_cell = fleet.current_cell(ACCOUNT).await;
     let mut stopped_nodes = fleet.layout.control_plane_hosts();
-    let (leader, standby_cell) = join(wait_for_caller(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
+    let (leader, standby_cell) =
+        join(wait_for_transfer_call_from(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
     Replication.perform_action(fleet, step).await;
     write_and_expect_replica(fleet).await;
 
@@ -69,8 +70,9 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
     expect_all_writes_readable(fleet).await;
 }
 
-/// Leaves an isolated worker running a standby's job while the standby is rebuilt, while the account fails over to it,
-/// and during a forced failover.
+/// Cuts a worker off from the control plane, so that it keeps running an outdated job that updates a standby. This is
+/// done three times: while the standby is removed and added again, during a planned failover, and during a forced
+/// failover.
 pub async fn run_outdated_jobs(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
@@ -83,7 +85,7 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
         write_version(fleet).await;
         fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
         assert!(
-            wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_none(),
+            wait_for_transfer_call_from(fleet, ACCOUNT, vec![worker]).await.is_none(),
             "the outdated job made a call for the new standby"
         );
     })
@@ -102,12 +104,13 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
 }
 
 async fn with_outdated_job(fleet: &Fleet, while_isolated: impl AsyncFnOnce(HostId)) {
-    let worker =
-        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
+    let worker = wait_for_transfer_call_from(fleet, ACCOUNT, WORKER_HOSTS.concat())
+        .await
+        .expect("a worker is updating the standby");
     isolate_from_control_plane(fleet, worker, async {
         fleet.sleep_ms(JOB_REASSIGNMENT_TIMEOUT_MS).await;
         assert!(
-            wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_some(),
+            wait_for_transfer_call_from(fleet, ACCOUNT, vec![worker]).await.is_some(),
             "the isolated worker has stopped its job"
         );
         while_isolated(worker).await;
@@ -125,8 +128,8 @@ async fn with_outdated_job(fleet: &Fleet, while_isolated: impl AsyncFnOnce(HostI
     fleet.finish_operations().await;
 }
 
-/// An isolated worker copies a rewind to a standby. The directory is then restored to a state from before that standby
-/// was added, and the account's cell is lost.
+/// A worker that is cut off from the control plane copies the changes of a rewind to a standby. The directory is then
+/// recovered from a snapshot that predates that standby, and the account's cell is lost.
 pub async fn run_rewind_and_recovery(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
@@ -137,9 +140,10 @@ pub async fn run_rewind_and_recovery(fleet: &Fleet) {
 
     let rewind_command = format!("account rewind {id} --at {} --yes", format_with_millis(Timestamp(fleet.now_ms())));
     fleet.sleep_ms(2 * CLOCK_SKEW_MS).await;
-    let worker =
-        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
-    let is_running = async || wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
+    let worker = wait_for_transfer_call_from(fleet, ACCOUNT, WORKER_HOSTS.concat())
+        .await
+        .expect("a worker is updating the standby");
+    let is_running = async || wait_for_transfer_call_from(fleet, ACCOUNT, vec![worker]).await.is_some();
     isolate_from_control_plane(fleet, worker, async {
         write_version(fleet).await;
         run_and_wait(fleet, "rewind", rewind_command.clone()).await;
@@ -235,12 +239,12 @@ pub async fn check_built_in_worker(fleet: &Fleet) {
 
     fleet.finish_operations().await;
     assert!(
-        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.is_some(),
+        wait_for_transfer_call_from(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.is_some(),
         "the job has not returned to a worker"
     );
 }
 
-/// Lets time pass in jumps that are too short to disconnect a worker.
+/// Advances the clocks in jumps that are too short for the control plane to consider a worker down.
 async fn fast_forward(fleet: &Fleet, duration_ms: u64) {
     let deadline_ms = fleet.now_ms() + duration_ms;
     while fleet.now_ms() < deadline_ms {
@@ -313,7 +317,7 @@ pub async fn write_and_expect_replica(fleet: &Fleet) {
     expect_replica(fleet, write_version(fleet).await).await;
 }
 
-/// Waits until a write is the current version in the destination.
+/// Waits until a write is the current version in the destination bucket of the replication.
 pub async fn expect_replica(fleet: &Fleet, write: ObjectWrite) {
     let replica = ObjectWrite { bucket: "replicas-1".into(), ..write };
     let replica_check = fleet.eventually(async || {
@@ -325,8 +329,8 @@ pub async fn expect_replica(fleet: &Fleet, write: ObjectWrite) {
     });
 }
 
-/// Checks that every acknowledged write is readable. This is stricter than the `audit` module, which allows a forced
-/// failover or a restore to lose recent writes.
+/// Checks that every acknowledged write is readable. This is stricter than the `object_audit` module, which allows a
+/// forced failover or a restore to lose recent writes.
 pub async fn expect_all_writes_readable(fleet: &Fleet) {
     let writes = fleet.history().acknowledged_writes(ACCOUNT);
     for write in writes {

@@ -1,0 +1,33 @@
+//! Rotates this node's upload epoch, the period to which each new blob belongs. A new epoch is opened at startup and
+//! every few minutes, so that the old ones can be closed once their uploads have finished. A blob that is unreferenced
+//! when its epoch closes can never be referenced, so it is garbage.
+
+use super::{Job, JobProgress};
+use bulkhead_cell_index::index::{IndexHandle, SubmitError};
+use bulkhead_cell_limits::{EPOCH_OPEN_TIMEOUT, EPOCH_ROTATION_INTERVAL};
+use bulkhead_service::Env;
+use std::time::Duration;
+
+pub struct UploadEpochRotation {
+    pub index: IndexHandle,
+    pub env: Env,
+}
+
+impl Job for UploadEpochRotation {
+    const NAME: &'static str = "epochs";
+    type Error = SubmitError;
+
+    async fn step(&mut self) -> Result<Duration, SubmitError> {
+        // Wait until the index is ready, because no upload needs an epoch before then. The wait fails only if Raft has
+        // stopped, in which case the node is shutting down.
+        let mut status = self.index.replica().watch_status();
+        if status.wait_for(|status| status.is_ready).await.is_ok() {
+            self.index.rotate_upload_epoch(self.env.clock.now() + EPOCH_OPEN_TIMEOUT).await?;
+        }
+        Ok(EPOCH_ROTATION_INTERVAL + self.env.rng.jitter(Duration::from_secs(1)))
+    }
+
+    fn progress(&self) -> JobProgress {
+        [("open", self.index.open_upload_epoch_count() as u64)].into()
+    }
+}

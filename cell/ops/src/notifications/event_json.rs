@@ -1,0 +1,131 @@
+//! Formats bucket events as JSON, in the format of S3 event notifications.
+
+use crate::{etag, upload_id, version_id};
+use bulkhead_cell_index::{
+    date::xml_date,
+    notification::{BucketEvent, ObjectEvent},
+};
+use bulkhead_model::{AccountId, RequestId};
+use serde_json::Value;
+
+/// Reported as the principal and the source address if the cell made the change itself.
+const S3_SERVICE_PRINCIPAL: &str = "s3.amazonaws.com";
+/// The value of `x-amz-id-2`. It is a constant, because events do not record the node that served the request.
+const HOST_ID: &str = "bulkhead";
+
+/// Formats an event as the body of a message in a queue or topic.
+pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String {
+    let Some(object_event) = &event.object else {
+        let test_event = Value::from_iter([
+            ("Service", "Amazon S3"),
+            ("Event", "s3:TestEvent"),
+            ("Time", &event_time(event)),
+            ("Bucket", &event.bucket),
+            ("RequestId", &request_id(event)),
+            ("HostId", HOST_ID),
+        ]);
+
+        return test_event.to_string();
+    };
+
+    let event_name = object_event.kind.name().trim_start_matches("s3:");
+    records_json(event, event_name, object_json(event, object_event, &form_encoded(&object_event.key)), account, region)
+}
+
+/// Formats an event as one line of a ListenBucketNotification response. MinIO's clients expect the `s3:` prefix in the
+/// event's name, and a key that is not URL-encoded.
+pub(super) fn to_listener_line(event: &BucketEvent, account: AccountId, region: &str) -> Option<String> {
+    let object_event = event.object.as_ref()?;
+    Some(
+        records_json(
+            event,
+            object_event.kind.name(),
+            object_json(event, object_event, &object_event.key),
+            account,
+            region,
+        ) + "\n",
+    )
+}
+
+fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: AccountId, region: &str) -> String {
+    let (principal, source_ip) = match &event.request_details {
+        None => (S3_SERVICE_PRINCIPAL.to_owned(), S3_SERVICE_PRINCIPAL.to_owned()),
+        Some(request_details) => {
+            let principal = if request_details.principal == "anonymous" {
+                "Anonymous".into()
+            } else {
+                format!("AWS:{}", request_details.principal)
+            };
+            (principal, request_details.source_ip.map(|address| address.to_string()).unwrap_or_default())
+        }
+    };
+
+    let bucket = Value::from_iter([
+        ("name", event.bucket.as_str().into()),
+        ("ownerIdentity", Value::from_iter([("principalId", account.to_string())])),
+        ("arn", format!("arn:aws:s3:::{}", event.bucket).into()),
+    ]);
+
+    let s3 = [
+        ("s3SchemaVersion", "1.0".into()),
+        ("configurationId", event.rule_id.as_str().into()),
+        ("bucket", bucket),
+        ("object", object),
+    ];
+
+    let record = Value::from_iter([
+        ("eventVersion", "2.5".into()),
+        ("eventSource", "aws:s3".into()),
+        ("awsRegion", region.into()),
+        ("eventTime", event_time(event).into()),
+        ("eventName", event_name.into()),
+        ("userIdentity", Value::from_iter([("principalId", principal)])),
+        ("requestParameters", Value::from_iter([("sourceIPAddress", source_ip)])),
+        (
+            "responseElements",
+            Value::from_iter([("x-amz-request-id", request_id(event).as_str()), ("x-amz-id-2", HOST_ID)]),
+        ),
+        ("s3", Value::from_iter(s3)),
+    ]);
+
+    format!(r#"{{"Records":[{record}]}}"#)
+}
+
+fn object_json(event: &BucketEvent, object_event: &ObjectEvent, key: &str) -> Value {
+    let fields = [
+        ("key", Value::from(key)),
+        ("size", object_event.size_and_etag.map(|(len, _)| len).into()),
+        ("eTag", object_event.size_and_etag.map(|(_, etag)| etag::format(&etag)).into()),
+        ("versionId", object_event.version.map(version_id::format).into()),
+        ("uploadId", object_event.upload_id.map(upload_id::format).into()),
+        ("partNumber", object_event.part_number.into()),
+        ("sequencer", format!("{:016X}", event.sequencer).into()),
+    ];
+
+    fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
+}
+
+fn event_time(event: &BucketEvent) -> String {
+    format!("{}{:03}Z", xml_date(event.time).trim_end_matches("000Z"), event.time.0 % 1_000)
+}
+
+fn request_id(event: &BucketEvent) -> String {
+    event.request_details.as_ref().map_or_else(
+        || format!("{:016X}", event.sequencer),
+        |request_details| RequestId(u128::from_be_bytes(request_details.request_id)).to_string(),
+    )
+}
+
+/// Encodes an object key as S3 does in events: like an HTML form field, except that slashes are kept.
+fn form_encoded(key: &str) -> String {
+    let mut encoded = String::with_capacity(key.len());
+    for byte in key.bytes() {
+        match byte {
+            b' ' => encoded.push('+'),
+            _ if byte.is_ascii_alphanumeric() || b"-_.*/".contains(&byte) => encoded.push(byte.into()),
+            _ => encoded.extend(["%", &hex::encode_upper([byte])]),
+        }
+    }
+
+    encoded
+}

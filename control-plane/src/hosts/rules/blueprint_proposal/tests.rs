@@ -1,0 +1,165 @@
+//! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
+
+use super::{GIB, MIB, TIB, propose_blueprint, propose_blueprint_with_scheme};
+use crate::provision::blueprints::built_in;
+use bulkhead_hosting::{
+    files::to_toml,
+    hardware::too_small_reason,
+    protocol::{DiskReport, Host, HostReport, HostRoles, HostState, MachineHardware},
+};
+use bulkhead_model::{Blueprint, erasure::ErasureScheme};
+
+/// Returns one host in each AZ, with a flash disk of `first_disk_bytes` and `count` additional disks.
+fn hosts(
+    cores: u64,
+    memory_bytes: u64,
+    first_disk_bytes: u64,
+    (count, bytes, is_rotational): (usize, u64, bool),
+) -> Vec<Host> {
+    let disk =
+        |free_bytes, is_rotational| DiskReport { free_bytes, rotational: Some(is_rotational), ..DiskReport::default() };
+    let disks = [vec![disk(first_disk_bytes, false)], vec![disk(bytes, is_rotational); count]].concat();
+    let (syncs_per_second, write_bytes_per_second) = if is_rotational { (100, 180 * MIB) } else { (20_000, GIB) };
+    let host = |az: &str| Host {
+        name: az.parse().expect("a valid name"),
+        az: az.parse().expect("a valid name"),
+        address: [127, 0, 0, 1].into(),
+        roles: HostRoles::default(),
+        state: HostState::Serving,
+        blockers: Vec::new(),
+        build: String::new(),
+        nodes: Vec::new(),
+        hardware: MachineHardware {
+            machine_id_digest: None,
+            cores,
+            memory_bytes,
+            syncs_per_second,
+            write_bytes_per_second,
+        },
+        report: Some(HostReport {
+            free_bytes: first_disk_bytes + bytes * count as u64,
+            disks: disks.clone(),
+            ..HostReport::default()
+        }),
+    };
+
+    ["az-a", "az-b", "az-c"].map(host).into()
+}
+
+fn hosts_with_12_hard_disks() -> Vec<Host> {
+    hosts(32, 125 * GIB, 1700 * GIB, (12, 18 * TIB, true))
+}
+
+fn too_small_reason_for_host(host: &Host, blueprint: &Blueprint) -> Option<String> {
+    too_small_reason(&host.hardware, host.report.as_ref().expect("online"), blueprint)
+}
+
+#[test]
+fn fitted_blueprint_is_feasible_for_any_host_hardware() {
+    for (cores, memory) in [(1, GIB), (8, 16 * GIB), (256, 2 * TIB)] {
+        for first_disk_bytes in [8 * GIB, TIB, 30 * TIB] {
+            for other_disks in
+                [(0, 0, false), (1, 8 * GIB, false), (5, TIB, false), (1, TIB, true), (60, 25 * TIB, true)]
+            {
+                let hosts = hosts(cores, memory, first_disk_bytes, other_disks);
+                let hardware = (cores, first_disk_bytes, other_disks);
+                let fitted =
+                    propose_blueprint("fit", &hosts, None).unwrap_or_else(|reason| panic!("{hardware:?}: {reason}"));
+                assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
+                assert_eq!(too_small_reason_for_host(&hosts[0], &fitted), None, "{hardware:?}");
+                assert!(fitted.capacity.objects > 10_000, "{hardware:?}: {fitted:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn fitted_blueprint_uses_all_disks_and_cores() {
+    let fitted = propose_blueprint("fit", &hosts_with_12_hard_disks(), None).expect("feasible");
+    assert_eq!((fitted.data_disk_count(), fitted.has_index_disk(), fitted.hardware.cores), (12, true, Some(32)));
+    assert_eq!((fitted.capacity.bytes * 100).div_ceil(12 * 18 * TIB), 85);
+    assert!(fitted.capacity.inline_bytes.is_some() && fitted.capacity.objects > 200_000_000, "{fitted:?}");
+    let puts_per_second = |cores| {
+        propose_blueprint("fit", &hosts(cores, 64 * GIB, TIB, (3, TIB, false)), None)
+            .expect("feasible")
+            .capacity
+            .puts_per_second
+    };
+    assert_eq!(puts_per_second(64), 4 * puts_per_second(16));
+}
+
+#[test]
+fn fitted_blueprint_uses_all_hosts_that_add_space() {
+    let all_hosts = [
+        hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)),
+        hosts_with_12_hard_disks(),
+        hosts_with_12_hard_disks(),
+        hosts_with_12_hard_disks(),
+    ]
+    .concat();
+    let nine_nodes = propose_blueprint("fit", &all_hosts, None).expect("nine nodes are feasible");
+    let three_nodes = propose_blueprint("fit", &all_hosts, Some(1)).expect("three nodes are feasible");
+    assert_eq!(
+        (nine_nodes.node_count(), three_nodes.node_count(), nine_nodes.capacity.bytes / three_nodes.capacity.bytes),
+        (9, 3, 3)
+    );
+    assert!(
+        propose_blueprint("fit", &all_hosts, Some(5))
+            .is_err_and(|reason| reason.contains("az-a has only 4 free hosts"))
+    );
+}
+
+#[test]
+fn blueprint_for_hosts_with_older_build_is_readable_by_that_build() {
+    let mut hosts = hosts_with_12_hard_disks();
+    let newer_blueprint = propose_blueprint("fit", &hosts, None).expect("feasible");
+    hosts[0].report.as_mut().expect("online").disks.clear();
+    assert!(!propose_blueprint("fit", &hosts, None).expect("feasible").requires_directory_format_12());
+    assert!(
+        too_small_reason_for_host(&hosts[0], &newer_blueprint).is_some_and(|reason| reason.contains("older build"))
+    );
+}
+
+#[test]
+fn host_without_required_disks_or_memory_is_not_chosen() {
+    let blueprint = Blueprint::parse(built_in("dense").expect("built in")).expect("valid");
+    assert_eq!(too_small_reason_for_host(&hosts_with_12_hard_disks()[0], &blueprint), None);
+    for (memory, first_disk_bytes, count, bytes, reason) in [
+        (125 * GIB, 2 * TIB, 11, 30 * TIB, "has 11 data disks, but a node of blueprint dense needs 12"),
+        (125 * GIB, 90 * TIB, 12, 16 * TIB, "has 192.0 TiB free, but"),
+        (125 * GIB, TIB, 12, 18 * TIB, "has 1.0 TiB free for the index, but"),
+        (32 * GIB, 2 * TIB, 12, 18 * TIB, "has 32.0 GiB of memory, but"),
+    ] {
+        let actual_reason =
+            too_small_reason_for_host(&hosts(32, memory, first_disk_bytes, (count, bytes, true))[0], &blueprint)
+                .expect(reason);
+        assert!(actual_reason.contains(reason), "{actual_reason}");
+    }
+}
+
+#[test]
+fn erasure_coded_blueprint_holds_more_and_needs_similar_disks() {
+    let propose_erasure_coded =
+        |hosts: &[Host]| propose_blueprint_with_scheme("fit", hosts, None, Some(ErasureScheme::FivePlusFour));
+    let mut three_disk_hosts = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
+    for hosts in [&hosts_with_12_hard_disks(), &three_disk_hosts] {
+        let fitted = propose_erasure_coded(hosts).expect("feasible");
+        let replicated = propose_blueprint("fit", hosts, None).expect("feasible");
+        assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
+        assert_eq!(too_small_reason_for_host(&hosts[0], &fitted), None);
+        assert!(fitted.capacity.bytes > replicated.capacity.bytes / 10 * 14, "{fitted:?}");
+    }
+
+    let two_disk_hosts = hosts(8, 32 * GIB, TIB, (1, TIB, false));
+    assert!(
+        propose_erasure_coded(&two_disk_hosts).is_err_and(|reason| reason.contains("each shard needs its own disk"))
+    );
+
+    let fitted = propose_erasure_coded(&three_disk_hosts).expect("feasible");
+    let disks = &mut three_disk_hosts[0].report.as_mut().expect("online").disks;
+    (disks[1].free_bytes, disks[2].free_bytes) = (TIB, 7 * TIB);
+    assert!(
+        too_small_reason_for_host(&three_disk_hosts[0], &fitted)
+            .is_some_and(|reason| reason.contains("can hold 3.0 TiB of shards"))
+    );
+}

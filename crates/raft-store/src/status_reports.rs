@@ -1,0 +1,205 @@
+//! The status reports that the nodes of a Raft group send each other once a second.
+//!
+//! In each round, a node sends one request to every other member. Each responds with its wall-clock time, the newest
+//! data format that it can read, and a payload for each [`PeerStatusExchange`] that the user of this crate has
+//! registered. This module must treat the payloads as opaque.
+
+use crate::{
+    identity::NodeIdentity,
+    limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_INTERVAL_WITHOUT_PEERS, STATUS_REPORT_TIMEOUT},
+    network::{PeerRpc, path, wire},
+    types::{Peer, Raft},
+};
+use bulkhead_model::{NodeId, Timestamp};
+use bulkhead_service::{client::full_body, env::Clock};
+use bytes::Bytes;
+use futures::future::join_all;
+use http::{Method, StatusCode};
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+/// An extra request and response that travel in the status reports. The user of a replica registers it with
+/// [`Replica::add_peer_status_exchange`](crate::Replica::add_peer_status_exchange).
+pub trait PeerStatusExchange: Send + Sync + 'static {
+    /// Returns the HTTP method and path that identify the exchange. Older builds, which do not combine the exchanges in
+    /// one report, serve it as a separate call with this method and path.
+    fn route(&self) -> (Method, &'static str);
+
+    /// Returns the request that this node sends to the others in a round. `node_count` is the size of the group.
+    fn build_request(&self, node_count: usize) -> Vec<u8>;
+
+    /// Returns this node's response, or `None` if the request is malformed.
+    fn respond(&self, request: &[u8]) -> Option<Vec<u8>>;
+
+    /// Processes the responses to a request that was sent at `requested_at`. Nodes that did not respond have `None`.
+    fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, requested_at: Instant);
+
+    /// Converts an older build's response to the separate call into the payload that a combined report would contain.
+    /// Returns `None` if the call failed.
+    fn parse_legacy_response(&self, status: StatusCode, body: &[u8]) -> Option<Vec<u8>> {
+        (status == StatusCode::OK).then(|| body.to_vec())
+    }
+}
+
+/// The encoded payload of each exchange in a report, with the path that identifies the exchange.
+pub(crate) type ExchangePayloads = Vec<(String, Vec<u8>)>;
+
+/// The response to a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReportResponse {
+    identity: NodeIdentity,
+    #[serde(rename = "parts")]
+    payloads: ExchangePayloads,
+}
+
+/// The registered exchanges, and the latest values received from the other members.
+#[derive(Default)]
+pub(crate) struct StatusReports {
+    exchanges: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
+    /// The wall-clock times that the other members reported in the last round.
+    pub peer_clock_times: watch::Sender<Vec<Timestamp>>,
+    /// The newest format that each of the other members can read; `None` if it did not respond.
+    pub peer_newest_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
+}
+
+impl StatusReports {
+    pub fn add_exchange(&self, exchange: Arc<dyn PeerStatusExchange>) {
+        self.exchanges.write().push(exchange);
+    }
+
+    /// Returns the response to another member's report. Exchanges that this build does not know are omitted.
+    pub fn respond(&self, identity: NodeIdentity, requests: &ExchangePayloads) -> ReportResponse {
+        let responses = requests
+            .iter()
+            .filter_map(|(path, request)| Some((path.clone(), self.find_exchange(path)?.respond(request)?)));
+        ReportResponse { identity, payloads: responses.collect() }
+    }
+
+    /// Returns the paths at which older builds call a single exchange with POST.
+    pub fn legacy_post_paths(&self) -> Vec<&'static str> {
+        let routes = self.exchanges.read().iter().map(|exchange| exchange.route()).collect::<Vec<_>>();
+        routes.into_iter().filter(|(method, _)| *method == Method::POST).map(|(_, path)| path).collect()
+    }
+
+    /// Returns the exchange that has this path.
+    pub fn find_exchange(&self, path: &str) -> Option<Arc<dyn PeerStatusExchange>> {
+        self.exchanges.read().iter().find(|exchange| exchange.route().1 == path).cloned()
+    }
+}
+
+/// Removes all exchanges when it is dropped. An exchange may hold a reference to the replica, and that cycle would keep
+/// the replica alive and its directory locked.
+struct ClearExchangesOnDrop(Arc<StatusReports>);
+
+impl Drop for ClearExchangesOnDrop {
+    fn drop(&mut self) {
+        self.0.exchanges.write().clear();
+    }
+}
+
+/// Sends reports to the other members.
+pub(crate) struct StatusReporter {
+    pub raft: Raft,
+    pub node_id: u64,
+    pub peer_rpc: PeerRpc,
+    pub status_reports: Arc<StatusReports>,
+    pub clock: Clock,
+}
+
+impl StatusReporter {
+    /// Runs until the replica stops.
+    pub async fn run(self, stop: CancellationToken) {
+        let _clear_exchanges = ClearExchangesOnDrop(Arc::clone(&self.status_reports));
+        stop.run_until_cancelled(self.run_rounds()).await;
+    }
+
+    async fn run_rounds(self) {
+        loop {
+            let started_at = self.clock.now();
+            // Poll more often while this node has no peers, so that it learns the other members' wall-clock times soon
+            // after it joins a group.
+            let interval =
+                if self.run_round().await == 0 { STATUS_REPORT_INTERVAL_WITHOUT_PEERS } else { STATUS_REPORT_INTERVAL };
+            self.clock.sleep_coarse((started_at + interval).saturating_duration_since(self.clock.now())).await;
+        }
+    }
+
+    /// Queries all other members once, and passes the responses to the exchanges. Returns the number of other members.
+    pub async fn run_round(&self) -> usize {
+        let stored_membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let other_members: Vec<_> =
+            stored_membership.membership().nodes().filter(|(id, _)| **id != self.node_id).collect();
+        let exchanges = self.status_reports.exchanges.read().clone();
+        let requested_at = self.clock.now();
+        let requests: ExchangePayloads = exchanges
+            .iter()
+            .map(|exchange| (exchange.route().1.to_owned(), exchange.build_request(other_members.len() + 1)))
+            .collect();
+        let body = wire::encode(&requests).expect("strings and bytes always encode");
+        let query_peer = async |(id, peer): &(&u64, &Peer)| (**id, self.query_peer(**id, peer, &body, &requests).await);
+        let responses = join_all(other_members.iter().map(query_peer)).await;
+
+        for exchange in exchanges {
+            let exchange_response = |(id, response): &(u64, Option<ReportResponse>)| {
+                let payload = response
+                    .iter()
+                    .flat_map(|response| &response.payloads)
+                    .find(|(path, _)| path == exchange.route().1);
+                (NodeId(*id), payload.map(|(_, payload)| payload.clone()))
+            };
+            exchange.on_responses(responses.iter().map(exchange_response).collect(), requested_at);
+        }
+
+        let identities =
+            || responses.iter().map(|(id, response)| (*id, response.as_ref().map(|response| response.identity)));
+        self.status_reports
+            .peer_clock_times
+            .send_replace(identities().filter_map(|(_, identity)| Some(identity?.wall_clock_time)).collect());
+        self.status_reports.peer_newest_formats.send_replace(
+            identities().map(|(id, identity)| (id, identity.map(|identity| identity.newest_format))).collect(),
+        );
+        other_members.len()
+    }
+
+    async fn query_peer(
+        &self,
+        id: u64,
+        peer: &Peer,
+        body: &Bytes,
+        requests: &ExchangePayloads,
+    ) -> Option<ReportResponse> {
+        let response = self
+            .peer_rpc
+            .post(id, peer, path::STATUS_REPORT, full_body(body.clone()), STATUS_REPORT_TIMEOUT)
+            .await
+            .ok()?;
+        match response.status() {
+            StatusCode::OK => wire::decode(response.body()).ok(),
+            StatusCode::NOT_FOUND => self.query_legacy_peer(id, peer, requests).await,
+            _ => None,
+        }
+    }
+
+    /// Queries a node whose build predates combined reports and has a separate call for each exchange. Upgrades replace
+    /// the nodes one by one, so this is needed for as long as upgrades from such a build are supported.
+    async fn query_legacy_peer(&self, id: u64, peer: &Peer, requests: &ExchangePayloads) -> Option<ReportResponse> {
+        let identity = self.peer_rpc.fetch_identity(peer.addr, STATUS_REPORT_TIMEOUT).await.ok();
+        let identity = identity.filter(|identity| (identity.node, identity.incarnation) == (id, peer.incarnation))?;
+        let query_exchange = async |(path, request): &(String, Vec<u8>)| {
+            let exchange = self.status_reports.find_exchange(path)?;
+            let response = self
+                .peer_rpc
+                .call_non_raft_endpoint(exchange.route(), peer.addr, request.clone(), STATUS_REPORT_TIMEOUT)
+                .await
+                .ok()?;
+            Some((path.clone(), exchange.parse_legacy_response(response.status(), response.body())?))
+        };
+
+        let payloads = join_all(requests.iter().map(query_exchange)).await.into_iter().flatten().collect();
+        Some(ReportResponse { identity, payloads })
+    }
+}
