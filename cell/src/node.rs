@@ -587,7 +587,7 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
             waiting_for.push("the index to catch up".to_owned());
         } else if index.ownership_gate().is_index_outdated() {
             waiting_for
-                .push("the control plane to check the index, which is older than its last checkpoint".to_owned());
+                .push("the control plane to check the index, which is older than its last freshness marker".to_owned());
         } else if status.members.len() > 1 && !limiter.pre_restart_loans_expired() {
             waiting_for.push("rate-limit leases to expire".to_owned());
         }

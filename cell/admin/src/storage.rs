@@ -46,8 +46,7 @@ pub(super) fn report(
         erasure_coding: erasure_coding::stats(admin),
         disk_totals: disk_report(disk_stats),
         // Read the lost chunks after `missing_copies`. A lost chunk stops counting as missing before the repair job
-        // updates `chunks_without_source` (the chunks of which no node has an intact copy), so it could otherwise
-        // appear in neither count.
+        // updates `chunks_without_intact_copy`, so it could otherwise appear in neither count.
         chunks_without_intact_copy: repair.chunks_without_intact_copy.max(repair_queue.lost_chunks().len() as u64),
     }
 }

@@ -46,7 +46,7 @@ impl RequiredFreshnessMarker {
         ) {
             Ok(None) => self.is_requirement_met.store(true, Relaxed),
             Ok(Some(_)) => {}
-            Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
+            Err(error) => tracing::error!(%error, "cannot read the last freshness marker"),
         }
         !self.is_requirement_met.load(Relaxed)
     }
@@ -70,7 +70,7 @@ impl RequiredFreshnessMarker {
                 Ok(Timestamp(required_marker_time)) => {
                     return self.required_marker_time.store(required_marker_time, Relaxed);
                 }
-                Err(error) => tracing::debug!(%error, "cannot get the cell's last checkpoint"),
+                Err(error) => tracing::debug!(%error, "cannot get the cell's last freshness marker"),
             }
         }
     }

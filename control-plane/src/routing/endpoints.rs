@@ -22,7 +22,7 @@ pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::post_read_only(ROUTE_LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
         .allow_machine_token();
 pub const FRESHNESS_MARKER: Endpoint<FreshnessMarkerLookup, Timestamp> =
-    Endpoint::post_read_only(FRESHNESS_MARKER_PATH, "Get the checkpoint that a node needs before it serves requests.")
+    Endpoint::post_read_only(FRESHNESS_MARKER_PATH, "Get the freshness marker that a node needs to serve requests.")
         .allow_machine_token();
 pub const CHANGES: Endpoint<(), RoutingChanges> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")

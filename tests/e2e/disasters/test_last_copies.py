@@ -234,18 +234,18 @@ def test_directory_stays_on_hold_while_the_backup_target_is_unreadable(fleet, ta
 
 @pytest.mark.release
 @one_cell
-def test_health_reports_checkpoints_that_cannot_be_written(fleet):
+def test_health_reports_freshness_markers_that_cannot_be_written(fleet):
     nodes = processes(fleet, cell="c1")
     for node in nodes:
         node.mark()
     for node in nodes:
         node.inject({"slow_disk": {"ms": 20_000}})
 
-    wait("the warning", lambda: "checkpoints of cell c1" in health(fleet))
+    wait("the warning", lambda: "freshness markers of cell c1" in health(fleet))
 
     for node in nodes:
         node.inject("mend")
-    wait("its end", lambda: "checkpoints of cell c1" not in health(fleet))
+    wait("its end", lambda: "freshness markers of cell c1" not in health(fleet))
 
 
 @pytest.mark.release

@@ -26,7 +26,7 @@ def snapshot_disks(fleet, cell):
 
 
 def wait_until_observed(fleet, cell, objects):
-    """The controller of checkpoints has seen a report that includes these objects."""
+    """The controller of freshness markers has seen a report that includes these objects."""
     steps = set()
 
     def has_run_twice():

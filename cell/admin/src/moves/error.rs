@@ -38,7 +38,7 @@ pub enum TransferError {
     TooManyImports,
     #[error("the account has not been checked since its cell was recovered")]
     UncheckedAfterRecovery,
-    #[error("the node's index is older than the cell's last checkpoint")]
+    #[error("the node's index is older than the cell's last freshness marker")]
     OutdatedIndex,
     #[error("a rewind of the account is running")]
     RewindInProgress,

@@ -103,7 +103,7 @@ pub enum LifecycleActionOutcome {
     ChangedConcurrently,
 }
 
-/// The reason why a command was rejected. `s3/error.rs` maps each variant to exactly one S3 error.
+/// The reason why a command was rejected. `cell/s3/src/error.rs` maps each variant to one S3 error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("the account is served under epoch {current_epoch}")]

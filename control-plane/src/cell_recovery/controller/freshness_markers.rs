@@ -95,7 +95,7 @@ async fn write_and_track_failures(cx: Context, cell: CellId, report: Arc<CellRep
 
     let mut marker_failures = cx.health.freshness_marker_failures.lock();
     if let Err(error) = result {
-        tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry");
+        tracing::warn!(%cell, %error, "cannot write a freshness marker; will retry");
         let failures = marker_failures.entry(cell).or_default();
         failures.count = failures.count.saturating_add(1);
         failures.last_error = error.to_string();

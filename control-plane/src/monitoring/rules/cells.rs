@@ -125,7 +125,7 @@ pub fn check_freshness_marker_writes(id: &CellId, failures: &FreshnessMarkerFail
     (failures.count >= JOB_FAILURES_BEFORE_REPORT).then(|| {
         warning(
             ProblemKind::JobFailing,
-            &format!("checkpoints of cell {id}"),
+            &format!("freshness markers of cell {id}"),
             format!("they cannot be written: {}", failures.last_error),
             "none, but a start from older disk snapshots could lose changes unnoticed",
             "check that the cell and the directory accept writes",
