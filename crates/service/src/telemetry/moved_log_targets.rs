@@ -8,7 +8,7 @@ const MOVED_MODULES: [(&str, &str); 11] = [
     ("bulkhead_control_plane::worker", "bulkhead_worker"),
     ("bulkhead_control_plane::workers", "bulkhead_control_plane::transfers::workers"),
     ("bulkhead_control_plane::dispatch::execute", "bulkhead_worker::execute"),
-    ("bulkhead_control_plane::transfers::backups::archive", "bulkhead_worker::backups::archive"),
+    ("bulkhead_control_plane::transfers::backups::archive", "bulkhead_worker::backups::repository"),
     ("bulkhead_control_plane::transfers::backups::task", "bulkhead_worker::backups::task"),
     ("bulkhead_control_plane::transfers::moves::task", "bulkhead_worker::moves::task"),
     ("bulkhead_control_plane::transfers::replication::task", "bulkhead_worker::replication::task"),
