@@ -33,7 +33,7 @@ pub struct AdminClient {
 
 impl std::fmt::Debug for AdminClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Admin({})", self.address)
+        write!(f, "AdminClient({})", self.address)
     }
 }
 

@@ -56,7 +56,7 @@ pub struct TlsClient(TlsConnector);
 
 impl fmt::Debug for TlsClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tls")
+        f.write_str("TlsClient")
     }
 }
 

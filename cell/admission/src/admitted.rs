@@ -152,6 +152,6 @@ impl AdmittedRequest {
 
 impl std::fmt::Debug for AdmittedRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pass").field("ask", &self.request).finish_non_exhaustive()
+        f.debug_struct("AdmittedRequest").field("request", &self.request).finish_non_exhaustive()
     }
 }

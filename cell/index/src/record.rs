@@ -259,7 +259,7 @@ pub struct Credential {
 
 impl std::fmt::Debug for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Credential {{ account: {}, sealed_secret: <redacted> }}", self.account)
+        write!(f, "Credential {{ account: {}, encrypted_secret: <redacted> }}", self.account)
     }
 }
 

@@ -99,6 +99,6 @@ impl LocalCell {
 
 impl fmt::Debug for LocalCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OwnCell").field("cell", &self.cell).field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("LocalCell").field("cell", &self.cell).field("node", &self.node).finish_non_exhaustive()
     }
 }

@@ -38,7 +38,7 @@ pub struct VoucherCache(Mutex<HashMap<Credentials, (Instant, HeaderValue)>>);
 // This is not derived, because the cache keys contain session tokens, which must not appear in logs.
 impl fmt::Debug for VoucherCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Vouchers({})", self.0.lock().len())
+        write!(f, "VoucherCache({})", self.0.lock().len())
     }
 }
 

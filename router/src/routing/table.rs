@@ -165,7 +165,7 @@ impl SharedRoutingTable {
 
 impl std::fmt::Debug for SharedRoutingTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Table").field("version", &self.snapshot().version).finish_non_exhaustive()
+        f.debug_struct("SharedRoutingTable").field("version", &self.snapshot().version).finish_non_exhaustive()
     }
 }
 

@@ -67,7 +67,7 @@ enum KeySource {
 
 impl std::fmt::Debug for RootKeyList {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Listed(<redacted>)")
+        f.write_str("RootKeyList(<redacted>)")
     }
 }
 

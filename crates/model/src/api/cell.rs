@@ -574,7 +574,7 @@ pub struct PlaintextSecretKey {
 
 impl std::fmt::Debug for PlaintextSecretKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PutKey { secret_access_key: <redacted> }")
+        f.write_str("PlaintextSecretKey { secret_access_key: <redacted> }")
     }
 }
 

@@ -113,7 +113,7 @@ impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Network { .. } => "Network",
-            Self::Custom(_) => "Other",
+            Self::Custom(_) => "Custom",
         })
     }
 }

@@ -51,7 +51,7 @@ impl CurrentIdentity {
 
 impl fmt::Debug for CurrentIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Current")
+        f.write_str("CurrentIdentity")
     }
 }
 
