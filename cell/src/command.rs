@@ -49,10 +49,10 @@ fn run_until_shutdown(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     fail_point::enable_from_env(config.blueprint.is_dev())?;
     #[cfg(debug_assertions)]
-    bulkhead_service::flaw::enable_from_env(config.blueprint.is_dev())?;
+    bulkhead_service::injected_bug::enable_from_env(config.blueprint.is_dev())?;
     anyhow::ensure!(
         cfg!(debug_assertions) || std::env::var_os("BULKHEAD_FLAWS").is_none(),
-        "BULKHEAD_FLAWS is set, but release builds contain no deliberate flaws; unset it, or use a development build"
+        "BULKHEAD_FLAWS is set, but release builds contain no injected bugs; unset it, or use a development build"
     );
 
     let runtime =

@@ -37,7 +37,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_jobs::{
     JobContext, JobRunner, MaintenanceJobs, coding, purge::PurgeRequests, startup_reserve::StartupReserve,
-    stats::JobStats, throttling::TenantLoad,
+    stats::SharedJobState, throttling::TenantLoad,
 };
 use bulkhead_cell_limits::ROUTER_STALL_TIMEOUT;
 use bulkhead_cell_ops::{
@@ -164,10 +164,10 @@ impl Node {
 
         env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
-        let job_stats = Arc::default();
+        let job_state = Arc::default();
         let settings = start_settings_sync(&config, control_plane.clone(), &env);
 
-        // Only development cells may use shortened days.
+        // Only development cells apply `cell.lifecycle-day-seconds`, which shortens a day to speed up tests.
         let day_length = DayLengthSource::new(config.blueprint.is_dev().then(|| settings.clone()));
         let node_context = node_context.with_settings(settings, day_length).with_cell_key(&config.cell_key);
         let job_runner = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
@@ -178,7 +178,7 @@ impl Node {
         start_jobs(
             &node_context,
             &config,
-            maintenance_jobs(&config, &node_context, &job_stats, &purge_requests),
+            maintenance_jobs(&config, &node_context, &job_state, &purge_requests),
             &job_runner,
         );
 
@@ -191,8 +191,8 @@ impl Node {
         replica.add_peer_status_exchange(Arc::new(chunks.clone()));
         replica.add_peer_status_exchange(Arc::new(node_context.keyring.clone()));
 
-        // Before serving tenants, exchange status reports with the other nodes, to learn which requests are quarantined
-        // for crashing nodes.
+        // Before serving tenants, exchange status reports with the other nodes, to learn which requests are blocked
+        // (quarantined) because they were running when nodes crashed.
         replica.exchange_status_now().await;
 
         let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), peer_tokens));
@@ -201,7 +201,7 @@ impl Node {
             index,
             chunk_store: chunks.clone(),
             disk_changes: bulkhead_cell_admin::disks::DiskChangeState::new(&config_file.data),
-            job_stats,
+            job_state,
             job_runner,
             purge_requests,
             admission,
@@ -384,7 +384,11 @@ async fn open_stores(
 
     let mut startup_reserve = StartupReserve::new(&config.file.data, store_config.reserve_bytes(), env.tasks.clone());
     startup_reserve.release_if_disk_full();
-    redundancy::check_or_record(&config.file.data, &index_config.dir, config.blueprint.erasure_config())?;
+    redundancy::ensure_erasure_config_unchanged(
+        &config.file.data,
+        &index_config.dir,
+        config.blueprint.erasure_config(),
+    )?;
 
     let replica = Replica::open(index_config, state_machine, env.clone()).await?;
     if config.blueprint.is_dev() {
@@ -419,7 +423,7 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Mai
         job_runner,
     );
 
-    bulkhead_cell_jobs::start_follow_up_and_key_jobs(
+    bulkhead_cell_jobs::start_deferred_work_and_encryption_jobs(
         node_context,
         (config.file.root_keys_path(), config.cell_key),
         maintenance_jobs.census_interval,
@@ -436,7 +440,7 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Mai
 fn maintenance_jobs(
     config: &Config,
     node_context: &NodeContext,
-    stats: &Arc<JobStats>,
+    stats: &Arc<SharedJobState>,
     purge_requests: &PurgeRequests,
 ) -> MaintenanceJobs {
     let background = &config.blueprint.background;
@@ -502,7 +506,7 @@ fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
         az: config.file.az.clone(),
         blueprint_hash: config.blueprint.hash(),
         voter_count: config.blueprint.voter_count() as usize,
-        lists_all_extents: config.blueprint.hardware.disks.is_none(),
+        should_report_every_extent: config.blueprint.hardware.disks.is_none(),
         min_data_disks: config.blueprint.disks_per_node_min(),
         erasure_scheme: config.blueprint.erasure_config().map(|erasure| erasure.scheme),
         build: build::current_build().to_owned(),
@@ -588,7 +592,7 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
         } else if index.ownership_gate().is_index_outdated() {
             waiting_for
                 .push("the control plane to check the index, which is older than its last freshness marker".to_owned());
-        } else if status.members.len() > 1 && !limiter.pre_restart_loans_expired() {
+        } else if status.members.len() > 1 && !limiter.have_earlier_rate_leases_expired() {
             waiting_for.push("rate-limit leases to expire".to_owned());
         }
 

@@ -34,7 +34,7 @@ pub enum RedundancyError {
 
 /// Compares `configured` with the erasure-coding configuration that is recorded in `data_dir`. A new erasure-coded node
 /// records its configuration instead. Must run before the index is opened.
-pub(crate) fn check_or_record(
+pub(crate) fn ensure_erasure_config_unchanged(
     data_dir: &Path,
     index_dir: &Path,
     configured: Option<ErasureConfig>,
@@ -80,14 +80,15 @@ mod tests {
             let dir = tempfile::tempdir().expect("a directory");
             let data_dir = dir.path().join("data");
             let index_dir = dir.path().join("data/index");
-            check_or_record(&data_dir, &index_dir, initial).expect("a new node starts");
-            check_or_record(&data_dir, &index_dir, initial).expect("an interrupted first start can be repeated");
+            ensure_erasure_config_unchanged(&data_dir, &index_dir, initial).expect("a new node starts");
+            ensure_erasure_config_unchanged(&data_dir, &index_dir, initial)
+                .expect("an interrupted first start can be repeated");
             assert_eq!(data_dir.exists(), initial.is_some(), "only erasure-coded nodes write a record");
             fs::create_dir_all(index_dir.join("state")).expect("writable");
 
             for next in choices {
                 assert_eq!(
-                    check_or_record(&data_dir, &index_dir, next).is_ok(),
+                    ensure_erasure_config_unchanged(&data_dir, &index_dir, next).is_ok(),
                     next == initial,
                     "{initial:?} to {next:?}"
                 );

@@ -115,8 +115,12 @@ fn api_client(nodes: &[u64]) -> FailoverClient {
 
 /// Requests a new cell through `node`, and waits until the leader has recorded the cell and failed to start it.
 async fn request_cell_and_await_failure(node: u64, name: &str) {
-    let request =
-        StampCell { name: name.parse().expect("a valid name"), blueprint: "dev".into(), region: None, blueprint_text: None };
+    let request = StampCell {
+        name: name.parse().expect("a valid name"),
+        blueprint: "dev".into(),
+        region: None,
+        blueprint_text: None,
+    };
     let operation: Result<Operation, _> =
         api_client(&[node]).call_json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
     let path = format!("/v1/operations/{}", operation.expect("the request is accepted").id);

@@ -214,7 +214,12 @@ impl ControlPlaneFixture {
     /// A valid certificate for a simulated cell.
     pub fn certificate(&self, name: &str) -> String {
         let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-        signed_document(passing_statement(&name.parse().expect("a valid name"), &hash, BUILD, self.cx.env.clock.wall_time()))
+        signed_document(passing_statement(
+            &name.parse().expect("a valid name"),
+            &hash,
+            BUILD,
+            self.cx.env.clock.wall_time(),
+        ))
     }
 
     /// Records a certificate as if it had passed verification.

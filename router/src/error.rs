@@ -100,7 +100,7 @@ impl RouterError {
             Self::CellConcurrencyLimit => Some(Reason::CellSlots),
             Self::CellUnavailable => Some(Reason::CellUnavailable),
             Self::Throttled => Some(Reason::Throttled),
-            Self::AccountMoving => Some(Reason::AccountMoves),
+            Self::AccountMoving => Some(Reason::AccountMoving),
             _ => None,
         }
     }

@@ -47,7 +47,7 @@ fn main() -> anyhow::Result<()> {
     let parameters = FleetParameters {
         accounts: arguments.accounts,
         mean_bytes: arguments.mean_bytes as f64,
-        log_size_std_dev: arguments.sigma,
+        size_lognormal_sigma: arguments.sigma,
         growth_time_constant_days: arguments.growth_days,
         seed: arguments.seed,
         capacity: blueprint.capacity,

@@ -37,7 +37,7 @@ const RESOURCES_PER_NEW_ACCOUNT: ResourceAmounts = ResourceAmounts { accounts: 1
 pub struct FleetParameters {
     pub accounts: u64,
     pub mean_bytes: f64,
-    pub log_size_std_dev: f64,
+    pub size_lognormal_sigma: f64,
     pub growth_time_constant_days: f64,
     pub seed: u64,
     pub capacity: Capacity,
@@ -287,11 +287,11 @@ struct AccountSampler(Rng);
 impl AccountSampler {
     /// Samples a final size from a log-normal distribution, whose mean is e^(µ + σ²/2).
     fn final_size_bytes(&self, parameters: &FleetParameters) -> f64 {
-        let mu = parameters.mean_bytes.ln() - parameters.log_size_std_dev * parameters.log_size_std_dev / 2.0;
+        let mu = parameters.mean_bytes.ln() - parameters.size_lognormal_sigma * parameters.size_lognormal_sigma / 2.0;
         let uniform = || (self.0.u64() >> 11) as f64 / (1_u64 << 53) as f64;
         // The Box-Muller transform turns two uniform numbers into a normally distributed one. 1 - x is never 0.
         let normal = (-2.0 * (1.0 - uniform()).ln()).sqrt() * (TAU * uniform()).cos();
-        (mu + parameters.log_size_std_dev * normal).exp()
+        (mu + parameters.size_lognormal_sigma * normal).exp()
     }
 
     fn account_id(&self) -> anyhow::Result<AccountId> {

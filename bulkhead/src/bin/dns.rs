@@ -1,8 +1,8 @@
 //! `bulkhead-dns`: a DNS server.
 
-#[path = "../other_name.rs"]
-mod other_name;
+#[path = "../binary_alias.rs"]
+mod binary_alias;
 
 fn main() -> std::process::ExitCode {
-    other_name::exec_bulkhead()
+    binary_alias::exec_bulkhead()
 }

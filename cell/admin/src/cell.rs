@@ -77,7 +77,7 @@ pub(super) fn missing_copy_count(admin: &AdminState) -> Option<u64> {
     let topology = admin.chunk_store.topology()?;
     let has_slot = topology.members().any(|member| member.node == admin.chunk_store.node());
     admin
-        .job_stats
+        .job_state
         .total_missing_count(&admin.chunk_store)
         .filter(|_| has_slot && !admin.disk_changes.is_adoption_pending())
 }

@@ -122,7 +122,7 @@ fn record_disk(disk: &NodeDisk, gauges: &mut OptionalGauges) {
 
 fn record_storage_and_clock_gauges(admin: &AdminState, gauges: &mut OptionalGauges) {
     let disk_stats = admin.chunk_store.local_store().stats();
-    let job_stats = admin.job_stats.snapshot();
+    let job_stats = admin.job_state.snapshot();
     let now = admin.env.clock.wall_time();
     let repair_seconds_left = storage::repair_progress(admin).map_or(Some(0), |progress| progress.seconds_left);
     let age_seconds = |timestamp: Timestamp| (now.0 as f64 - timestamp.0 as f64) / 1e3;

@@ -5,7 +5,7 @@ use axum::{Json, extract::State};
 use bulkhead_model::api::cell::NodeJobs;
 
 pub(super) async fn list(State(admin): State<AdminState>) -> Json<NodeJobs> {
-    let last_queue_scan = admin.job_stats.snapshot().last_queue_scan;
+    let last_queue_scan = admin.job_state.snapshot().last_queue_scan;
     Json(NodeJobs {
         node: admin.properties.node,
         now: admin.env.clock.wall_time(),

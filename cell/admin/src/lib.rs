@@ -54,7 +54,7 @@ use bulkhead_cell_index::{
     index::{IndexHandle, RequestMetadata},
     view::IndexView,
 };
-use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::JobStats};
+use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::SharedJobState};
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_RECOVERY_DATA_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, blueprint::Capacity};
@@ -83,7 +83,7 @@ pub struct NodeProperties {
     pub voter_count: usize,
     /// Whether the storage report lists every extent. False if the blueprint specifies data disks, because they may
     /// hold too many extents for one report.
-    pub lists_all_extents: bool,
+    pub should_report_every_extent: bool,
     /// The number of data disks that the node needs to store the shards of a chunk on separate disks.
     pub min_data_disks: u32,
     /// The erasure coding scheme, or `None` if the cell only replicates chunks.
@@ -100,8 +100,8 @@ pub struct AdminState {
     pub index: IndexHandle,
     pub chunk_store: ChunkStore,
     pub disk_changes: disks::DiskChangeState,
-    /// Progress and results of the background jobs.
-    pub job_stats: Arc<JobStats>,
+    /// Progress and results of the background jobs. Scrubs are also requested through this state.
+    pub job_state: Arc<SharedJobState>,
     pub job_runner: JobRunner,
     /// The accounts whose data the purge job is deleting.
     pub purge_requests: PurgeRequests,

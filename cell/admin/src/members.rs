@@ -21,7 +21,7 @@ pub(super) async fn request_scrub(
     body: Bytes,
 ) -> Result<Json<ScrubProgress>, AdminError> {
     let ScrubRequest { new_node } = parse_json(&body)?;
-    Ok(Json(ScrubProgress { finished: admin.job_stats.request_scrub(new_node) }))
+    Ok(Json(ScrubProgress { finished: admin.job_state.request_scrub(new_node) }))
 }
 
 /// `PUT /admin/v1/voters`

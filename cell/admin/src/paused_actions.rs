@@ -104,7 +104,7 @@ fn load_paused_actions(view: &IndexView, account: AccountId) -> Result<PausedAct
     paused_actions.paused_key_deletions = describe_items_of_kind(ConfigItemKind::KeyDeletion);
     paused_actions.paused_object_access =
         paused_items.iter().filter(|item| item.is_object_acls_or_tags()).map(describe_item).collect();
-    paused_actions.outdated_keys_or_locks = describe_items_of_kind(ConfigItemKind::LostObjectProtection);
+    paused_actions.outdated_keys_or_locks = describe_items_of_kind(ConfigItemKind::LostKeyOrLockChange);
     paused_actions.outdated_keys_or_locks.append(&mut describe_items_of_kind(ConfigItemKind::DroppedDenyStatements));
     paused_actions.paused_object_access.sort();
     paused_actions.paused_replication_and_webhooks.sort();
@@ -141,7 +141,7 @@ fn describe_item(item: &ConfigItem) -> String {
         ConfigItemKind::IdentityProvider => "identity provider",
         ConfigItemKind::Queue => "queue",
         ConfigItemKind::Topic => "topic",
-        ConfigItemKind::BucketAccess | ConfigItemKind::LostObjectProtection | ConfigItemKind::LostObjectLocks => {
+        ConfigItemKind::BucketAccess | ConfigItemKind::LostKeyOrLockChange | ConfigItemKind::LostObjectLocks => {
             "bucket"
         }
         ConfigItemKind::Replication => "replication of bucket",

@@ -12,7 +12,7 @@ use axum::{
 use bulkhead_cell_index::{
     command::Command,
     format::V15,
-    keys::{self, accounts, row_types::AccountTag},
+    keys::{self, accounts, row_types::AccountRowType},
     restrictions::{self, ConfigItem, RestrictionCommand, accounts_with_row_type},
     view::IndexView,
 };
@@ -100,7 +100,8 @@ fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<Accou
     let mut page = Vec::new();
     let mut bytes = 0;
     while bytes < RESTRICTIONS_PAGE_BYTES {
-        after = accounts_with_row_type(view.reader(), accounts::FAMILY, AccountTag::Restriction as u8, after, 1)?.pop();
+        after =
+            accounts_with_row_type(view.reader(), accounts::FAMILY, AccountRowType::Restriction as u8, after, 1)?.pop();
         let Some(account) = after else { break };
         let entry = AccountRestrictions { account, restrictions: restrictions::load(view.reader(), account)? };
         bytes += append_unversioned(&entry, Vec::new()).len();
@@ -126,7 +127,7 @@ pub(super) fn accounts_needing_action(
 
     let mut with_paused_rules = Vec::new();
     let mut with_unsent_writes = Vec::new();
-    for account in all_accounts_with(accounts::FAMILY, AccountTag::Paused as u8)? {
+    for account in all_accounts_with(accounts::FAMILY, AccountRowType::Paused as u8)? {
         if with_paused_rules.len() + with_unsent_writes.len() < ACCOUNTS_NEEDING_ACTION_MAX
             && !view.is_fenced_or_copy(account)?
         {

@@ -2,7 +2,9 @@
 
 use super::{AdminState, erasure_coding};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskOutage, DiskStats, DiskStore, ExtentStats, health::DiskState, latency::LatencyStats};
+use bulkhead_cell_chunks::{
+    DiskOutage, DiskStats, DiskStore, ExtentStats, health::DiskState, index::ExtentState, latency::LatencyStats,
+};
 use bulkhead_cell_jobs::stats::{CensusStats, JobStatsSnapshot, ScrubStats, TrashRemovalStats};
 use bulkhead_cell_limits::EXTENTS_LISTED_MAX;
 use bulkhead_model::api::cell::{
@@ -11,7 +13,7 @@ use bulkhead_model::api::cell::{
 };
 
 pub(super) async fn get_report(State(admin): State<AdminState>) -> Json<NodeStorage> {
-    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.lists_all_extents)))
+    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.should_report_every_extent)))
 }
 
 pub(super) fn report(
@@ -20,7 +22,7 @@ pub(super) fn report(
 ) -> NodeStorage {
     let disk_stats = admin.chunk_store.local_store().stats();
     let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: trash_removal_stats, last_queue_scan: _ } =
-        admin.job_stats.snapshot();
+        admin.job_state.snapshot();
     let repair_queue = admin.chunk_store.repair_queue();
     NodeStorage {
         node: admin.properties.node,
@@ -30,7 +32,7 @@ pub(super) fn report(
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &trash_removal_stats),
-        missing_copies: admin.job_stats.known_missing_count(&admin.chunk_store),
+        missing_copies: admin.job_state.known_missing_count(&admin.chunk_store),
         corrupt_chunks: disk_stats.damaged_chunk_count as u64,
         repair_backlog: repair_queue.len() as u64,
         repaired_copies: repair.copies_repaired,
@@ -53,7 +55,7 @@ pub(super) fn report(
 
 /// Returns an estimate of the data that remains to be repaired, or `None` if the node is known to have all its chunks.
 pub(super) fn repair_progress(admin: &AdminState) -> Option<RepairProgress> {
-    let estimate = admin.job_stats.repair_estimate(&admin.chunk_store, admin.env.clock.now());
+    let estimate = admin.job_state.repair_estimate(&admin.chunk_store, admin.env.clock.now());
     (estimate.seconds_left != Some(0)).then_some(RepairProgress {
         missing_bytes: estimate.bytes_left.unwrap_or(0),
         bytes_per_second: estimate.bytes_per_second.unwrap_or(0),
@@ -175,9 +177,16 @@ fn latency_report(measurement: LatencyStats) -> DiskLatency {
 }
 
 fn extent_report(stats: &ExtentStats) -> ExtentStatus {
+    let state = match stats.state {
+        ExtentState::Open => "open",
+        ExtentState::Sealed => "sealed",
+        ExtentState::Failed => "failed",
+        ExtentState::Frozen => "kept",
+    };
+
     ExtentStatus {
         extent: stats.id.to_string(),
-        state: format!("{:?}", stats.state).to_lowercase(),
+        state: state.into(),
         live_bytes: stats.live_bytes,
         dead_bytes: stats.dead_bytes,
         corrupt_records: stats.damaged_records.into(),
@@ -206,7 +215,7 @@ fn scrub_report(scrub: &ScrubStats) -> ScrubStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_chunks::{extent::ExtentId, index::ExtentState};
+    use bulkhead_cell_chunks::extent::ExtentId;
 
     #[test]
     fn truncated_list_keeps_totals_and_extents_with_most_dead_bytes() {

@@ -5,7 +5,8 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST_FORMAT, index::IndexHandle, testing::account};
 use bulkhead_cell_ops::{
-    Caller, NodeContext, Requester, control_plane_client::ControlPlaneClient, encryption::Keyring, get_object,
+    AuthorizationContext, Caller, NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring,
+    get_object,
 };
 use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
@@ -101,7 +102,12 @@ pub async fn wait_until(env: &Env, description: &str, condition: impl Fn() -> bo
 
 /// The root user of account 1, with a fresh request id.
 pub fn root_caller(NodeContext { env, .. }: &NodeContext) -> Caller {
-    Caller::internal(account(1), Requester::root(account(1)), RequestId(env.rng.u128()), env.clock.now() + TIMEOUT)
+    Caller::internal(
+        account(1),
+        AuthorizationContext::root(account(1)),
+        RequestId(env.rng.u128()),
+        env.clock.now() + TIMEOUT,
+    )
 }
 
 /// Reads a whole object from [`BUCKET`].

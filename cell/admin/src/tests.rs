@@ -70,7 +70,7 @@ impl TestNode {
             node_context,
             properties: NodeProperties {
                 voter_count: 3,
-                lists_all_extents: true,
+                should_report_every_extent: true,
                 min_data_disks: 1,
                 erasure_scheme: None,
                 cell: "c1".parse().expect("the cell id is valid"),
@@ -83,7 +83,7 @@ impl TestNode {
             },
             index,
             chunk_store: chunks,
-            job_stats: Arc::default(),
+            job_state: Arc::default(),
             purge_requests: PurgeRequests::default(),
             job_runner: JobRunner::new(env.clone()),
             admission: AdmissionGate::new(env.clock.clone(), true),
@@ -251,7 +251,7 @@ async fn node_reports_chunk_storage_state() {
     let node = TestNode::start_with_raft_group().await;
     let missing_chunk = bulkhead_cell_chunks::ChunkId { blob: 7, index: 0 };
     node.admin.chunk_store.report_missing_locally(missing_chunk);
-    node.admin.job_stats.update_scrub(|scrub| scrub.chunks_damaged = 2);
+    node.admin.job_state.update_scrub(|scrub| scrub.chunks_damaged = 2);
 
     let (status, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
     assert_eq!(status, StatusCode::OK, "{}", String::from_utf8_lossy(&body));
@@ -268,7 +268,7 @@ async fn lost_chunk_is_reported_before_repair_round_finishes() {
     node.admin.chunk_store.report_missing_locally(chunk);
     node.admin.chunk_store.repair_queue().record_lost(chunk, false);
     for (lost_chunks_in_last_repair_round, expected_count) in [(0, 1), (3, 3)] {
-        node.admin.job_stats.set_chunks_without_intact_copy(lost_chunks_in_last_repair_round);
+        node.admin.job_state.set_chunks_without_intact_copy(lost_chunks_in_last_repair_round);
         let (_, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
         let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
         assert_eq!(storage.chunks_without_intact_copy, expected_count);

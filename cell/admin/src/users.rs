@@ -13,7 +13,7 @@ use axum::{
 };
 use bulkhead_cell_index::identity::{Identity, IdentityKind};
 use bulkhead_cell_ops::{
-    Caller, OpError, Requester,
+    AuthorizationContext, Caller, OpError,
     identities::{IdentityEdit, commit_edit as change_identities},
     principals,
 };
@@ -63,7 +63,7 @@ pub(super) async fn change(
 ) -> Result<Json<UserChangeResult>, AdminError> {
     let account = parse_id(&account)?;
     let ChangeUsers { request: request_id, change } = parse_json(&body)?;
-    let caller = Caller::internal(account, Requester::root(account), request_id, admin.deadline());
+    let caller = Caller::internal(account, AuthorizationContext::root(account), request_id, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| match &change {
         UserChange::CreateUser { user } => {
             let created_user = edit.create_identity(IdentityKind::User, user, "/", Vec::new())?;

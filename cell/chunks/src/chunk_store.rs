@@ -301,7 +301,7 @@ impl ChunkStoreInner {
             Err(ReplicaReadError::DeadlineExceeded) => {
                 self.circuit_breakers.record_timeout(member.node, self.env.clock.now())
             }
-            Err(ReplicaReadError::Unreachable(_) | ReplicaReadError::Stopping) => {
+            Err(ReplicaReadError::Unavailable(_) | ReplicaReadError::Stopping) => {
                 self.circuit_breakers.record_failure(member.node, self.env.clock.now());
             }
             Ok(_)

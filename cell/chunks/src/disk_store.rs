@@ -169,7 +169,7 @@ impl DiskStore {
             deferred_writes: Vec::new(),
             deferred_since: None,
             active_extent: None,
-            other_kind_extent: None,
+            inactive_extent: None,
             is_writing_shards: false,
             extent_id_allocator: Arc::clone(&self.extent_id_allocator),
             had_write_burst: false,
@@ -321,7 +321,7 @@ impl DiskStore {
                     components.health.mark_suspect(reason);
                 }
 
-                simulated_wait::run_after_waits(move || drop(permit));
+                simulated_wait::defer_until_simulated_waits_finish(move || drop(permit));
                 outcome
             });
 

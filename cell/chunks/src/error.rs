@@ -111,8 +111,10 @@ pub enum ReplicaReadError {
     DeadlineExceeded,
     #[error("the node is stopping")]
     Stopping,
+    /// The copy may be intact but cannot be read now, for example because the peer did not answer, a disk is out of
+    /// service, or the kernel is out of memory.
     #[error("the peer did not answer: {0}")]
-    Unreachable(String),
+    Unavailable(String),
     /// The peer sent an invalid response or rejected this node's authentication token.
     #[error("the peer returned {0}")]
     Protocol(String),

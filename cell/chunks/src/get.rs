@@ -188,7 +188,7 @@ mod tests {
         assert!(matches!(final_error(&to_failures(&[missing.clone(), damaged])), GetError::Missing { .. }));
 
         for inconclusive_error in [
-            ReplicaReadError::Unreachable("refused".into()),
+            ReplicaReadError::Unavailable("refused".into()),
             ReplicaReadError::DeadlineExceeded,
             ReplicaReadError::Stopping,
         ] {

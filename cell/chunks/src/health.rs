@@ -43,8 +43,8 @@ pub enum DiskOutage {
     /// The disk has failed. Its chunks are still read if there is no other copy.
     #[error("{0}")]
     Failed(String),
-    /// An operator took the disk out of service. It is treated like a failed disk, except that it stays readable after
-    /// it has been replaced or removed.
+    /// An operator took the disk out of service. As with a failed disk, its chunks are read if there is no other copy.
+    /// Unlike a failed disk, it is kept open for such reads even after it has been replaced or removed.
     #[error("an operator took it offline")]
     Offline,
     /// The disk was emptied or unmounted.
@@ -60,7 +60,7 @@ impl From<DiskOutage> for ReplicaWriteError {
 
 impl From<DiskOutage> for ReplicaReadError {
     fn from(outage: DiskOutage) -> Self {
-        Self::Unreachable(format!("a disk is out of service: {outage}"))
+        Self::Unavailable(format!("a disk is out of service: {outage}"))
     }
 }
 

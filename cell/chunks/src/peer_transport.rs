@@ -138,10 +138,10 @@ impl PeerTransport for LoopbackTransport {
             Some(store) => match store.read_with_class(class, id, range, deadline).await {
                 // Behave like the HTTP client, which reports a protocol error if the node responds but one of its disks
                 // is out of service.
-                Err(ReplicaReadError::Unreachable(reason)) => Err(ReplicaReadError::Protocol(reason)),
+                Err(ReplicaReadError::Unavailable(reason)) => Err(ReplicaReadError::Protocol(reason)),
                 outcome => outcome,
             },
-            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
+            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
         }
     }
 
@@ -154,7 +154,7 @@ impl PeerTransport for LoopbackTransport {
     ) -> Result<(), ReplicaReadError> {
         match self.store_of(peer.node) {
             Some(store) => store.verify_on_disk(class, id, deadline).await,
-            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
+            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
         }
     }
 
@@ -166,7 +166,7 @@ impl PeerTransport for LoopbackTransport {
     ) -> Result<Vec<bool>, ReplicaReadError> {
         match self.store_of(peer.node) {
             Some(store) => Ok(ids.iter().map(|id| store.has_chunk(*id)).collect()),
-            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
+            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
         }
     }
 }

@@ -120,7 +120,7 @@ fn handle_unreadable_record(
 ) -> ReplicaReadError {
     let ReplicaReadError::Damaged(reason) = error else { return error };
     if is_unreadable_due_to_disk_failure(disk_components, location) {
-        return ReplicaReadError::Unreachable(format!("a disk is failing: {reason}"));
+        return ReplicaReadError::Unavailable(format!("a disk is failing: {reason}"));
     }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
     tracing::error!(chunk = %id, extent = %location.extent_id, offset = location.offset(), why = %reason, "a chunk's local copy is damaged");
@@ -132,7 +132,7 @@ fn handle_unreadable_record(
 fn classify_io_error(error: io::Error) -> ReplicaReadError {
     let is_out_of_memory = error.kind() == io::ErrorKind::OutOfMemory;
     let reason = error.to_string();
-    if is_out_of_memory { ReplicaReadError::Unreachable(reason) } else { ReplicaReadError::Damaged(reason) }
+    if is_out_of_memory { ReplicaReadError::Unavailable(reason) } else { ReplicaReadError::Damaged(reason) }
 }
 
 fn read_record(

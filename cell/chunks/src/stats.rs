@@ -126,7 +126,7 @@ impl DiskStore {
     /// missing afterwards. If the copy is intact, duplicates on the node's other disks are freed.
     ///
     /// # Errors
-    /// Returns [`ReplicaReadError::DeadlineExceeded`], [`ReplicaReadError::Unreachable`] or
+    /// Returns [`ReplicaReadError::DeadlineExceeded`], [`ReplicaReadError::Unavailable`] or
     /// [`ReplicaReadError::Stopping`] if the check could not be done. These do not mean that the chunk is damaged.
     pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReplicaReadError> {
         match self.run_read(deadline, move |disk_components| reader::verify(disk_components, id)).await {
@@ -140,7 +140,7 @@ impl DiskStore {
                 error @ (ReplicaReadError::DeadlineExceeded
                 | ReplicaReadError::Stopping
                 | ReplicaReadError::InvalidRange { .. }
-                | ReplicaReadError::Unreachable(_)
+                | ReplicaReadError::Unavailable(_)
                 | ReplicaReadError::Protocol(_)),
             ) => Err(error),
         }

@@ -108,7 +108,7 @@ pub struct ExtentWriter {
     /// copies.
     pub active_extent: Option<OpenExtent>,
     /// The open extent for the other kind of record: full copies if `is_writing_shards`, and otherwise shards.
-    pub other_kind_extent: Option<OpenExtent>,
+    pub inactive_extent: Option<OpenExtent>,
     pub is_writing_shards: bool,
     pub(super) extent_id_allocator: Arc<ExtentIdAllocator>,
     /// Whether puts of full copies have filled an extent in a short time, and no spare file has been prepared for the
@@ -309,11 +309,11 @@ impl ExtentWriter {
         }
 
         self.grow_or_seal(record);
-        let may_share_other_extent = self.active_extent.is_none() && self.other_kind_extent.is_some();
+        let may_share_other_extent = self.active_extent.is_none() && self.inactive_extent.is_some();
         if may_share_other_extent
             && self.disk.free_bytes().is_ok_and(|free_bytes| self.new_extent_needs_reserve(free_bytes))
         {
-            self.active_extent = self.other_kind_extent.take();
+            self.active_extent = self.inactive_extent.take();
             self.grow_or_seal(record);
         }
 
@@ -338,7 +338,7 @@ impl ExtentWriter {
     }
 
     fn swap_open_extents(&mut self) {
-        std::mem::swap(&mut self.active_extent, &mut self.other_kind_extent);
+        std::mem::swap(&mut self.active_extent, &mut self.inactive_extent);
         self.is_writing_shards = !self.is_writing_shards;
     }
 
@@ -616,7 +616,7 @@ fn fail_all(records: Vec<PreparedWrite>, error: &ReplicaWriteError) {
 
 fn respond(request: WriteRequest, outcome: Result<WriteOutcome, ReplicaWriteError>) {
     let WriteRequest { reply, memory_permit, pending_write, .. } = request;
-    simulated_wait::run_after_waits(move || {
+    simulated_wait::defer_until_simulated_waits_finish(move || {
         drop(pending_write);
         // Ignore a send error, because the caller may have stopped waiting.
         drop(reply.send(outcome));

@@ -8,7 +8,7 @@ use super::{
         accounts, buckets, credentials, entry_with_prefix, objects,
         owner::{RowOwner, owner_from_key},
         parts, prefix_end,
-        row_types::{AccountTag, RowCategory},
+        row_types::{AccountRowType, RowCategory},
         uploads,
         versions::{self, VersionRowKind},
     },
@@ -19,7 +19,7 @@ use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 
 /// Returns up to `max` of an account's rows in the column family `accounts`, starting after the key `after`. Only rows
-/// whose [`RowCategory`], as returned by `belongs`, is in `categories` are included.
+/// whose [`RowCategory`] is in `categories` are included.
 pub fn account_rows(
     view: &dyn StateReader,
     account: AccountId,
@@ -40,7 +40,7 @@ pub fn account_rows_page(
 ) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
     let mut bytes = 0;
-    for row_type in AccountTag::ALL.iter().filter(|row_type| categories.contains(&row_type.belongs())) {
+    for row_type in AccountRowType::ALL.iter().filter(|row_type| categories.contains(&row_type.category())) {
         if rows.len() >= max || bytes >= max_bytes {
             break;
         }
@@ -90,7 +90,7 @@ pub fn access_key_rows(view: &dyn StateReader, account: AccountId) -> Result<Vec
 
 /// Whether a row's value is a message of a queue.
 pub fn is_queue_message_row(family: StateColumnFamily, key: &[u8]) -> bool {
-    family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Message)
+    family == accounts::FAMILY && AccountRowType::of(key) == Some(AccountRowType::Message)
 }
 
 /// Whether a row's value is an object.

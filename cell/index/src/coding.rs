@@ -43,7 +43,7 @@ pub enum CodingPhase {
 
 /// The time at which a blob in [`CodingQueue::Waiting`] is to be erasure coded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CodingDueTime(pub Timestamp);
+pub struct ErasureCodingDueTime(pub Timestamp);
 
 /// Advances blobs to their next phase. Each command skips the blobs that are released or in another phase, so it can be
 /// retried.
@@ -81,7 +81,7 @@ impl CodingQueue {
         from: CodingQueuePosition,
         max: usize,
     ) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
-        let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+        let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
         cursor.seek(&keys::coding::queue_entry(self, from).key)?;
         let mut entries = Vec::new();
         while entries.len() < max
@@ -102,7 +102,7 @@ impl CodingQueue {
 
 /// The referenced blobs by phase. Each [`Usage`] contains the number of blobs and the stored size of one copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CodingUsage {
+pub struct ErasureCodingUsage {
     /// Blobs that stay replicated.
     pub replicated_only: Usage,
     pub waiting: Usage,
@@ -113,7 +113,7 @@ pub struct CodingUsage {
     pub garbage_raw_bytes: u64,
 }
 
-impl CodingUsage {
+impl ErasureCodingUsage {
     /// The size of all copies and shards, including garbage. Padding and space that awaits compaction are not counted.
     pub fn raw_bytes(&self, scheme: ErasureScheme) -> u64 {
         COPIES_PER_CHUNK * (self.replicated_only.bytes + self.waiting.bytes + self.copies_and_shards.bytes)
@@ -129,7 +129,7 @@ impl CodingUsage {
 }
 
 /// Returns the cell's totals by coding phase. They are all zero in a cell that does not use erasure coding.
-pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
+pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<ErasureCodingUsage, StoreError> {
     Ok(keys::coding::usage().get(view)?.unwrap_or_default())
 }
 

@@ -19,10 +19,12 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{AccountPresence, backup, call};
 use serde::{Deserialize, Serialize};
 
-/// Opaque text that the control plane stores in the cell, and reads back to rebuild its directory. It stores the text
-/// only when all nodes can read data format 14, so the cell starts to write tombstones once this row exists.
+/// Opaque text that the control plane stores in the cell, and reads back to rebuild its directory.
+///
+/// This row also enables tombstones, which require data format 14. That is safe because the control plane stores the
+/// row only after all nodes can read that format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FleetRecoveryNotes(pub String);
+pub struct DirectoryRecoveryNotes(pub String);
 
 /// A tombstone is kept permanently, even after its account is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +122,7 @@ pub(super) fn for_each_move_state(
 }
 
 pub fn stored_configuration(view: &dyn StateReader) -> Result<StoredConfiguration, StoreError> {
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut backed_up_accounts = Vec::new();
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((account, feed)) = keys::feeds::feed_at(&*cursor)? {
@@ -131,7 +133,7 @@ pub fn stored_configuration(view: &dyn StateReader) -> Result<StoredConfiguratio
     }
 
     Ok(StoredConfiguration {
-        recovery_notes_text: keys::meta::fleet_recovery_notes().get(view)?.map(|FleetRecoveryNotes(text)| text),
+        recovery_notes_text: keys::meta::fleet_recovery_notes().get(view)?.map(|DirectoryRecoveryNotes(text)| text),
         undo_days: keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.default_days,
         backed_up_accounts,
     })

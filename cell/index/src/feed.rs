@@ -119,7 +119,7 @@ pub fn read_page(
     }
 
     let prefix = keys::feeds::entry_prefix(account);
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&keys::feeds::entry(account, next_entry).key)?;
 
     let mut entries = Vec::new();
@@ -137,7 +137,7 @@ pub fn read_page(
 
 /// Returns whether any feed still stores entries that all its consumers have already read.
 pub fn has_fully_consumed_entries(view: &dyn StateReader) -> Result<bool, StoreError> {
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
         if feed.consumers.iter().all(|consumer| consumer.next_entry > feed.first_entry) {

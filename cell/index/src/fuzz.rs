@@ -7,14 +7,14 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
-    coding::{CodedBlob, CodingDueTime, CodingUsage},
+    coding::{CodedBlob, ErasureCodingDueTime, ErasureCodingUsage},
     command::{CommandEnvelope, Outcome},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     format::{Record, decode, decode_object_version, decode_storage_class, encode},
     identity::{AccessKeyLastUse, AccountConfigRevision, Identity, ManagedPolicy, UserAccessKey},
-    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, shared_family, uploads, versions},
+    keys::{buckets, credentials, escaped_key_prefix, garbage, mixed_records, objects, parts, uploads, versions},
     lifecycle::Lifecycle,
     move_state::{AccountSecret, KmsKeyRegion, MoveState},
     named_key::{KeyAlias, NamedKey},
@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, AccountConfigRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
-        KeyAlias, NamedKey, CodedBlob, CodingUsage, CodingDueTime,
+        KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
         AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }
 
@@ -90,7 +90,7 @@ pub fn keys(input: &[u8]) {
         garbage::parse_key(input),
         objects::parse_key(input),
         parts::parse_number(input),
-        shared_family::parse_outcome_age_key(input),
+        mixed_records::parse_outcome_by_age_key(input),
     );
 }
 

@@ -8,7 +8,7 @@
 use super::{
     bookkeeping::ClaimFence,
     format,
-    keys::{self, entry_with_prefix, row_types::AccountTag},
+    keys::{self, entry_with_prefix, row_types::AccountRowType},
     move_state::{self, UNSERVED_EPOCH},
     record::{Account, AccountSettingsRecord, Bucket, RateLimitsRecord},
 };
@@ -130,7 +130,7 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
     credentials_cursor.seek(&keys::credentials::BY_ACCOUNT_PREFIX)?;
 
     let mut limits_cursor = view.cursor(keys::accounts::FAMILY);
-    limits_cursor.seek(&[AccountTag::Limits as u8])?;
+    limits_cursor.seek(&[AccountRowType::Limits as u8])?;
     let mut settings_cursor = view.cursor(keys::accounts::FAMILY);
     settings_cursor.seek(&keys::accounts::settings_prefix())?;
     for_each_account(view, None, |account, record| {
@@ -176,7 +176,7 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
 pub fn largest_accounts(view: &dyn StateReader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     let mut large_accounts = Vec::new();
-    cursor.seek(&[AccountTag::Totals as u8])?;
+    cursor.seek(&[AccountRowType::Totals as u8])?;
     while let Some((account, totals)) = keys::accounts::totals_at(&*cursor)? {
         if !account.is_reserved_for_testing() && totals.usage.objects > 0 {
             large_accounts.push(LargeAccount { account, bytes: totals.usage.bytes, objects: totals.usage.objects });
@@ -244,7 +244,7 @@ fn for_each_bucket(
     mut visit: impl FnMut(String, Bucket) -> bool,
 ) -> Result<(), StoreError> {
     let has_unserved_accounts =
-        keys::meta::cell_state().get(view)?.is_some_and(|cell_state| cell_state.fenced_or_copy_account_count > 0);
+        keys::meta::cell_state().get(view)?.is_some_and(|cell_state| cell_state.non_serving_account_count > 0);
     let mut cursor = view.cursor(keys::buckets::FAMILY);
     // No name contains a zero byte, so this is the first key that follows `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;

@@ -11,7 +11,7 @@ use super::{
     format::V14,
     keys::{
         self,
-        row_types::{AccountTag, BucketTag},
+        row_types::{AccountRowType, BucketRowType},
     },
     record::{BlobId, Bucket, BucketId},
 };
@@ -237,9 +237,12 @@ impl ImportPage {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
         rows.filter_map(|RowChange { family_index, key, value }| {
             let is_format_14_row_type = (*family_index == keys::accounts::FAMILY.index
-                && AccountTag::of(key).is_some_and(AccountTag::is_queue_row))
+                && AccountRowType::of(key).is_some_and(AccountRowType::is_queue_row))
                 || (*family_index == keys::buckets::FAMILY.index
-                    && matches!(BucketTag::of(key), Some(BucketTag::Notifications | BucketTag::Deduplication)));
+                    && matches!(
+                        BucketRowType::of(key),
+                        Some(BucketRowType::Notifications | BucketRowType::Deduplication)
+                    ));
             value.as_ref().and_then(|value| value.first().copied()).max(is_format_14_row_type.then_some(V14))
         })
     }
@@ -283,6 +286,6 @@ pub struct TransferPrivateKey(pub Vec<u8>);
 
 impl std::fmt::Debug for TransferPrivateKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PrivateKey(<redacted>)")
+        f.write_str("TransferPrivateKey(<redacted>)")
     }
 }

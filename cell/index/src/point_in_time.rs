@@ -57,7 +57,7 @@ impl PointInTimeBucket {
         }
 
         let item = UndoItem { bucket: &self.name, kind: OBJECT_KIND, key };
-        let mut undo_records = view.cursor(keys::shared_family::SHARED_FAMILY);
+        let mut undo_records = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
         let item_prefix = keys::undo::item_prefix(self.account, item);
         undo_records
             .seek(&keys::undo::previous_value(self.account, item, Timestamp(self.as_of.0.saturating_add(1))).key)?;
@@ -102,7 +102,7 @@ impl<'w> ComparisonCursor<'w> {
         Self {
             bucket,
             current_objects: view.cursor(objects::FAMILY),
-            undo_records: view.cursor(keys::shared_family::SHARED_FAMILY),
+            undo_records: view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
             objects_prefix: bucket.id.map(|id| objects::key_prefix(id, &[])),
             undo_records_prefix: keys::undo::kind_prefix(bucket.account, &bucket.name, OBJECT_KIND),
             undo_record_key: None,
@@ -181,7 +181,7 @@ impl StateReader for PointInTimeView<'_> {
         let key = objects::parse_key(key)?;
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
         undo::value_at(
-            &mut *self.view.cursor(keys::shared_family::SHARED_FAMILY),
+            &mut *self.view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
             (*account, item),
             *as_of,
             current_value.as_deref(),

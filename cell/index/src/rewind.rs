@@ -10,7 +10,7 @@ use super::{
     format,
     keys::{
         self, accounts, buckets, entry_with_prefix,
-        row_types::{AccountTag, BucketTag},
+        row_types::{AccountRowType, BucketRowType},
     },
     lifecycle::Lifecycle,
     point_in_time::{ComparisonCursor, KeyComparison, PointInTimeBucket},
@@ -91,7 +91,7 @@ pub struct RewindItemCounts {
 }
 
 /// The next item that a rewind will compare with its earlier value. In each variant, `from` is the first name or object
-/// key that is still to be compared. The `kind` of an identity is its row type (an `AccountTag`).
+/// key that is still to be compared. The `kind` of an identity is its row type (an `AccountRowType`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindPosition {
     Identities {
@@ -118,7 +118,7 @@ pub struct RewindPage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindPageAction {
-    /// The identities to rewind, each given by its row type (an `AccountTag`) and name.
+    /// The identities to rewind, each given by its row type (an `AccountRowType`) and name.
     Identities(Vec<(u8, String)>),
     /// Rewinds a bucket's settings. If `claim` holds a reservation of the bucket's name, the deleted bucket is
     /// recreated first.
@@ -197,7 +197,7 @@ pub fn past_and_current_identity(
     let item = UndoItem { bucket: "", kind, key: name };
     Ok([
         undo::value_at(
-            &mut *view.cursor(keys::shared_family::SHARED_FAMILY),
+            &mut *view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
             (account, item),
             time,
             current.as_deref(),
@@ -214,10 +214,10 @@ pub fn past_and_current_bucket(
     time: Timestamp,
 ) -> Result<[Option<Bucket>; 2], StoreError> {
     let current = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account);
-    let item = UndoItem { bucket: name, kind: BucketTag::ByName as u8, key: "" };
+    let item = UndoItem { bucket: name, kind: BucketRowType::ByName as u8, key: "" };
     let encoded = current.as_ref().map(format::encode);
     let earlier = undo::value_at(
-        &mut *view.cursor(keys::shared_family::SHARED_FAMILY),
+        &mut *view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
         (account, item),
         time,
         encoded.as_deref(),
@@ -230,8 +230,8 @@ pub fn past_and_current_bucket(
 pub fn changed_settings(
     view: &dyn StateReader,
     past_bucket: &PointInTimeBucket,
-) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
-    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+) -> Result<Vec<(BucketRowType, Option<Bytes>)>, StoreError> {
+    let mut undo_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut differences = Vec::new();
     for kind in buckets::setting_row_types() {
         let current = past_bucket
@@ -244,10 +244,10 @@ pub fn changed_settings(
         let earlier =
             undo::value_at(&mut *undo_cursor, (past_bucket.account, item), past_bucket.as_of, current.as_deref())?;
         let is_same = match (kind, &earlier, &current) {
-            (BucketTag::ByName, Some(earlier), Some(current)) => {
+            (BucketRowType::ByName, Some(earlier), Some(current)) => {
                 format::decode::<Bucket>(earlier)?.encryption == format::decode::<Bucket>(current)?.encryption
             }
-            (BucketTag::Lifecycle, Some(earlier), Some(current)) => {
+            (BucketRowType::Lifecycle, Some(earlier), Some(current)) => {
                 let earlier: Lifecycle = format::decode(earlier)?;
                 let current: Lifecycle = format::decode(current)?;
                 (earlier.rules, earlier.transition_min_size) == (current.rules, current.transition_min_size)
@@ -279,8 +279,8 @@ pub fn rule_changes(
     let id = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account).map(|bucket| bucket.id);
     let mut changes = RuleChanges::default();
     for (kind, earlier) in changed_settings(view, &PointInTimeBucket { account, name: name.into(), id, as_of: time })? {
-        changes.replication_differs |= kind == BucketTag::Replication && id.is_some();
-        if let (BucketTag::Lifecycle, Some(earlier)) = (kind, earlier) {
+        changes.replication_differs |= kind == BucketRowType::Replication && id.is_some();
+        if let (BucketRowType::Lifecycle, Some(earlier)) = (kind, earlier) {
             let current = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
             changes.reactivated_rule_ids = format::decode::<Lifecycle>(&earlier)?.newly_active_rules(current.as_ref());
         }
@@ -323,7 +323,7 @@ pub fn plan_page(
                     };
                     if changed_settings(view, &past_bucket)?
                         .iter()
-                        .all(|(kind, _)| matches!(kind, BucketTag::Replication | BucketTag::Notifications))
+                        .all(|(kind, _)| matches!(kind, BucketRowType::Replication | BucketRowType::Notifications))
                     {
                         return Ok(empty_page(next));
                     }
@@ -365,7 +365,7 @@ pub fn next_bucket(view: &dyn StateReader, account: AccountId, from: &str) -> Re
 
     let next_owned =
         entry_with_prefix(&*bucket_cursor, &owner_prefix).map(|(name, _)| buckets::parse_name(name)).transpose()?;
-    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut undo_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let account_prefix = keys::undo::account_prefix(account);
 
     // Skip the empty bucket name, under which the undo log stores the records of IAM identities.
@@ -381,7 +381,7 @@ fn plan_identities(
     time: Timestamp,
     (first_kind, from): (u8, &str),
 ) -> Result<PlannedRewindPage, StoreError> {
-    let mut undo_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut undo_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut items = Vec::new();
     let mut effects = Vec::new();
     let mut next = RewindPosition::Bucket { from: String::new() };
@@ -463,11 +463,11 @@ fn plan_objects(
 
 /// Returns the display name of an identity kind.
 pub fn identity_kind_name(kind: u8) -> &'static str {
-    match AccountTag::of(&[kind]) {
-        Some(AccountTag::User) => "user",
-        Some(AccountTag::Group) => "group",
-        Some(AccountTag::Role) => "role",
-        Some(AccountTag::Policy) => "policy",
+    match AccountRowType::of(&[kind]) {
+        Some(AccountRowType::User) => "user",
+        Some(AccountRowType::Group) => "group",
+        Some(AccountRowType::Role) => "role",
+        Some(AccountRowType::Policy) => "policy",
         Some(_) | None => "identity provider",
     }
 }

@@ -46,7 +46,7 @@ use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawSpaceBudget};
 use bulkhead_raft_store::{ReadError, StoreError};
 pub use bulkhead_service::jobs::{Job, JobProgress, JobRunner};
 use bulkhead_service::{Env, env::Tasks, settings::LiveSettings};
-use stats::JobStats;
+use stats::SharedJobState;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use throttling::TenantLoad;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ use tokio::time::Instant;
 pub struct JobContext {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
-    pub stats: Arc<JobStats>,
+    pub stats: Arc<SharedJobState>,
     pub tenant_load: TenantLoad,
     pub settings: LiveSettings,
     pub env: Env,
@@ -123,7 +123,7 @@ impl MaintenanceJobs {
 ///
 /// `key_file_and_cell_key` holds the path of the root key file and the cell key. `census_interval` is the pause between
 /// two censuses (comparisons of a node's chunks with the index). The job that rewrites packs uses the same pause.
-pub fn start_follow_up_and_key_jobs(
+pub fn start_deferred_work_and_encryption_jobs(
     node_cx: &NodeContext,
     key_file_and_cell_key: (PathBuf, [u8; 32]),
     census_interval: Duration,

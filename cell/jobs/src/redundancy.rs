@@ -2,7 +2,7 @@
 //!
 //! Missing copies are found by the census, the job that compares this node's chunks with the index.
 
-use crate::stats::JobStats;
+use crate::stats::SharedJobState;
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_RATE_WINDOW;
 use std::{collections::VecDeque, time::Duration};
@@ -104,7 +104,7 @@ impl RedundancyState {
     }
 }
 
-impl JobStats {
+impl SharedJobState {
     /// Returns the number of copies and shards that this node is missing. After a change of nodes or disks, returns
     /// `None` until a census has found all of them.
     pub fn total_missing_count(&self, chunks: &ChunkStore) -> Option<u64> {

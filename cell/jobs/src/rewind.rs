@@ -39,7 +39,7 @@ fn next_running_rewind(
     view: &dyn StateReader,
     last_account: Option<AccountId>,
 ) -> Result<Option<(AccountId, Rewind)>, StoreError> {
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let after =
         last_account.map(|last_account| [keys::undo::running_rewind_marker(last_account).key, vec![0]].concat());
     for from in after.into_iter().chain([keys::undo::RUNNING_REWIND_PREFIX.into()]) {

@@ -47,8 +47,8 @@ pub struct ScrubStats {
     pub chunks_total: u64,
     /// The number of damaged chunks that were found.
     pub chunks_damaged: u64,
-    /// Identifies the last [requested](JobStats::request_scrub) pass that has finished, by the id of the new node whose
-    /// replacement of another node required it.
+    /// Identifies the last [requested](SharedJobState::request_scrub) pass that has finished, by the id of the new
+    /// node whose replacement of another node required it.
     pub scrub_finished_for_node: Option<NodeId>,
 }
 
@@ -79,7 +79,7 @@ pub struct TrashRemovalStats {
 
 /// The statistics and shared state of this node's jobs, used by the jobs and the admin API.
 #[derive(Default)]
-pub struct JobStats {
+pub struct SharedJobState {
     /// The cell's erasure coding scheme. Never set in a replicated cell.
     pub coding_scheme: OnceLock<ErasureScheme>,
     current: Mutex<JobStatsSnapshot>,
@@ -91,7 +91,7 @@ pub struct JobStats {
     pub(crate) missing_copies_queued: Arc<Notify>,
 }
 
-impl JobStats {
+impl SharedJobState {
     pub fn snapshot(&self) -> JobStatsSnapshot {
         self.current.lock().clone()
     }
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn missing_chunks_are_known_only_after_census_of_current_topology() {
-        let stats = JobStats::default();
+        let stats = SharedJobState::default();
         let [previous, current] = [(), ()].map(|()| Arc::new(Topology::new(Vec::new())));
         assert!(!stats.has_census_for_topology(None));
         assert!(!stats.has_census_for_topology(Some(&current)));

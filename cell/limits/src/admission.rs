@@ -21,7 +21,8 @@ pub const BYTES_READ_PER_UNIT: u64 = 128 << 10;
 /// The number of bytes written that cost one unit. A PUT of 1 MiB takes 5.5 ms, because it is hashed once, sent twice
 /// and written three times.
 pub const BYTES_WRITTEN_PER_UNIT: u64 = 32 << 10;
-/// The number of listed keys that cost one unit. A client that fetches one page at a time lists 127,000 keys a second.
+/// The number of listed keys that cost one unit. A client that fetches one page at a time lists 127,000 keys a second,
+/// so 20 keys take 0.16 ms, which is roughly the cost of a 4 KiB GET.
 pub const KEYS_LISTED_PER_UNIT: u64 = 20;
 /// The number of deleted keys that cost one unit. Deleting a key changes a few rows on three nodes.
 pub const KEYS_DELETED_PER_UNIT: u64 = 2;
@@ -131,7 +132,7 @@ const _: () = assert!(STANDING_QUEUE_WAIT_MAX.as_millis() < STANDING_QUEUE_START
 /// rejecting all late requests at once empties the queue only for a moment.
 pub const STANDING_QUEUE_ENDS_AFTER: Duration = Duration::from_millis(100);
 /// The number of requests that are left in a standing queue instead of being rejected. They are served soon, and most
-/// of their clients wait for a response before they send more.
+/// of their clients wait for a response before they send more, so a queue this short does not indicate overload.
 pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
 /// How long a request waits for its client before it releases the units that it holds.
 pub const RELEASE_UNITS_AFTER: Duration = Duration::from_millis(20);

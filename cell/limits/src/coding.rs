@@ -26,4 +26,4 @@ pub const REMEMBERED_FAILURES_MAX: usize = 4_096;
 /// shards, which the index does not count.
 pub const SHARD_WRITE_FAILED_BLOBS_MAX: usize = 32;
 /// The maximum number of chunks whose shards are looked up on the nodes at once. A larger blob is looked up on its own.
-pub const SURVEY_CHUNKS_MAX: u64 = 2_048;
+pub const SHARD_LOOKUP_CHUNKS_MAX: u64 = 2_048;

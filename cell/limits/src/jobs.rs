@@ -63,7 +63,8 @@ pub const PACE_ADJUST_INTERVAL: Duration = Duration::from_millis(250);
 pub const DEFAULT_LATENCY_OBJECTIVE: Duration = Duration::from_millis(250);
 /// Concurrent background operations on one disk.
 pub const BACKGROUND_OPERATIONS_MAX: u32 = 16;
-/// The pause after a background operation on a disk is no longer than the operation's bytes take at this rate.
+/// Limits how far background I/O on a disk is throttled. The pause after an operation is at most its size divided by
+/// this rate.
 pub const BACKGROUND_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Longest time until a job notices a new disk.
 pub const DISK_JOB_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -95,7 +96,8 @@ pub const SCRUB_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between checks for missing copies.
 pub const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
-/// Length of a repair round. Afterwards the copies are sorted again, with the chunks most at risk first.
+/// How long a repair round keeps starting repairs. Each round sorts the missing copies anew, so that the chunks most at
+/// risk are repaired first.
 pub const REPAIR_ROUND_DURATION: Duration = Duration::from_secs(30);
 /// Rate of repair for each disk while tenants' requests queue for admission to the node.
 pub const REPAIR_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
@@ -116,7 +118,8 @@ pub const TRASH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub const LIFECYCLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a leader waits for a follower to start a pass, so that the leader is free for tenants' writes.
 pub const LIFECYCLE_LEADER_WAIT: Duration = Duration::from_secs(15 * 60);
-/// Due versions in one page of a lifecycle pass: as many as one command deletes.
+/// The maximum number of expirations, and of transitions, in one page of a lifecycle pass. Equals the number of keys
+/// that one command can delete.
 pub const LIFECYCLE_ACTIONS_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
 /// A page of a lifecycle pass also ends once its storage class transitions rewrite this many bytes of object records.
 /// One record can list ten thousand parts.

@@ -33,9 +33,9 @@ pub const ROW_GROWTH_BYTES_MAX: usize = 32 << 10;
 /// A page accepts no further objects or change feed entries once its blobs have this size.
 pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
 /// Used to estimate how much data a deduplicated object adds to a page. The target usually has most of the object's
-/// shared blobs (packs) already, so they are counted with the object's length, but at least with their own size divided
-/// by this number.
-pub const PAGE_PACK_SIZE_DIVISOR: u64 = 16;
+/// shared blobs (packs) already, so the packs count as only the length of the object. This discount reduces their size
+/// by at most this factor.
+pub const PACK_DISCOUNT_FACTOR_MAX: u64 = 16;
 /// The maximum size of the change feed entries that one page covers.
 pub const PAGE_FEED_BYTES: usize = 2 << 20;
 /// A call adds no further page after this size or time.

@@ -1,7 +1,7 @@
 //! Checks which buckets may receive another bucket's access logs, and delivers the logs.
 
 use super::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     authorise::{AccessVerdict, authorise, evaluate},
     body::Body,
     put_object,
@@ -88,13 +88,13 @@ pub async fn deliver(node: &NodeContext, object: LogObject) -> Result<(), OpErro
 
 /// Returns the caller that delivers the access logs of `source_bucket`.
 fn delivery_caller(node: &NodeContext, account: AccountId, source_bucket: &str) -> Caller {
-    let requester = Requester {
+    let requester = AuthorizationContext {
         identity: bulkhead_policy::Caller::Service(account),
         condition_values: Box::new(
             service_condition_values(node, source_bucket, Some(LOG_DELIVERY_PRINCIPAL))
                 .with(&Key::ObjectCreationOperation, [true]),
         ),
-        ..Requester::root(account)
+        ..AuthorizationContext::root(account)
     };
     Caller::internal(account, requester, RequestId(node.env.rng.u128()), node.commit_deadline())
 }

@@ -149,5 +149,5 @@ fn await_key_operation<'c>(
     caller: &'c Caller,
     work: impl Future<Output = Result<UnwrappedAccountKey, OpError>> + Send + 'c,
 ) -> BoxFuture<'c, Result<UnwrappedAccountKey, OpError>> {
-    Box::pin(caller.await_then_admit_commit(work))
+    Box::pin(caller.await_input_before_commit(work))
 }

@@ -6,7 +6,7 @@ use super::{Caller, OpError, authorise::Resource};
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, ObjectOwnership, Permission},
     record::Bucket,
-    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    restrictions::{ConfigItemKind, is_bucket_config_paused},
     version_lookup::StoredVersion,
     view::IndexView,
 };
@@ -58,7 +58,9 @@ pub(super) fn allows<R: StateReader>(
         (AclScope::Bucket, _) => access.acl_grants.clone(),
         (AclScope::Object, Some(key)) => {
             match view.version(bucket, key, resource.version)?.and_then(StoredVersion::into_object) {
-                Some(_) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectAcls)? => Grants::new(),
+                Some(_) if is_bucket_config_paused(view.reader(), bucket.id, ConfigItemKind::ObjectAcls)? => {
+                    Grants::new()
+                }
                 Some(object) => object.attributes.acl,
                 // The object does not exist. Use the bucket's grants, so that a caller who may list the bucket gets
                 // `NoSuchKey` instead of `AccessDenied`.

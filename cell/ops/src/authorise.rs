@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     command::Rejection,
     encryption::{Encryption, EncryptionKeyKind, UploadEncryptionHeaders},
     record::{Bucket, UploadId},
-    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    restrictions::{ConfigItemKind, is_bucket_config_paused},
     version::{ClientVersionId, Tags, VersionAttributes},
     version_lookup::StoredVersion,
     view::IndexView,
@@ -179,7 +179,7 @@ pub(super) fn reject_if_explicitly_denied(
 fn reject_if_owner_unavailable(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
     let routed_account = caller.routed_account_and_epoch.map_or(caller.account, |(account, _)| account);
     if bucket.owner != routed_account && view.is_fenced_or_copy(bucket.owner)? {
-        return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoves));
+        return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoving));
     }
     if !caller.belongs_to(bucket.owner) && view.account_settings(bucket.owner)?.is_suspended {
         return Err(access_denied(None));
@@ -577,7 +577,7 @@ fn object_tags<R: StateReader>(
             view.version(bucket, key, resource.version)?.and_then(StoredVersion::into_object),
             view.point_in_time_bucket(bucket.id),
         ) {
-            (Some(_), _) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectTags)? => None,
+            (Some(_), _) if is_bucket_config_paused(view.reader(), bucket.id, ConfigItemKind::ObjectTags)? => None,
             (Some(past_object), Some(past_bucket)) => {
                 past_bucket.latest_tags(view.reader(), bucket, key, &past_object)?
             }
@@ -671,7 +671,7 @@ impl ConditionValueSource for RequestValues<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{caller::Requester, policies::PolicyCache};
+    use crate::{caller::AuthorizationContext, policies::PolicyCache};
     use bulkhead_cell_index::{access::PublicAccessBlock, record::BucketId, version::BucketMode};
     use bulkhead_model::{ClaimId, RequestId, Timestamp};
     use bulkhead_policy::{Identity, NoConditionValues};
@@ -681,7 +681,7 @@ mod tests {
     }
 
     fn caller(identity: bulkhead_policy::Caller) -> Caller {
-        let requester = Requester {
+        let requester = AuthorizationContext {
             identity,
             caller_policies: Default::default(),
             condition_values: Box::new(NoConditionValues),

@@ -150,7 +150,7 @@ pub(super) fn store_body<'a>(
         let budget = node.memory_budgets.incoming.for_account(caller.account);
         let cipher = key.map(|key| Box::new(key.cipher(blob)));
         let mut body = caller
-            .await_then_admit_commit(receive_and_store(
+            .await_input_before_commit(receive_and_store(
                 body,
                 chunking,
                 cipher.as_deref(),

@@ -30,7 +30,7 @@ pub(super) const RESUBMITTED_REQUEST_ID_BIT: u128 = 1 << 127;
 ///
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
-pub fn find_authorised<'r>(
+pub fn find_and_authorise<'r>(
     view: &IndexView,
     caller: &Caller,
     call: Call,
@@ -128,7 +128,7 @@ pub async fn authorise_write<'r>(
     }
 
     let view = node.linearizable_view(caller).await?;
-    let bucket = find_authorised(&view, caller, call, resource)?;
+    let bucket = find_and_authorise(&view, caller, call, resource)?;
     let may_only_create = may_only_create(&view, caller, call, &bucket, resource)?;
     if may_only_create && replaces_noncurrent_null_version(&view, &bucket, key)? {
         return Err(OpError::AccessDenied(None));
@@ -158,7 +158,7 @@ impl WriteTarget {
 
         let caller = Caller { deadline, ..caller.clone() };
         let view = node.linearizable_view(&caller).await?;
-        let reloaded_bucket = self.find_authorised(&view, &caller)?;
+        let reloaded_bucket = self.find_bucket_and_authorise(&view, &caller)?;
 
         // The bucket was recreated. Do not write to it if it now belongs to another account, or if the caller may now
         // only create objects in it.
@@ -264,7 +264,7 @@ impl WriteTarget {
     ///
     /// # Errors
     /// Fails in the same cases as [`authorise_write`].
-    pub fn find_authorised(&self, view: &IndexView, caller: &Caller) -> Result<Bucket, OpError> {
-        find_authorised(view, caller, self.call, self.resource())
+    pub fn find_bucket_and_authorise(&self, view: &IndexView, caller: &Caller) -> Result<Bucket, OpError> {
+        find_and_authorise(view, caller, self.call, self.resource())
     }
 }

@@ -36,7 +36,7 @@ pub struct Response {
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(node: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
     let view = node.linearizable_view(caller).await?;
-    let bucket = bucket::find_authorised(&view, caller, call, bucket)?;
+    let bucket = bucket::find_and_authorise(&view, caller, call, bucket)?;
     Ok(Response {
         owner: bucket.owner,
         mode: bucket.mode,

@@ -51,7 +51,7 @@ impl CallerPolicies {
 }
 
 /// The identity that makes a request, and the values that policies can test.
-pub struct Requester {
+pub struct AuthorizationContext {
     pub identity: bulkhead_policy::Caller,
     pub caller_policies: CallerPolicies,
     /// The values of the policy condition keys that come from the request itself.
@@ -59,7 +59,7 @@ pub struct Requester {
     pub policy_cache: PolicyCache,
 }
 
-impl Requester {
+impl AuthorizationContext {
     /// The root user of an account, with a request that has no condition values.
     pub fn root(account: AccountId) -> Self {
         let identity = bulkhead_policy::Caller::Authenticated(Identity::Root(account));
@@ -72,7 +72,7 @@ impl Requester {
     }
 }
 
-impl ConditionValueSource for Requester {
+impl ConditionValueSource for AuthorizationContext {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let caller_values = self
             .identity
@@ -87,7 +87,7 @@ impl ConditionValueSource for Requester {
 }
 
 /// The condition key values of a request, with additional values that override them for one decision.
-struct OverriddenConditionValues(ConditionValueList, Arc<Requester>);
+struct OverriddenConditionValues(ConditionValueList, Arc<AuthorizationContext>);
 
 impl ConditionValueSource for OverriddenConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
@@ -96,7 +96,7 @@ impl ConditionValueSource for OverriddenConditionValues {
     }
 }
 
-impl std::fmt::Debug for Requester {
+impl std::fmt::Debug for AuthorizationContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.identity.fmt(f)
     }
@@ -108,7 +108,7 @@ pub struct Caller {
     /// The account whose limits and budgets the call uses: that of the requester, or the bucket's owner if the request
     /// is not signed.
     pub account: AccountId,
-    pub requester: Arc<Requester>,
+    pub requester: Arc<AuthorizationContext>,
     /// The API call that the client made; `None` for a call that originates inside the cell.
     pub call: Option<Call>,
     /// Makes writes idempotent: a retry under the same id gets the recorded outcome.
@@ -125,7 +125,12 @@ pub struct Caller {
 
 impl Caller {
     /// A caller inside the cell. Its call was not routed and is not subject to admission.
-    pub fn internal(account: AccountId, requester: Requester, request_id: RequestId, deadline: Instant) -> Self {
+    pub fn internal(
+        account: AccountId,
+        requester: AuthorizationContext,
+        request_id: RequestId,
+        deadline: Instant,
+    ) -> Self {
         Self {
             account,
             requester: Arc::new(requester),
@@ -140,9 +145,9 @@ impl Caller {
     /// The same caller, with additional values for condition keys.
     #[must_use]
     pub fn with_condition_values(&self, overrides: ConditionValueList) -> Self {
-        let Requester { identity, caller_policies, policy_cache, .. } = &*self.requester;
+        let AuthorizationContext { identity, caller_policies, policy_cache, .. } = &*self.requester;
         let condition_values = Box::new(OverriddenConditionValues(overrides, Arc::clone(&self.requester)));
-        let requester = Requester {
+        let requester = AuthorizationContext {
             identity: identity.clone(),
             caller_policies: caller_policies.clone(),
             condition_values,
@@ -188,7 +193,7 @@ impl Caller {
     ///
     /// # Errors
     /// Returns the error of `work`, or [`OpError::Overloaded`] if admission control rejects the commit.
-    pub(super) async fn await_then_admit_commit<T>(
+    pub(super) async fn await_input_before_commit<T>(
         &self,
         work: impl Future<Output = Result<T, OpError>>,
     ) -> Result<T, OpError> {

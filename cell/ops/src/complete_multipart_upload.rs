@@ -147,7 +147,7 @@ async fn find_completed_object(
     listed_parts: &[ListedPart],
 ) -> Result<Option<Response>, OpError> {
     let view = node.linearizable_view(caller).await?;
-    let bucket = target.find_authorised(&view, caller)?;
+    let bucket = target.find_bucket_and_authorise(&view, caller)?;
     let object = view.object(bucket.id, &request.key)?;
     let expected_etag = Etag::from_parts(listed_parts.iter().map(|part| part.md5));
     let is_same_object = |object: &Object| {

@@ -16,7 +16,7 @@ use bulkhead_cell_index::{
     day_length::DayLengthSource,
     format::{MOVES_MIN_FORMAT, V14},
     index::{IndexHandle, RequestMetadata},
-    keys::shared_family,
+    keys::mixed_records,
     move_state::UNSERVED_EPOCH,
     record::UploadId,
     traffic::TrafficRecorder,
@@ -277,7 +277,7 @@ impl NodeContext {
             return Ok(view);
         }
 
-        match (shared_family::outcome_by_request(request_id).get(view.reader())?, account_record) {
+        match (mixed_records::outcome_by_request(request_id).get(view.reader())?, account_record) {
             (None, _) => Err(Rejection::AccountMoved { current_epoch }.into()),
             (Some(_), Some(_)) => Ok(view),
             (Some(_), None) => {
@@ -294,7 +294,7 @@ pub(super) fn recorded_outcome(
     view: &IndexView,
     caller: &Caller,
 ) -> Result<Option<Result<CommandResponse, Rejection>>, OpError> {
-    let read_outcome_record = |request_id| shared_family::outcome_by_request(request_id).get(view.reader());
+    let read_outcome_record = |request_id| mixed_records::outcome_by_request(request_id).get(view.reader());
     let first_outcome = read_outcome_record(caller.request_id)?.map(|record| record.outcome);
     let resubmitted_record = match &first_outcome {
         Some(Err(Rejection::NoSuchBucket)) => {

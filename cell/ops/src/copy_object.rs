@@ -128,7 +128,13 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let outcome = recorded_outcome(&view, caller)?;
     if let Some(outcome) = outcome.filter(|outcome| !matches!(outcome, Err(Rejection::NoSuchBucket))) {
         let command_response = outcome.map_err(|rejection| target.translate_condition_error(rejection.into()))?;
-        return response_for_retry(node, &view, &target.find_authorised(&view, caller)?, &key, command_response);
+        return response_for_retry(
+            node,
+            &view,
+            &target.find_bucket_and_authorise(&view, caller)?,
+            &key,
+            command_response,
+        );
     }
 
     retention::check_date_in_future(node, caller, locks_and_acl.retention).await?;
@@ -152,7 +158,12 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     let algorithm = checksum.or(object.checksum.as_ref().map(|checksum| checksum.algorithm));
     if tags.is_none() && !object.attributes.tags.is_empty() {
-        bucket::find_authorised(&view, caller, Call::GetObjectTagging, (&source.bucket, &source.key, source.version))?;
+        bucket::find_and_authorise(
+            &view,
+            caller,
+            Call::GetObjectTagging,
+            (&source.bucket, &source.key, source.version),
+        )?;
     }
 
     if tags.is_none() {
@@ -257,7 +268,8 @@ pub(super) async fn open_source(
     caller: &Caller,
     source: &SourceObject,
 ) -> Result<(CopySource, Option<ClientVersionId>), OpError> {
-    let bucket = bucket::find_authorised(view, caller, Call::GetObject, (&source.bucket, &source.key, source.version))?;
+    let bucket =
+        bucket::find_and_authorise(view, caller, Call::GetObject, (&source.bucket, &source.key, source.version))?;
     let object = match read::find_version(view, &bucket, &source.key, source.version) {
         Err(OpError::Rejected(Rejection::IsDeleteMarker { is_current: false, .. })) => {
             return Err(OpError::InvalidRequest(DELETE_MARKER_SOURCE_MESSAGE));

@@ -76,7 +76,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             node.control_plane_client.claim_bucket_name(&name, owner, caller.deadline).await.map_err(OpError::from)
         };
         caller.release_admission_permit();
-        let claim = caller.await_then_admit_commit(claim_future).await?;
+        let claim = caller.await_input_before_commit(claim_future).await?;
         let location = location.clone();
         let changes = changes.clone();
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
@@ -98,7 +98,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
                         .map_err(OpError::from)
                 };
                 caller.release_admission_permit();
-                caller.await_then_admit_commit(release_future).await?;
+                caller.await_input_before_commit(release_future).await?;
                 request_id = caller.nth_request_id(1);
             }
             Err(OpError::Rejected(rejection)) => {

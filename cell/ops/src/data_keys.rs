@@ -212,7 +212,7 @@ pub(super) async fn select_key_for_write(
         };
     }
 
-    let bucket_encryption = target.find_authorised(&view, caller)?.encryption;
+    let bucket_encryption = target.find_bucket_and_authorise(&view, caller)?.encryption;
     let account_key = node.get_or_create_account_key(caller, target.bucket.owner).await?;
     let key = match effective_method(requested, &bucket_encryption) {
         EncryptionMethod::SseS3 => DataKey::from_account_key(account_key),

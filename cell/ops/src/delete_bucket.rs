@@ -21,7 +21,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         return Ok(outcome.map(drop)?);
     }
 
-    let bucket_id = bucket::find_authorised(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
+    let bucket_id = bucket::find_and_authorise(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
     let command = Command::DeleteBucket { bucket: bucket_id, name: request.bucket };
     match node.execute(caller, caller.request_id, command, caller.deadline).await? {
         CommandResponse::BucketDeleted => Ok(()),

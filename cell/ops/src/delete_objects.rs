@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, DeleteResult, Rejection},
     format::VERSIONING_MIN_FORMAT,
     record::Bucket,
-    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    restrictions::{ConfigItemKind, is_bucket_config_paused},
     version::ClientVersionId,
     view::IndexView,
 };
@@ -88,7 +88,7 @@ async fn find_denials(
             // why.
             if object.version.is_some()
                 && bucket.mode.object_lock.is_some()
-                && is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::LostObjectLocks)?
+                && is_bucket_config_paused(view.reader(), bucket.id, ConfigItemKind::LostObjectLocks)?
             {
                 return Err(OpError::AccessDenied(Some(LOCKS_LOST_MESSAGE.into())));
             }
@@ -149,7 +149,7 @@ async fn delete_in_batches(
             // The account moved to another cell after earlier batches were executed. The router can redirect only a
             // whole request, so these keys get a retryable error.
             Err(OpError::Rejected(Rejection::AccountMoved { .. })) => {
-                outcomes.extend(batch.iter().map(|_| Err(OpError::Overloaded(Reason::AccountMoves))));
+                outcomes.extend(batch.iter().map(|_| Err(OpError::Overloaded(Reason::AccountMoving))));
             }
             Err(error) => outcomes.extend(batch.iter().map(|_| Err(error.clone()))),
         }

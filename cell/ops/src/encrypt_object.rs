@@ -4,7 +4,7 @@
 //! The old bytes are released only after the new bytes have been read back and verified.
 
 use super::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     blob_io::{self, ObjectData, StoredBody},
     body::{Body, DeclaredDigests},
     data_keys::DataKey,
@@ -124,5 +124,10 @@ fn require_copy_matches(is_same: bool) -> Result<(), OpError> {
 }
 
 fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(account, Requester::root(account), RequestId(node.env.rng.u128()), node.commit_deadline())
+    Caller::internal(
+        account,
+        AuthorizationContext::root(account),
+        RequestId(node.env.rng.u128()),
+        node.commit_deadline(),
+    )
 }

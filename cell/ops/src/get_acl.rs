@@ -40,7 +40,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         Some((key, version)) => (Call::GetObjectAcl, Resource::from((&name, key, *version))),
     };
 
-    let bucket = bucket::find_authorised(&view, caller, call, resource)?;
+    let bucket = bucket::find_and_authorise(&view, caller, call, resource)?;
     let owner = Owner::load(&view, bucket.owner)?;
     let access = view.bucket_access(bucket.id)?;
     let grants = match &object {

@@ -54,7 +54,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         &mut bucket,
         Some((&key, version)),
     )?;
-    let bucket_record = bucket::find_authorised(&view, caller, Call::GetObject, (&bucket, &key, version))?;
+    let bucket_record = bucket::find_and_authorise(&view, caller, Call::GetObject, (&bucket, &key, version))?;
     let object_version = read::find_version(&view, &bucket_record, &key, version)
         .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     let location_and_encryption = (

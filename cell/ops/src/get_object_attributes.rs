@@ -39,7 +39,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> R
     let object = Some((request.key.as_str(), request.version));
     let view = super::point_in_time::resolve_alias(node, view, caller, &mut request.bucket, object)?;
     let resource = (&request.bucket, &request.key, request.version);
-    let bucket = bucket::find_authorised(&view, caller, Call::GetObjectAttributes, resource)?;
+    let bucket = bucket::find_and_authorise(&view, caller, Call::GetObjectAttributes, resource)?;
     authorise(&view, caller, Call::GetObject, &bucket, resource.into())?;
 
     let object_version = read::find_version(&view, &bucket, &request.key, request.version)

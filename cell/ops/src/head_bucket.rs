@@ -29,7 +29,7 @@ pub struct Response {
 pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
     let view =
         point_in_time::resolve_alias(node, node.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
-    let bucket = bucket::find_authorised(&view, caller, request.call, &request.bucket)?;
+    let bucket = bucket::find_and_authorise(&view, caller, request.call, &request.bucket)?;
     let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.belongs_to(bucket.owner));
     let sizes = usage.map(|usage| metering::bucket_sizes(view.reader(), bucket.id, usage)).transpose()?;
     Ok(Response { location: bucket.location, owner: bucket.owner, usage: usage.zip(sizes) })

@@ -48,7 +48,7 @@ pub async fn run_for_call(
         &mut bucket,
         Some((&key, version)),
     )?;
-    let bucket_record = bucket::find_authorised(&view, caller, call, (&bucket, &key, version))?;
+    let bucket_record = bucket::find_and_authorise(&view, caller, call, (&bucket, &key, version))?;
     let object_version = read::find_version(&view, &bucket_record, &key, version)
         .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     if call == Call::HeadObject {

@@ -88,7 +88,7 @@ pub mod sns;
 mod staged_data;
 mod upgrade;
 
-pub use caller::{Caller, Requester};
+pub use caller::{AuthorizationContext, Caller};
 pub use context::NodeContext;
 pub use error::OpError;
 pub use owner::Owner;

@@ -54,9 +54,9 @@ pub struct Entry {
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = node.linearizable_view(caller).await?;
     let Request { bucket: bucket_name, prefix, delimiter, start_after: after, entries_max } = request;
-    bucket::find_authorised(&view, caller, Call::ListDeletedObjects, &bucket_name)?;
+    bucket::find_and_authorise(&view, caller, Call::ListDeletedObjects, &bucket_name)?;
 
-    let live_bucket = bucket::find_authorised(&view, caller, Call::ListObjectsV2, &bucket_name)?;
+    let live_bucket = bucket::find_and_authorise(&view, caller, Call::ListObjectsV2, &bucket_name)?;
     if !caller.belongs_to(live_bucket.owner) {
         return Err(OpError::AccessDenied(Some("Only the account that owns a bucket can read its undo log.".into())));
     }

@@ -47,7 +47,7 @@ pub struct Entry {
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = node.linearizable_view(caller).await?;
-    let bucket = bucket::find_authorised(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
+    let bucket = bucket::find_and_authorise(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
     let page = run_blocking(node, move || {
         let query = UploadsQuery {

@@ -34,7 +34,7 @@ pub struct Response {
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = node.linearizable_view(caller).await?;
-    let bucket = bucket::find_authorised(&view, caller, Call::ListObjectVersions, &request.bucket)?;
+    let bucket = bucket::find_and_authorise(&view, caller, Call::ListObjectVersions, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
     // Run the listing on a blocking thread, because it reads from disk for each key.

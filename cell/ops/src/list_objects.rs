@@ -58,7 +58,7 @@ pub(super) async fn list(
 ) -> Result<Response, OpError> {
     let view =
         point_in_time::resolve_alias(node, node.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
-    let bucket = bucket::find_authorised(&view, caller, call, &request.bucket)?;
+    let bucket = bucket::find_and_authorise(&view, caller, call, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
     // Run the listing on a blocking thread, because it reads from disk for each key.

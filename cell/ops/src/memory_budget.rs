@@ -178,7 +178,7 @@ impl MemoryBudget {
             MemoryReservation { _permit: self.shared_pool.acquire_bytes(bytes).await, _account_permit: account_permit }
         };
 
-        timeout(self.timeout, acquire).await.map_err(|_| OpError::SlowDown(Reason::BodyMemory))
+        timeout(self.timeout, acquire).await.map_err(|_| OpError::SlowDown(Reason::BodyMemoryExhausted))
     }
 
     /// Like [`MemoryBudget::acquire`], but caps `bytes` at the limit for one account.

@@ -5,7 +5,7 @@
 //! of the account that signed it. Only the account that owns the bucket can use an alias.
 
 use super::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     authorise::{Resource, authorise_action},
     bucket,
 };
@@ -53,7 +53,7 @@ pub fn resolve_alias(
     *name = real_name.to_owned();
     match object {
         Some((key, _)) => authorise_listing(&view, caller, name, key)?,
-        None => drop(bucket::find_authorised(&view, caller, Call::ListObjectVersions, &*name)?),
+        None => drop(bucket::find_and_authorise(&view, caller, Call::ListObjectVersions, &*name)?),
     }
 
     if let Some(reason) =
@@ -93,7 +93,7 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
     let mut last_denial = None;
 
     for (prefix, delimiter) in direct_listings.into_iter().chain(recursive_listings) {
-        let requester = Arc::new(Requester {
+        let requester = Arc::new(AuthorizationContext {
             identity: original_requester.identity.clone(),
             caller_policies: original_requester.caller_policies.clone(),
             condition_values: Box::new(ListingConditionValues {
@@ -104,7 +104,8 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
             policy_cache: original_requester.policy_cache.clone(),
         });
 
-        match bucket::find_authorised(view, &Caller { requester, ..caller.clone() }, Call::ListObjectVersions, name) {
+        match bucket::find_and_authorise(view, &Caller { requester, ..caller.clone() }, Call::ListObjectVersions, name)
+        {
             Err(OpError::AccessDenied(denial)) => last_denial = denial,
             result => return result.map(drop),
         }
@@ -115,7 +116,7 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
 
 /// The condition values of a request, as if it were a listing with these parameters.
 struct ListingConditionValues {
-    original_requester: Arc<Requester>,
+    original_requester: Arc<AuthorizationContext>,
     prefix: Option<String>,
     delimiter: Option<&'static str>,
 }

@@ -13,8 +13,7 @@ use std::{collections::HashMap, sync::Arc};
 pub struct PolicyCache(Arc<Mutex<CacheState>>);
 
 /// Rejects a policy that uses features newer than `data_format`, the cell's data format version. Some nodes might be
-/// unable to parse such a policy, and would reject every caller that it applies to. The "extended" condition keys are
-/// those that were added in data format 14.
+/// unable to parse such a policy, and would reject every caller that it applies to.
 ///
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`].
@@ -31,8 +30,9 @@ pub fn check_supported_by_data_format(policy: &Policy, data_format: u8) -> Resul
     if policy.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14 {
         return Err(OpError::UpgradeRequired("A policy that refers to SQS, SNS or an action that AWS does not have"));
     }
-    if let Some(key) =
-        policy.condition_keys().find(|key| key.is_extended() && data_format < bulkhead_cell_index::format::V14)
+    if let Some(key) = policy
+        .condition_keys()
+        .find(|key| key.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14)
     {
         return Err(OpError::UpgradeRequired(key.name()));
     }

@@ -176,7 +176,7 @@ async fn check_condition_early(
         return Ok(());
     }
 
-    let bucket = target.find_authorised(&view, caller)?;
+    let bucket = target.find_bucket_and_authorise(&view, caller)?;
     let current_object = view.object(bucket.id, target.resource().key.unwrap_or_default())?;
     let result = condition::check(&condition, current_object.map(|object| object.etag));
     result.map_err(|rejection| target.translate_condition_error(rejection.into()))

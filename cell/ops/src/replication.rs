@@ -2,7 +2,7 @@
 //! read a version at the source and to store it at the destination.
 
 use super::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     access_logging::service_condition_values,
     authorise::{authorise_action, authorise_assume_role, authorise_in_account, reject_if_explicitly_denied},
     caller::CallerPolicies,
@@ -256,7 +256,7 @@ fn build_caller(
 ) -> Caller {
     let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION_PRINCIPAL);
     let values = Box::new(service_condition_values(node, source_bucket, service));
-    let requester = Arc::new(Requester {
+    let requester = Arc::new(AuthorizationContext {
         identity,
         caller_policies,
         condition_values: values,

@@ -88,7 +88,12 @@ impl ObjectWriter<'_> {
         let blob_store = AccountBlobStore::new(node, caller, target.bucket.owner, key.secret());
         let runs_of_replaced_data = self.runs_of_replaced_data()?;
         caller
-            .await_then_admit_commit(dedup::store(&blob_store, body, runs_of_replaced_data, self.manifest_bytes_max()))
+            .await_input_before_commit(dedup::store(
+                &blob_store,
+                body,
+                runs_of_replaced_data,
+                self.manifest_bytes_max(),
+            ))
             .await
     }
 
@@ -127,7 +132,7 @@ impl ObjectWriter<'_> {
                 blob_io::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
             let hashing =
                 stream.err_into().try_fold(BodyHasher::new(&node.md5_pool, algorithm, false), BodyHasher::update);
-            let body_digests = caller.await_then_admit_commit(hashing.boxed()).await?.finish().await?;
+            let body_digests = caller.await_input_before_commit(hashing.boxed()).await?.finish().await?;
             body.etag = self.data_key.map_or(body_digests.etag, |key| key.etag(body_digests.etag));
             body.checksum = body_digests.checksum;
         }

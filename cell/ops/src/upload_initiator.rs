@@ -17,7 +17,7 @@ pub struct InitiatorTagger([u8; 32]);
 
 impl InitiatorTagger {
     /// Derives the tagging key from `secret`. This is the account's secret, or the cell key for uploads that were
-    /// started by builds without account moves.
+    /// started by older versions of Bulkhead, which had no per-account secrets.
     pub fn new(secret: &[u8; 32]) -> Self {
         Self(mac(secret, &[b"initiators of uploads"]))
     }

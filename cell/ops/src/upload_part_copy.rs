@@ -58,7 +58,8 @@ pub async fn run(
     let part = PendingPart { key, upload_id, number, upload_record, data_key };
 
     if let Some(Ok(CommandResponse::PartPut { modified_at })) = recorded_outcome(&view, caller)?
-        && let Some(response) = response_for_retry(node, &view, &target.find_authorised(&view, caller)?, &part)?
+        && let Some(response) =
+            response_for_retry(node, &view, &target.find_bucket_and_authorise(&view, caller)?, &part)?
         && response.modified_at == modified_at
     {
         return Ok((response, None));

@@ -92,6 +92,6 @@ pub(super) async fn find(
     }
 
     let view = node.linearizable_view(caller).await?;
-    let bucket = target.find_authorised(&view, caller)?;
+    let bucket = target.find_bucket_and_authorise(&view, caller)?;
     Ok(view.upload(bucket.id, key, upload_id)?.ok_or(Rejection::NoSuchUpload)?)
 }

@@ -52,7 +52,7 @@ pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreEr
         AffectedResources::ArchiveBatch(items) => {
             items.iter().for_each(|(key, item_error_code)| append(&item_operation(), Some(key), *item_error_code))
         }
-        AffectedResources::RequestAddress
+        AffectedResources::BucketOrObjectInUrl
         | AffectedResources::NamedResources { .. }
         | AffectedResources::SharedObject(_) => {}
     }

@@ -27,7 +27,7 @@ const RESOURCE_PARAMETERS: [&str; 13] = [
 pub enum AffectedResources {
     /// The bucket or object that the request's URL addresses. This is the default. A request to a service other than S3
     /// is not recorded if it has this value.
-    RequestAddress,
+    BucketOrObjectInUrl,
     /// The objects that DeleteObjects deletes.
     Objects(Vec<String>),
     /// The object keys in a batch request of `bulkhead archive`, each with its error code if it failed.
@@ -45,12 +45,12 @@ impl AffectedResources {
         if action == "GetShareCredentials" {
             // If the parameters do not identify a valid object, the request fails and is not recorded, so it does not
             // matter which value is returned.
-            return form.shared_object().map_or(Self::RequestAddress, Self::SharedObject);
+            return form.shared_object().map_or(Self::BucketOrObjectInUrl, Self::SharedObject);
         }
 
         let issues_credentials = action.ends_with("Token") || action == "GetSignInSession";
         if action.starts_with("List") || (action.starts_with("Get") && !issues_credentials) {
-            return Self::RequestAddress;
+            return Self::BucketOrObjectInUrl;
         }
 
         let resource_names: Vec<_> =
@@ -78,8 +78,8 @@ pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
         AffectedResources::SharedObject(object) => {
             ("GetShareCredentials".to_owned(), object.base_bucket_name().to_owned())
         }
-        AffectedResources::RequestAddress if !call.belongs_to_service("s3") => return,
-        AffectedResources::RequestAddress | AffectedResources::Objects(_) | AffectedResources::ArchiveBatch(_) => {
+        AffectedResources::BucketOrObjectInUrl if !call.belongs_to_service("s3") => return,
+        AffectedResources::BucketOrObjectInUrl | AffectedResources::Objects(_) | AffectedResources::ArchiveBatch(_) => {
             (call.name().to_owned(), cx.bucket())
         }
     };
@@ -132,10 +132,10 @@ pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
             change_journal.journal.append_all(change.at, keys.iter().map(|key| with_object_key(key, change.clone())));
         }
         (AffectedResources::SharedObject(SharedObject { key, .. }), _)
-        | (AffectedResources::RequestAddress | AffectedResources::NamedResources { .. }, Some(key)) => {
+        | (AffectedResources::BucketOrObjectInUrl | AffectedResources::NamedResources { .. }, Some(key)) => {
             change_journal.journal.append(change.at, &with_object_key(key, change));
         }
-        (AffectedResources::RequestAddress | AffectedResources::NamedResources { .. }, None) => {
+        (AffectedResources::BucketOrObjectInUrl | AffectedResources::NamedResources { .. }, None) => {
             change_journal.journal.append(change.at, &change)
         }
     }

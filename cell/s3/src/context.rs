@@ -19,7 +19,7 @@ use bulkhead_cell_admission::{AdmittedRequest, quarantine::InFlightGuard};
 use bulkhead_cell_index::{command::Rejection, metering::Hour, traffic::ServedRequest};
 use bulkhead_cell_limits::{PART_BYTES_MAX, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX, REQUESTS_PER_LOG_SAMPLE};
 use bulkhead_cell_ops::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     body::Body,
     caller::CallerPolicies,
     identities::{attributes::SessionAttributes, sessions::Session},
@@ -79,7 +79,7 @@ pub struct RequestContext {
     pub identity_token_tags: Option<SessionAttributes>,
     /// The caller's identity and policies together with the request's condition values. Set by the first call to
     /// [`RequestContext::caller`].
-    requester: OnceLock<Arc<Requester>>,
+    requester: OnceLock<Arc<AuthorizationContext>>,
     /// The account whose limits and usage the request counts against: the account whose key signed it, or the bucket's
     /// owner.
     pub account: Option<AccountId>,
@@ -185,7 +185,7 @@ impl RequestContext {
             running_upload_guard: None,
             body,
             form: None,
-            affected_resources: AffectedResources::RequestAddress,
+            affected_resources: AffectedResources::BucketOrObjectInUrl,
             buffered_body: Bytes::new(),
             response_state: ResponseState {
                 status,
@@ -232,7 +232,7 @@ impl RequestContext {
         self.build_caller(Arc::new(self.build_requester()), account)
     }
 
-    fn build_caller(&self, requester: Arc<Requester>, account: AccountId) -> Caller {
+    fn build_caller(&self, requester: Arc<AuthorizationContext>, account: AccountId) -> Caller {
         let Self { request_id: id, deadline, routed_account_epoch, .. } = *self;
         let call = self.identified_call.map(|(call, _)| call);
         Caller {
@@ -246,7 +246,7 @@ impl RequestContext {
         }
     }
 
-    fn build_requester(&self) -> Requester {
+    fn build_requester(&self) -> AuthorizationContext {
         let head = Arc::clone(&self.head);
         let xml_body = self.buffered_body.clone();
         let post_signature_algorithm = self.form.as_ref().and_then(PostForm::signature_algorithm);
@@ -262,7 +262,7 @@ impl RequestContext {
             region: Arc::clone(&self.node().region),
         };
 
-        Requester {
+        AuthorizationContext {
             identity: self.identity.clone(),
             caller_policies: CallerPolicies {
                 wants_denial_explanations: self.explains_denials,
@@ -349,7 +349,7 @@ impl RequestContext {
     /// as an exceeded account limit, are left out.
     fn record_outcome_for_health(&self) {
         let ResponseState { status, error_code: code, rejection_reason: reason, end, .. } = self.response_state;
-        let is_expected_error = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
+        let is_expected_error = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoving))
             || matches!(status.as_u16(), STATUS_CLIENT_DISCONNECTED | 501);
         if is_expected_error || self.account.is_none_or(|account| account == AccountId::PROBE) {
             return;

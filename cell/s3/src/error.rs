@@ -307,7 +307,7 @@ impl From<OpError> for Error {
             }
             // Do not call `mark_not_executed`, which would make the router retry. Retries for a moving account would
             // use up the retry budget that all accounts share.
-            OpError::Overloaded(reason @ Reason::AccountMoves) => {
+            OpError::Overloaded(reason @ Reason::AccountMoving) => {
                 let header_name = HeaderName::from_static(headers::ACCOUNT_MOVING);
                 Self::from(Code::SlowDown)
                     .with_rejection_reason(*reason)
@@ -609,7 +609,7 @@ mod tests {
         let has_header =
             |error: OpError, header: &str| Error::from(error).headers.iter().any(|(name, _)| name == header);
         for (error, is_not_executed, is_outcome_unknown) in [
-            (OpError::SlowDown(Reason::BodyMemory), true, false),
+            (OpError::SlowDown(Reason::BodyMemoryExhausted), true, false),
             (OpError::NotExecuted(String::new()), true, false),
             (OpError::NoQuorum, true, false),
             // These two are not marked for a retry by the router. Retrying an overload would use up the retry budget

@@ -61,9 +61,9 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::{AccountId, CellId, NodeId, headers::KEY_VOUCHER_REQUEST};
 use bulkhead_s3::{BodyKind, Call};
-#[cfg(debug_assertions)]
-use bulkhead_service::flaw::{self, InjectedError};
 use bulkhead_service::http::BoxError;
+#[cfg(debug_assertions)]
+use bulkhead_service::injected_bug::{self, InjectedError};
 use bytes::Bytes;
 use context::RequestContext;
 use cross_cell_copy::CrossCellCopySide;
@@ -222,7 +222,7 @@ impl S3Api {
         }
 
         #[cfg(debug_assertions)]
-        match flaw::inject(&cx.head.method).await {
+        match injected_bug::inject(&cx.head.method).await {
             Some(InjectedError::Failure) => return Err(Code::InternalError.into()),
             Some(InjectedError::NotFound) => return Err(Code::NoSuchKey.into()),
             None => {}

@@ -80,7 +80,7 @@ impl S3Api {
         if is_signer_from_other_account
             && self.node.index.local_view().is_fenced_or_copy(signer_account).map_err(OpError::from)?
         {
-            return Err(OpError::Overloaded(Reason::AccountMoves).into());
+            return Err(OpError::Overloaded(Reason::AccountMoving).into());
         }
         Ok(())
     }

@@ -18,7 +18,8 @@ pub enum SettingTarget {
     #[default]
     Fleet,
     /// These cells, in this order.
-    Wave(Vec<CellId>),
+    #[serde(rename = "wave")]
+    OrderedCells(Vec<CellId>),
     Cell(CellId),
 }
 

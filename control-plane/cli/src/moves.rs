@@ -169,8 +169,7 @@ pub(super) async fn watch(
 ) -> Result<AccountMove, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0
-    {
+    while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
         if clock.now() >= deadline {
             let description = format!("the move of account {}", account_move.account_id);
             return Err(wait.timeout_error(&description, "`bulkhead account moves`"));

@@ -132,7 +132,7 @@ impl SetCommand {
         let target = match self.cell {
             Some(cell) => SettingTarget::Cell(cell),
             None if self.wave.is_empty() => SettingTarget::Fleet,
-            None => SettingTarget::Wave(self.wave),
+            None => SettingTarget::OrderedCells(self.wave),
         };
 
         SetSetting {

@@ -27,11 +27,11 @@ pub const AUDIT_LOG: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", 
         ("to", "end date or time in UTC (exclusive)"),
     ]);
 pub const CREATE_SESSION: Endpoint<CreateSession, CreatedSession> =
-    Endpoint::post_read_only("/v1/sessions", "Exchange a token or an ID token for a short-lived session.")
+    Endpoint::post_with_read_access("/v1/sessions", "Exchange a token or an ID token for a short-lived session.")
         .allow_anonymous()
         .with_status(201);
 pub const SIGN_OUT: Endpoint<(), ()> =
-    Endpoint::post_read_only("/v1/sessions/sign-out", "Revoke the session that makes this call.");
+    Endpoint::post_with_read_access("/v1/sessions/sign-out", "Revoke the session that makes this call.");
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
     Endpoint::post("/v1/tokens", "Create a token. It is shown only once.")
         .require_admin()

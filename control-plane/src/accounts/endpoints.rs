@@ -67,7 +67,7 @@ pub const ENABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
 pub const ROTATE_KEY: Endpoint<(), CreatedKey, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.")
         .with_status(201);
-pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoint::post_read_only(
+pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/access",
     "Check whether a request would be allowed, and explain why.",
 );
@@ -86,7 +86,7 @@ pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
         .with_status(201);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
     Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
-pub const RESOLVE_PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_read_only(
+pub const RESOLVE_PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/principals",
     "Get the unique ids of users and roles by their ARNs.",
 )

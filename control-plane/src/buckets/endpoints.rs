@@ -12,9 +12,12 @@ pub const CLAIM: Endpoint<ClaimBucket, ClaimResponse> =
 pub const SHOW: Endpoint<(), Bucket, 1> =
     Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machine_token();
 pub const CHECK_REPLICATION_DESTINATION: Endpoint<CheckReplicationDestination, DestinationCheckResult> =
-    Endpoint::post_read_only("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
-        .require_admin()
-        .allow_machine_token();
+    Endpoint::post_with_read_access(
+        "/v1/destinations/check",
+        "Check whether a replication destination lacks Object Lock.",
+    )
+    .require_admin()
+    .allow_machine_token();
 pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a bucket name.")
     .require_admin()
     .allow_machine_token()

@@ -1,7 +1,7 @@
 //! Calls for moving accounts between cells. A cell that is *written off* has been declared permanently lost.
 
 use super::{CellAdminClient, CellError};
-use crate::directory::{DirectoryError, read, record::disaster_recovery::WriteRecoveryState, rules::cell};
+use crate::directory::{DirectoryError, read, record::disaster_recovery::UnsentWritesState, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
 use bulkhead_transfer::CellClient;
@@ -31,7 +31,7 @@ impl CellAdminClient {
         let record = read::written_off_cell(&self.directory.local_view(), cell_id)?;
         Ok(record
             .filter(|record| {
-                matches!(record.write_recovery_state, WriteRecoveryState::Running(_) | WriteRecoveryState::Saved)
+                matches!(record.unsent_writes_state, UnsentWritesState::Running(_) | UnsentWritesState::Saved)
             })
             .map(|record| record.nodes))
     }

@@ -29,7 +29,7 @@ pub fn record_expelled_writes(
 ) -> ApplyResult {
     let stored = read::expelled_node(changes.view, &cell, node)?;
     if stored.is_some_and(|stored| {
-        stored.loss_count == record.loss_count && stored.write_recovery_state != ExpelledWriteRecovery::Saved
+        stored.loss_count == record.loss_count && stored.unsent_writes_state != ExpelledWriteRecovery::Saved
     }) {
         changes.put(keys::META, keys::expelled_node(&cell, node), &record);
     }

@@ -83,7 +83,7 @@ impl<C: Controller> Job for LeaderOnlyJob<C> {
 pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
     if !cx.directory.raft_replica().is_leader() {
         Some(NOT_LEADER)
-    } else if !matches!(cx.directory_verification.unverified_reason(&cx.directory), Ok(None)) {
+    } else if !matches!(cx.directory_verification.routing_blocker(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
     } else if !runs_on_hold && !matches!(cx.directory_verification.hold_reason(&cx.directory), Ok(None)) {
         Some("idle: a recovery is waiting for cells")

@@ -45,9 +45,9 @@ struct State {
 }
 
 impl DirectoryVerification {
-    /// Like [`DirectoryVerification::unverified_reason`], but first waits for the comparison that follows the start of
+    /// Like [`DirectoryVerification::routing_blocker`], but first waits for the comparison that follows the start of
     /// this process. The comparison takes milliseconds if the cells respond.
-    pub async fn unverified_reason_after_comparison(
+    pub async fn routing_blocker_after_comparison(
         &self,
         directory: &Directory,
         clock: &Clock,
@@ -56,12 +56,12 @@ impl DirectoryVerification {
         while !self.has_finished_comparison() && !is_recovering(directory)? && clock.now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.unverified_reason(directory)
+        self.routing_blocker(directory)
     }
 
     /// Returns the reason that nothing may be published to routers now, or `None` if routers may rely on the directory.
     /// The directory may still be on hold: see [`DirectoryVerification::hold_reason`].
-    pub fn unverified_reason(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
+    pub fn routing_blocker(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
         let is_recovering = is_recovering(directory)?;
         let state = self.state.lock();
         if state.is_compared && !is_recovering {
@@ -182,7 +182,8 @@ impl DirectoryVerification {
         self.state.lock().tombstones_read_from.insert(cell.clone());
     }
 
-    pub fn is_unreachable(&self, cell: &CellId) -> bool {
+    /// Whether `cell` has not been compared with the directory yet, because it did not respond.
+    pub fn is_awaiting_comparison(&self, cell: &CellId) -> bool {
         self.state.lock().unreachable_cells.contains(cell)
     }
 

@@ -2,7 +2,7 @@
 
 use super::config::SnapshotConfig;
 use crate::directory::{
-    change_tracking::{CachedTable, ChangeTracker, Schedule},
+    change_tracking::{CachedTable, ChangeTracker, TimeOrderedMap},
     format, keys,
     read::{moves::CopyId, parse_text_id},
     record::backups::RestoreRecord,
@@ -69,8 +69,8 @@ pub struct BackupIndex {
     /// index was computed from.
     pub computed_for_config: Option<(Timestamp, Option<u32>)>,
     /// The time at which each account's backup becomes overdue.
-    pub overdue_at: Schedule<AccountId, Timestamp>,
-    pub last_backup_at: Schedule<AccountId, Timestamp>,
+    pub overdue_at: TimeOrderedMap<AccountId, Timestamp>,
+    pub last_backup_at: TimeOrderedMap<AccountId, Timestamp>,
     pub backup_enabled_accounts: BTreeSet<AccountId>,
     /// The accounts that are selected for backups and that have a usable backup in the backup target.
     pub backed_up_accounts: BTreeSet<AccountId>,
@@ -81,8 +81,8 @@ pub struct CopyIndex {
     /// The cells that were being drained, or had been drained, when this index was computed.
     pub draining_cells: BTreeSet<CellId>,
     /// The time at which each account copy (a standby or a kept copy) becomes overdue.
-    pub overdue_at: Schedule<CopyId, Timestamp>,
-    pub last_in_sync_at: Schedule<CopyId, Timestamp>,
+    pub overdue_at: TimeOrderedMap<CopyId, Timestamp>,
+    pub last_in_sync_at: TimeOrderedMap<CopyId, Timestamp>,
     /// For each account that can fail over, the cells to which it can do so.
     pub failover_targets: BTreeMap<AccountId, FailoverTargets>,
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_service::Env;
-use bulkhead_transfer::{InFlightWindow, call::TransferFailure, response::CodedFailure};
+use bulkhead_transfer::{InFlightWindow, call::TransferFailure, response::FailureWithCode};
 use bulkhead_worker::{
     execute::{self, TaskKind},
     task::Task,
@@ -99,7 +99,7 @@ impl Dispatcher {
 pub struct Job<T> {
     runner: Arc<JobRunner>,
     /// The mutex only makes the job `Sync`.
-    future: Mutex<Option<BoxFuture<'static, Result<String, CodedFailure>>>>,
+    future: Mutex<Option<BoxFuture<'static, Result<String, FailureWithCode>>>>,
     reports: watch::Receiver<String>,
     task: PhantomData<T>,
 }
@@ -128,7 +128,7 @@ impl<T: Task> Job<T> {
         Ok(self.next_update_with_error_code().await?)
     }
 
-    async fn next_update_with_error_code(&mut self) -> Result<JobUpdate<T::Report>, CodedFailure> {
+    async fn next_update_with_error_code(&mut self) -> Result<JobUpdate<T::Report>, FailureWithCode> {
         let decode = |report: &str| {
             let to_parse_error =
                 |error| TransferFailure::Transient(format!("cannot read the worker's report: {error}")).into();
@@ -160,7 +160,7 @@ impl<T: Task> Job<T> {
     ///
     /// # Errors
     /// Fails in the same cases as [`Job::next_update`].
-    pub async fn run_with_error_code(mut self) -> Result<T::Report, CodedFailure> {
+    pub async fn run_with_error_code(mut self) -> Result<T::Report, FailureWithCode> {
         loop {
             if let JobUpdate::Done(report) = self.next_update_with_error_code().await? {
                 return Ok(report);

@@ -12,7 +12,7 @@ use crate::{
     limits::workers::TICKET_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, NodeId, error_text::TransferErrorCode};
-use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure, response::CodedFailure, ticket::TicketGrant};
+use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure, response::FailureWithCode, ticket::TicketGrant};
 use bulkhead_worker::{
     execute::{JobStateReporter, TaskKind},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
@@ -55,7 +55,7 @@ fn transient_failure(error: impl ToString) -> TransferFailure {
 
 impl JobRunner {
     /// Returns the task's final report.
-    pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
+    pub async fn run(self: Arc<Self>) -> Result<String, FailureWithCode> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
         let mut watches =
             ChangeWatches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
@@ -163,7 +163,7 @@ impl JobRunner {
         topology: &JobTopology,
         watches: &ChangeWatches,
         declined: &DeclinedWorkers,
-    ) -> Result<JobLocation, CodedFailure> {
+    ) -> Result<JobLocation, FailureWithCode> {
         let Dispatcher { control_plane_location, directory, .. } = &self.dispatcher;
         let connections = watches.workers.borrow();
         if let Some(worker) = control_plane_location.choose_worker(topology, &connections, declined) {
@@ -187,7 +187,7 @@ impl JobRunner {
             Some((name, (_, reason))) => {
                 transient_failure(format!("worker {name} cannot run the job: {reason}")).into()
             }
-            None => CodedFailure {
+            None => FailureWithCode {
                 code: TransferErrorCode::NoWorker,
                 failure: transient_failure(format!(
                     "{NO_WORKER_ERROR_PREFIX} ({}); start one there",
@@ -205,7 +205,7 @@ impl JobRunner {
         (topology, location): (&JobTopology, &JobLocation),
         watches: &mut ChangeWatches,
         declined: &DeclinedWorkers,
-    ) -> Result<(), CodedFailure> {
+    ) -> Result<(), FailureWithCode> {
         let is_pinned = !self.kind.runs_without_leader;
         while self.topology()? == *topology {
             let should_keep_location = match location {

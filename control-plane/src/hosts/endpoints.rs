@@ -26,11 +26,12 @@ pub const DRAIN: Endpoint<(), Host, 1> = Endpoint::post(
 pub const RESUME: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/resume", "Return a drained host to service without a reboot.");
 pub const REPORT: Endpoint<HostReport, ReportResponse> =
-    Endpoint::post_read_only("/v1/host/report", "Report a host's status and get its desired state.").hosts_only();
+    Endpoint::post_with_read_access("/v1/host/report", "Report a host's status and get its desired state.")
+        .hosts_only();
 pub const DOWNLOAD_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts_only();
 pub const SUPERVISOR_REPORT: Endpoint<ServerReport, ServerDesiredState> =
-    Endpoint::post_read_only("/v1/servers/report", "Report a supervisor's status and get the build to run.")
+    Endpoint::post_with_read_access("/v1/servers/report", "Report a supervisor's status and get the build to run.")
         .require_admin()
         .allow_machine_token()
         .allow_workers();
@@ -43,7 +44,7 @@ pub const SUPERVISOR_DOWNLOAD_BUILD: Endpoint<(), (), 1> =
 // The next two endpoints are served on the separate port for machines that join the fleet. They check the invitation in
 // the request body instead of a bearer token.
 pub const JOIN_REQUIREMENTS: Endpoint<JoinRequirementsRequest, JoinRequirements> =
-    Endpoint::post_read_only("/v1/terms", "Get the requirements for joining as a host.");
+    Endpoint::post_with_read_access("/v1/terms", "Get the requirements for joining as a host.");
 pub const ENROL: Endpoint<EnrolRequest, EnrolResponse> = Endpoint::post("/v1/enrol", "Join as a host.");
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -17,7 +17,7 @@ impl Context {
     /// Fails until the directory has been compared with the cells, but succeeds while it is on hold. Use it for calls
     /// that must work while the directory's recovery waits for a lost cell.
     pub async fn require_directory_verified(&self) -> Result<(), HttpError> {
-        match self.directory_verification.unverified_reason_after_comparison(&self.directory, &self.env.clock).await? {
+        match self.directory_verification.routing_blocker_after_comparison(&self.directory, &self.env.clock).await? {
             None => Ok(()),
             Some(reason) => Err(HttpError::unavailable(reason)),
         }

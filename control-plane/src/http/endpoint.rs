@@ -39,8 +39,8 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
         Self::new(Method::GET, false, path, summary)
     }
 
-    /// Defines a read-only call that uses POST because it has a request body.
-    pub const fn post_read_only(path: &'static str, summary: &'static str) -> Self {
+    /// Defines a POST call with the access rules of a GET: by default the read-only role may make it.
+    pub const fn post_with_read_access(path: &'static str, summary: &'static str) -> Self {
         Self::new(Method::POST, false, path, summary)
     }
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// The maximum number of accounts whose new backup events are read from the backup target (the place where backups are
-/// stored) one account at a time. If there are more, the whole target is listed first.
+/// If more accounts than this have history events (purges, failovers and write-offs) to write to the backup target, the
+/// target's accounts are listed first, and accounts that are not in the list are skipped. This saves a lookup for each.
 pub const INDIVIDUAL_HISTORY_LOOKUPS_MAX: usize = 64;
 
 /// The number of concurrent backups and restores for each connected worker. Each backup holds one pack file and one

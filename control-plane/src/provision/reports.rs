@@ -60,7 +60,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
     }
 
     /// Whether this process has been running long enough that a machine without a report counts as unreachable.
-    pub fn is_report_grace_period_over(&self) -> bool {
+    pub fn has_waited_for_first_reports(&self) -> bool {
         self.clock.now() >= self.started_at + FIRST_HOST_REPORT_TIMEOUT
     }
 

@@ -19,7 +19,7 @@ pub trait RolloutProvisioner: Send + Sync {
 
     /// Whether this control plane node has been running long enough to have received a status report from every machine
     /// that sends them.
-    fn is_report_grace_period_over(&self) -> bool;
+    fn has_waited_for_first_reports(&self) -> bool;
 
     /// Returns all cell nodes, routers, control plane nodes and workers. The result omits their readiness, which only
     /// the processes themselves know. `build` is the build that the rollout deploys.

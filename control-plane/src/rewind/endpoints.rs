@@ -26,7 +26,7 @@ pub const START: Endpoint<BeginRewind, UndoLogStatus, 1> =
     Endpoint::post("/v1/accounts/{account}/restores", "Rewind the account, a bucket or a prefix to an earlier time.")
         .require_admin();
 /// Requires the admin role, because a plan lists the keys of tenants' objects.
-pub const PLAN: Endpoint<RewindPlanRequest, RewindPlan, 1> = Endpoint::post_read_only(
+pub const PLAN: Endpoint<RewindPlanRequest, RewindPlan, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/restores/plan",
     "List the changes that a rewind would make, one page at a time.",
 )

@@ -193,9 +193,9 @@ async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> 
     let provisioner = &*cx.provisioner.rollout_provisioner;
     let deadline = cx.env.clock.now() + FIRST_HOST_REPORT_TIMEOUT;
     loop {
-        let is_grace_period_over = provisioner.is_report_grace_period_over();
+        let has_waited_for_reports = provisioner.has_waited_for_first_reports();
         let fleet_processes = list_processes(provisioner, cells, build)?;
-        if is_grace_period_over
+        if has_waited_for_reports
             && fleet_processes
                 .iter()
                 .any(|process| process.group == ProcessGroup::ControlPlane && process.has_rollout_build)
@@ -203,7 +203,7 @@ async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> 
             return Ok(fleet_processes);
         }
 
-        if is_grace_period_over && cx.env.clock.now() >= deadline {
+        if has_waited_for_reports && cx.env.clock.now() >= deadline {
             let reason = "is not installed; run `bulkhead rollout start --build PATH` on a control plane machine";
             return Err(HttpError::not_found(format!("build {build} {reason}")));
         }

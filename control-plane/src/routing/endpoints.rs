@@ -18,12 +18,16 @@ pub const DNS_ZONE: Endpoint<(), DnsZone> =
     Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").allow_machine_token();
 pub const TABLE: Endpoint<(), RoutingTable> =
     Endpoint::get("/v1/routing", "Get the whole routing table.").allow_machine_token();
-pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
-    Endpoint::post_read_only(ROUTE_LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
-        .allow_machine_token();
-pub const FRESHNESS_MARKER: Endpoint<FreshnessMarkerLookup, Timestamp> =
-    Endpoint::post_read_only(FRESHNESS_MARKER_PATH, "Get the freshness marker that a node needs to serve requests.")
-        .allow_machine_token();
+pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> = Endpoint::post_with_read_access(
+    ROUTE_LOOKUP_PATH,
+    "Check whether accounts are routed to a cell, and list the routers.",
+)
+.allow_machine_token();
+pub const FRESHNESS_MARKER: Endpoint<FreshnessMarkerLookup, Timestamp> = Endpoint::post_with_read_access(
+    FRESHNESS_MARKER_PATH,
+    "Get the freshness marker that a node needs to serve requests.",
+)
+.allow_machine_token();
 pub const CHANGES: Endpoint<(), RoutingChanges> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
         .allow_machine_token()

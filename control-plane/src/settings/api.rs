@@ -79,7 +79,7 @@ pub async fn set(
     if let Some(value) = &new_value {
         setting.check(value).map_err(HttpError::bad_request)?;
     }
-    if matches!(&target, SettingTarget::Wave(cells) if cells.is_empty()) {
+    if matches!(&target, SettingTarget::OrderedCells(cells) if cells.is_empty()) {
         return Err(HttpError::bad_request("a wave needs at least one cell"));
     }
 
@@ -196,7 +196,7 @@ pub async fn settings_for_process(
     // until then the directory's value could make a cell delete undo logs.
     let is_cell_during_recovery = cell.is_some() && read::is_on_hold(&view)?;
     let has_update = if is_cell_during_recovery {
-        cx.directory_verification.unverified_reason(&cx.directory)?.is_none()
+        cx.directory_verification.routing_blocker(&cx.directory)?.is_none()
     } else {
         version != known_version
     };

@@ -91,7 +91,7 @@ reasons! {
         operator: "As for `queue_time`.";
 
     /// No memory for the request body became available within 2 s.
-    BodyMemory "body_memory", by: "Cell",
+    BodyMemoryExhausted "body_memory", by: "Cell",
         tenant: "Upload fewer objects or parts at once.",
         operator: "Give new cells a larger `body_budget_bytes`.";
 
@@ -123,7 +123,7 @@ reasons! {
         operator: "Start or [replace](../operators/nodes.md) the failed nodes.";
 
     /// The account is moving to another cell, and the cutover took too long or interrupted the request.
-    AccountMoves "account_moves", by: "Router or cell",
+    AccountMoving "account_moves", by: "Router or cell",
         tenant: "Retry with backoff.",
         operator: "Check the [move](../operators/moves.md) with `bulkhead account moves`.";
 

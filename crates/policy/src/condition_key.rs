@@ -44,12 +44,12 @@ impl TagOwner {
 }
 
 macro_rules! keys {
-    ($($(#[$doc:meta])* $key:ident: $name:literal, $kind:ident;)+ @extended $($later:ident: $later_name:literal, $later_kind:ident;)+) => {
+    ($($(#[$doc:meta])* $key:ident: $name:literal, $kind:ident;)+ @format_14 $($format_14_key:ident: $format_14_name:literal, $format_14_kind:ident;)+) => {
         /// A condition key.
         #[derive(Debug, Clone, PartialEq, Eq, Hash)]
         pub enum Key {
             $($(#[$doc])* $key,)+
-            $($later,)+
+            $($format_14_key,)+
             /// The tag with this key, which is in lower case.
             Tag(TagOwner, String),
             /// The object's existing tag with this key.
@@ -63,13 +63,13 @@ macro_rules! keys {
         }
 
         /// The condition keys that have fixed names, with their names and value types.
-        static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+ $(($later_name, Key::$later, ValueType::$later_kind)),+];
+        static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+ $(($format_14_name, Key::$format_14_key, ValueType::$format_14_kind)),+];
 
         impl Key {
             /// Whether the key requires format 14 of a cell's index, which added the [`Key::Tag`] keys and those listed
-            /// after `@extended`. Older builds cannot read a policy that uses such a key.
-            pub fn is_extended(&self) -> bool {
-                matches!(self, Self::Tag(..) $(| Self::$later)+)
+            /// after `@format_14`. Older builds cannot read a policy that uses such a key.
+            pub fn needs_index_format_14(&self) -> bool {
+                matches!(self, Self::Tag(..) $(| Self::$format_14_key)+)
             }
         }
     };
@@ -131,7 +131,7 @@ keys! {
     /// by the AWS console use it.
     GrantIsForAwsResource: "kms:GrantIsForAWSResource", Bool;
 
-    @extended
+    @format_14
     PrincipalIsAwsService: "aws:PrincipalIsAWSService", Bool;
     PrincipalServiceName: "aws:PrincipalServiceName", Text;
     PrincipalServiceNamesList: "aws:PrincipalServiceNamesList", TextList;

@@ -178,8 +178,9 @@ impl Policy {
         self.statements.iter().any(Statement::is_public)
     }
 
-    /// Whether the policy refers to the access log delivery service or its condition keys.
-    pub fn uses_log_delivery(&self) -> bool {
+    /// Whether the policy refers to the access log delivery service, or has a condition on `aws:SourceArn` or
+    /// `aws:SourceAccount`.
+    pub fn uses_log_delivery_or_source_keys(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.principals.iter().any(|list| list.items.contains(&Principal::LogDelivery))
                 || statement

@@ -268,7 +268,8 @@ fn role_can_be_assumed_only_by_trusted_principals() {
         assert!(!can_assume(caller_text, identity_policy, None), "a role without a trust policy cannot be assumed");
     }
 
-    // A new policy with `NotPrincipal` is rejected, and a stored one trusts only the caller's account.
+    // `NotPrincipal` is rejected in a new trust policy. In a policy that an older build stored, it matches as if it
+    // specified the caller's account, so a user also needs an identity policy that allows `sts:AssumeRole`.
     let not_principal_policy = statement("Allow", r#","NotPrincipal":{"AWS":"arn:aws:iam::100000000000:user/eve"}"#);
     let not_principal_policy =
         Policy::for_role_trust(&not_principal_policy).expect("policies stored by older builds still parse");

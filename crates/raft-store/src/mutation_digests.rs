@@ -35,7 +35,7 @@ pub(crate) fn entry_digest(mutations: &[Mutation]) -> u64 {
 
     let sum = mutations.iter().map(mutation_digest).fold(0, u64::wrapping_add);
     #[cfg(debug_assertions)]
-    if bulkhead_service::flaw::reports_wrong_digests() {
+    if bulkhead_service::injected_bug::reports_wrong_digests() {
         return sum.wrapping_add(1);
     }
     sum

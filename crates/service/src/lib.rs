@@ -13,10 +13,10 @@ pub mod durable_dir;
 pub mod env;
 pub mod fail_point;
 pub mod faults;
-#[cfg(debug_assertions)]
-pub mod flaw;
 pub mod health;
 pub mod http;
+#[cfg(debug_assertions)]
+pub mod injected_bug;
 pub mod jobs;
 pub mod limits;
 pub mod open_files;

@@ -125,11 +125,11 @@ pub const SETTINGS_LONG_POLL_WAIT: Duration = Duration::from_secs(20);
 /// The interval between readiness checks for systemd notifications.
 pub const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Parameters of deliberately faulty builds in tests (see the `flaw` module): the number of requests per injected
+/// Parameters of the bugs that tests inject (see the `injected_bug` module): the number of requests per injected
 /// failure, the memory that each request leaks, and the number of requests that leak.
-pub const FLAW_REQUESTS_PER_FAILURE: u64 = 50;
-pub const FLAW_LEAK_BYTES: usize = 512 << 10;
-pub const FLAW_LEAKING_REQUESTS_MAX: u64 = 4_096;
+pub const INJECTED_BUG_REQUESTS_PER_FAILURE: u64 = 50;
+pub const INJECTED_BUG_LEAK_BYTES: usize = 512 << 10;
+pub const INJECTED_BUG_LEAKING_REQUESTS_MAX: u64 = 4_096;
 
 /// The minimum and maximum backoff of a background job. The pause doubles with each consecutive failure.
 pub const JOB_RETRY_DELAY_MIN: Duration = Duration::from_millis(250);

@@ -4,14 +4,14 @@
 //! [`Machine`]. Production code never calls that function.
 
 use crate::{
-    client::{DialedStream, Dialer},
+    client::{AsyncStream, Dialer},
     env::Clock,
 };
 use futures::future::BoxFuture;
 use std::{cell::RefCell, net::SocketAddr, sync::Arc};
 
 /// A function that serves one connection from the given peer.
-pub type Acceptor = Arc<dyn Fn(Box<dyn DialedStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type Acceptor = Arc<dyn Fn(Box<dyn AsyncStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The network and the clock of a simulated machine.
 pub trait Machine: Dialer {

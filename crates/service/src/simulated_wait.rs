@@ -3,7 +3,7 @@
 //! A simulation has one thread, so blocking work cannot actually block. It runs to completion immediately and records
 //! its waits here. [`Tasks::run_blocking_work`](crate::env::Tasks::run_blocking_work) then performs the waits in order
 //! before it returns. Other tasks can see the effects of the work early, unless the effects are deferred with
-//! [`run_after_waits`].
+//! [`defer_until_simulated_waits_finish`].
 
 use crate::env::BlockingWork;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -41,7 +41,7 @@ pub fn record_wait_for(event: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// Runs `effect` after the waits that were recorded so far, or immediately if there are none.
-pub fn run_after_waits(effect: impl FnOnce() + Send + 'static) {
+pub fn defer_until_simulated_waits_finish(effect: impl FnOnce() + Send + 'static) {
     if RECORDING.with_borrow(|recording| recording.as_ref().is_some_and(|recording| !recording.waits.is_empty())) {
         record_wait_for(async move { effect() });
     } else {

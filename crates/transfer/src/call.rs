@@ -249,10 +249,10 @@ pub enum Call {
         step: u64,
         proof: DiscardProof,
     },
-    /// Returns whether the cell's copy, if any, is incomplete or was restored from a backup. Such a copy can be deleted
+    /// Returns true if the cell's copy is incomplete, was restored from a backup or does not exist. It can be deleted
     /// with [`DiscardProof::IncompleteOrRestored`].
     #[serde(rename = "IsProvisional")]
-    IsDeletableWithoutProof,
+    IsCopyIncompleteOrRestored,
     /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
     #[serde(rename = "Rescue")]
     UnsentWrite(crate::unsent_writes::UnsentWriteCall),
@@ -295,7 +295,7 @@ pub enum Call {
     /// If the cell has this copy, starts a new [import session](crate::import_session), which is a new range of import
     /// steps, so that imports from earlier jobs are rejected. Returns [`AccountStatus`].
     #[serde(rename = "BeginSeries")]
-    BeginImportSeries {
+    BeginImportSession {
         #[serde(rename = "began")]
         start_epoch: Epoch,
     },
@@ -343,8 +343,8 @@ impl Call {
             | Self::Undo(_)
             | Self::ChangePresenceWithProof { .. }
             | Self::DeleteCopyWithProof { .. }
-            | Self::IsDeletableWithoutProof
-            | Self::BeginImportSeries { .. }
+            | Self::IsCopyIncompleteOrRestored
+            | Self::BeginImportSession { .. }
             | Self::Damage(crate::damage::DamageCall::CheckReadable { .. })
             | Self::CheckReadable { .. } => true,
             Self::AddPermanentFeedConsumer { .. }

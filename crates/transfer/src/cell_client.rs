@@ -5,7 +5,7 @@ use crate::{
     call::{self, AccountStatus, Call, Chunk, PresenceCommandParams, TransferFailure},
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, SHORT_CALL_TIMEOUT},
-    response::{self, CodedFailure},
+    response::{self, FailureWithCode},
     ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket},
 };
 use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLogStatus, error_text::TransferErrorCode};
@@ -182,7 +182,7 @@ impl CellClient {
     }
 
     /// Like [`Self::call`], for callers that act on the cause of a failure.
-    pub async fn call_with_error_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+    pub async fn call_with_error_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, FailureWithCode> {
         self.call_any_node(call, CALL_TIMEOUT).await
     }
 
@@ -192,7 +192,7 @@ impl CellClient {
     }
 
     /// Calls only the node that responded last.
-    pub async fn call_current_node<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+    pub async fn call_current_node<A: DeserializeOwned>(&self, call: &Call) -> Result<A, FailureWithCode> {
         self.send(self.current_node_index.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
     }
 
@@ -205,7 +205,7 @@ impl CellClient {
         join_all((0..self.node_addresses.len()).map(|node_index| self.send(node_index, call, timeout).err_into())).await
     }
 
-    async fn call_any_node<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
+    async fn call_any_node<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<A, FailureWithCode> {
         let mut node_index = self.current_node_index.load(Ordering::Relaxed);
         let mut remaining_nodes = self.node_addresses.len();
         loop {
@@ -213,7 +213,7 @@ impl CellClient {
             // cancels this call.
             self.current_node_index.store(node_index.wrapping_add(1), Ordering::Relaxed);
             match self.send(node_index, call, timeout).await {
-                Err(CodedFailure { failure: TransferFailure::Transient(_), .. }) if remaining_nodes > 1 => {
+                Err(FailureWithCode { failure: TransferFailure::Transient(_), .. }) if remaining_nodes > 1 => {
                     (node_index, remaining_nodes) = (node_index.wrapping_add(1), remaining_nodes - 1)
                 }
                 response => {
@@ -229,7 +229,7 @@ impl CellClient {
         node_index: usize,
         call: &Call,
         timeout: Duration,
-    ) -> Result<A, CodedFailure> {
+    ) -> Result<A, FailureWithCode> {
         let attempt = async {
             let address = node_index.checked_rem(self.node_addresses.len()).map(|index| self.node_addresses[index]);
             let address = address.ok_or_else(|| TransferFailure::Permanent("the cell has no nodes".into()))?;
@@ -280,13 +280,13 @@ impl CellClient {
 
         attempt
             .await
-            .map_err(|CodedFailure { code, failure }| CodedFailure { code, failure: failure.in_cell(&self.cell) })
+            .map_err(|FailureWithCode { code, failure }| FailureWithCode { code, failure: failure.in_cell(&self.cell) })
     }
 }
 
-fn none_if_unsupported<A>(response: Result<A, CodedFailure>) -> Result<Option<A>, TransferFailure> {
+fn none_if_unsupported<A>(response: Result<A, FailureWithCode>) -> Result<Option<A>, TransferFailure> {
     match response {
-        Err(CodedFailure { code: TransferErrorCode::UnknownCall, .. }) => Ok(None),
+        Err(FailureWithCode { code: TransferErrorCode::UnknownCall, .. }) => Ok(None),
         response => Ok(Some(response?)),
     }
 }

@@ -7,7 +7,7 @@
 use crate::{
     AccountPresence, CellClient, Throttle,
     call::{AccountStatus, Call, TransferFailure},
-    import_session::{self, ImportSession, RoundError},
+    import_session::{self, CopyRoundError, ImportSession},
     limits::{
         CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_ROUND_INTERVAL_MIN,
         FENCE_WAIT_TIMEOUT, ROUND_RETRY_PAUSE,
@@ -85,12 +85,12 @@ impl CopyAccountJob {
             match copier.run_round().await {
                 Ok(true) => break,
                 Ok(false) => report_progress(copier.progress(CopyStage::Copying)),
-                Err(RoundError::Retry(reason)) => {
+                Err(CopyRoundError::Retry(reason)) => {
                     report_progress(copier.progress(CopyStage::Stalled(reason)));
                     copier.copy_status = None;
                     tokio::time::sleep(ROUND_RETRY_PAUSE).await;
                 }
-                Err(RoundError::Stop(failure)) => return Err(failure),
+                Err(CopyRoundError::Stop(failure)) => return Err(failure),
             }
         }
 
@@ -126,7 +126,7 @@ impl Copier<'_> {
         CopyProgress { stage, has_initial_copy: self.job.has_initial_copy, round_duration: self.round_duration }
     }
 
-    async fn copy_rows(&mut self, throttle: &Throttle) -> Result<CopyPagesOutcome, RoundError> {
+    async fn copy_rows(&mut self, throttle: &Throttle) -> Result<CopyPagesOutcome, CopyRoundError> {
         let status = self.job.import_session.copy_status_if_current(self.target, self.copy_status.take()).await?;
         let import_step = status.import_step;
         let copy_outcome =
@@ -139,7 +139,7 @@ impl Copier<'_> {
     }
 
     /// Transfers some pages. Returns whether the source can be fenced.
-    async fn run_round(&mut self) -> Result<bool, RoundError> {
+    async fn run_round(&mut self) -> Result<bool, CopyRoundError> {
         let source = self.source;
         let target = self.target;
         let throttle = self.throttle;
@@ -198,7 +198,7 @@ impl Copier<'_> {
 
     /// Keeps the copy up to date without a rate limit until the source is fenced, and then copies the remaining
     /// changes.
-    async fn copy_until_cutover_completes(&mut self) -> Result<(), RoundError> {
+    async fn copy_until_cutover_completes(&mut self) -> Result<(), CopyRoundError> {
         let throttle = self.throttle.for_cutover();
         let fenced_presence = AccountPresence::Fenced { epoch: self.job.epoch };
         let interval = (self.cutover_threshold * 4).clamp(FENCE_WAIT_ROUND_INTERVAL_MIN, CUTOVER_THRESHOLD_MAX);
@@ -216,7 +216,7 @@ impl Copier<'_> {
         self.catch_up(&throttle).await
     }
 
-    async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), RoundError> {
+    async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), CopyRoundError> {
         while !self
             .undo_copier
             .copy_page((self.source, self.target), self.job.import_session.start_epoch, throttle)

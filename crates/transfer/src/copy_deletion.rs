@@ -77,7 +77,7 @@ impl ReadabilityCheck {
         if self.serving_cell_and_epoch != serving_cell_and_epoch {
             // If the cell with the copy cannot respond to this call, for example because it runs an older build, its
             // copy is assumed to be complete.
-            if copy.call(&Call::IsDeletableWithoutProof).await == Ok(true) {
+            if copy.call(&Call::IsCopyIncompleteOrRestored).await == Ok(true) {
                 return Ok(Some(DiscardProof::IncompleteOrRestored));
             }
             *self = Self { serving_cell_and_epoch, next_position: None };
@@ -97,7 +97,7 @@ impl ReadabilityCheck {
         // checks that it can.
         serving_cell
             .clone()
-            .with_peer_key(crate::ticket::PublicKey::NO_RECIPIENT)
+            .with_peer_key(crate::ticket::PublicKey::THROWAWAY)
             .call::<Bytes>(&Call::ExportSample)
             .await?;
         if served_epoch(serving_cell).await? != epoch {

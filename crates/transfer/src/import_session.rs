@@ -35,7 +35,7 @@ impl ImportSession {
     /// # Errors
     /// Fails if the cell does not confirm the call.
     pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, TransferFailure> {
-        let status = match copy.call_if_supported(&Call::BeginImportSeries { start_epoch }).await? {
+        let status = match copy.call_if_supported(&Call::BeginImportSession { start_epoch }).await? {
             Some(status) => status,
             None => copy.status().await?,
         };
@@ -67,29 +67,29 @@ impl ImportSession {
     /// cell unless `cached_status` is given.
     ///
     /// # Errors
-    /// [`RoundError::Stop`] if this session is no longer current.
+    /// [`CopyRoundError::Stop`] if this session is no longer current.
     pub async fn copy_status_if_current(
         self,
         copy: &CellClient,
         cached_status: Option<AccountStatus>,
-    ) -> Result<AccountStatus, RoundError> {
+    ) -> Result<AccountStatus, CopyRoundError> {
         let status = match cached_status {
             Some(status) => status,
             None => copy.status().await?,
         };
-        self.check_is_current(copy, &status).map_err(RoundError::Stop)?;
+        self.check_is_current(copy, &status).map_err(CopyRoundError::Stop)?;
         Ok(status)
     }
 }
 
 /// Why one round of copying failed, and whether the worker may retry it without involving the control plane.
 #[derive(Debug)]
-pub enum RoundError {
+pub enum CopyRoundError {
     Retry(String),
     Stop(TransferFailure),
 }
 
-impl From<TransferFailure> for RoundError {
+impl From<TransferFailure> for CopyRoundError {
     fn from(failure: TransferFailure) -> Self {
         match failure {
             TransferFailure::Transient(reason) => Self::Retry(reason),
@@ -98,11 +98,11 @@ impl From<TransferFailure> for RoundError {
     }
 }
 
-impl From<RoundError> for TransferFailure {
-    fn from(error: RoundError) -> Self {
+impl From<CopyRoundError> for TransferFailure {
+    fn from(error: CopyRoundError) -> Self {
         match error {
-            RoundError::Retry(reason) => Self::Transient(reason),
-            RoundError::Stop(failure) => failure,
+            CopyRoundError::Retry(reason) => Self::Transient(reason),
+            CopyRoundError::Stop(failure) => failure,
         }
     }
 }

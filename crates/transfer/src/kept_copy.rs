@@ -5,7 +5,7 @@ use crate::{
     CellClient, Throttle,
     call::{Call, TransferFailure},
     damage::{DamageCall, ReadCheckResult},
-    import_session::{self, ImportSession, RoundError},
+    import_session::{self, CopyRoundError, ImportSession},
     transfer,
 };
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub async fn update_kept_copy(
     copy: &CellClient,
     import_session: ImportSession,
     throttle: &Throttle,
-) -> Result<bool, RoundError> {
+) -> Result<bool, CopyRoundError> {
     let started_at = throttle.clock.now();
     let status = import_session.copy_status_if_current(copy, None).await?;
     let import_step = status.import_step;

@@ -93,7 +93,8 @@ pub async fn deliver_replica(
     let source = &source.independent_clone();
     let target = target.independent_clone();
     let replica = &replica;
-    let receipt = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
+    // The target either imports the replica at once, or replies with the blobs whose chunks it needs first.
+    let import_receipt = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
     let read_chunk = |blob: Blob, (index, len): (u32, u32)| async move {
         match blob.id {
             blob @ Blob::FIRST_FLATTENED_ID.. => {
@@ -103,6 +104,6 @@ pub async fn deliver_replica(
         }
     };
 
-    transfer::complete_import_from(receipt, (Some(&source.cell), &target), throttle, read_chunk).await?;
+    transfer::complete_import_from(import_receipt, (Some(&source.cell), &target), throttle, read_chunk).await?;
     Ok(())
 }

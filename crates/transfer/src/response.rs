@@ -16,25 +16,25 @@ const CALL_TAG_BYTES: usize = 2;
 /// encoding is frozen.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{failure}")]
-pub struct CodedFailure {
+pub struct FailureWithCode {
     pub code: TransferErrorCode,
     pub failure: TransferFailure,
 }
 
-impl CodedFailure {
+impl FailureWithCode {
     pub fn unknown_call() -> Self {
         Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()) }
     }
 }
 
-impl From<TransferFailure> for CodedFailure {
+impl From<TransferFailure> for FailureWithCode {
     fn from(failure: TransferFailure) -> Self {
         Self { code: TransferErrorCode::Other, failure }
     }
 }
 
-impl From<CodedFailure> for TransferFailure {
-    fn from(coded_failure: CodedFailure) -> Self {
+impl From<FailureWithCode> for TransferFailure {
+    fn from(coded_failure: FailureWithCode) -> Self {
         coded_failure.failure
     }
 }
@@ -43,31 +43,31 @@ impl From<CodedFailure> for TransferFailure {
 ///
 /// # Errors
 /// [`TransferErrorCode::UnknownCall`] only if this build lacks the call, and not if a known call is malformed.
-pub fn decode_call(body: &[u8]) -> Result<Call, CodedFailure> {
+pub fn decode_call(body: &[u8]) -> Result<Call, FailureWithCode> {
     call::decode(body).map_err(|failure| {
         // Decode only the tag. For a known call, that either succeeds or fails because the fields are missing.
         let tag = &body[..body.len().min(CALL_TAG_BYTES)];
         let is_unknown = postcard::from_bytes::<Call>(tag) == Err(postcard::Error::SerdeDeCustom);
 
-        if is_unknown { CodedFailure::unknown_call() } else { failure.into() }
+        if is_unknown { FailureWithCode::unknown_call() } else { failure.into() }
     })
 }
 
-pub fn encode<T: Serialize>(response: Result<T, CodedFailure>) -> Bytes {
+pub fn encode<T: Serialize>(response: Result<T, FailureWithCode>) -> Bytes {
     match response {
         Ok(value) => call::encode(&Ok::<T, TransferFailure>(value)),
-        Err(CodedFailure { code, failure }) => call::encode(&(Err::<T, TransferFailure>(failure), code)),
+        Err(FailureWithCode { code, failure }) => call::encode(&(Err::<T, TransferFailure>(failure), code)),
     }
 }
 
 /// Decodes a response. The outer error means that the body is not a valid response to this call.
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Result<T, CodedFailure>> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Result<T, FailureWithCode>> {
     let (response, rest) = postcard::take_from_bytes::<Result<T, TransferFailure>>(body)?;
 
     Ok(response.map_err(|failure| {
         let code =
             rest.first().map_or_else(|| TransferErrorCode::from_text(&failure.to_string()), |&number| number.into());
-        CodedFailure { code, failure }
+        FailureWithCode { code, failure }
     }))
 }
 
@@ -147,11 +147,11 @@ mod tests {
 
     #[test]
     fn error_code_takes_precedence_over_the_message_text() {
-        let reworded = CodedFailure {
+        let reworded = FailureWithCode {
             code: TransferErrorCode::CopyChanged,
             failure: TransferFailure::Transient("new wording".into()),
         };
-        let misleading_text = CodedFailure::from(TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()));
+        let misleading_text = FailureWithCode::from(TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()));
 
         for failure in [reworded, misleading_text] {
             assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));

@@ -43,7 +43,7 @@ pub async fn prepare(
 
 /// Deletes a copy that is incomplete or was restored from a backup. Any other copy is kept.
 pub async fn delete_incomplete_or_restored_copy(copy: &CellClient) -> Result<(), TransferFailure> {
-    if copy.call(&Call::IsDeletableWithoutProof).await == Ok(false) {
+    if copy.call(&Call::IsCopyIncompleteOrRestored).await == Ok(false) {
         return Ok(());
     }
     copy_deletion::delete_any_copy(copy, DiscardProof::IncompleteOrRestored).await

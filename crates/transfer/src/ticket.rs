@@ -41,8 +41,9 @@ const AUTHORIZATION_SCHEME: &str = "Ticket ";
 pub struct PublicKey(pub [u8; 32]);
 
 impl PublicKey {
-    /// A special value that makes a cell encrypt secrets with a random key, which it then discards.
-    pub const NO_RECIPIENT: Self = Self([0; 32]);
+    /// A placeholder for exports that no cell will import. The exporting cell encrypts secrets with a random key, which
+    /// it then discards.
+    pub const THROWAWAY: Self = Self([0; 32]);
 }
 
 /// The permissions that one kind of job has in either its source or its target cell. Add new variants only at the end,
@@ -155,7 +156,7 @@ impl TicketGrant {
             Call::ChangePresence(..)
             | Call::ChangePresenceWithProof { .. }
             | Call::ActivateOutdated { .. }
-            | Call::BeginImportSeries { .. }
+            | Call::BeginImportSession { .. }
             | Call::ChangeSource { .. }
             | Call::BeginReplication
             | Call::DeleteFromCopy { .. }
@@ -173,7 +174,7 @@ impl TicketGrant {
             | Call::GetInventory
             | Call::ReplicationSources { .. }
             | Call::ListUnsentChanges { .. }
-            | Call::IsDeletableWithoutProof
+            | Call::IsCopyIncompleteOrRestored
             | Call::LegacyRestoreObject { .. }
             | Call::Undo(UndoCall::KeepForMoveBack { .. } | UndoCall::IsComplete { .. })
             | Call::UnsentWrite(

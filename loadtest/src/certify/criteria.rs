@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn objectives_are_exact_and_scale_by_percent() {
+    fn latency_and_throughput_criteria_fail_just_past_their_limits() {
         let blueprint = dev_blueprint();
         let max_p99_ms = blueprint.slo.put_p99_ms as f64;
         let passes = |p99, objective_percent| {

@@ -50,7 +50,7 @@ pub async fn run(run: &CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::
     objects.erasure_code(tested_cell, coded_bytes_before).await?;
     trace.stats.insert("coded_sample_bytes".into(), objects.total_bytes());
 
-    let (lost_nodes, remaining_nodes) = tested_cell.split_nodes_by_follower_az().await?;
+    let (lost_nodes, remaining_nodes) = tested_cell.split_off_one_non_leader_az().await?;
     try_join_all(lost_nodes.iter().map(|node| tested_cell.inject_fault(node, &Fault::Kill))).await?;
     run.record_event(
         trace,

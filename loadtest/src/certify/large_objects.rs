@@ -208,7 +208,7 @@ impl CellUnderTest {
     }
 
     /// Splits the nodes into two groups: those of one AZ that does not contain the leader, and all others.
-    pub async fn split_nodes_by_follower_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
+    pub async fn split_off_one_non_leader_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
         let leader = self.leader().await?;
         let non_leader_az_node = self.nodes.iter().find(|node| node.az != leader.az).context("a cell has three AZs")?;
         Ok(self.nodes.iter().cloned().partition(|node| node.az == non_leader_az_node.az))

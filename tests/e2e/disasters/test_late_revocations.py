@@ -1,7 +1,7 @@
 """A cell returns with changes of access, after the account or the directory has continued without them."""
 
 import pytest
-from support.disasters import recover_directory_on_hold, snapshot
+from support.disasters import recover_directory_on_hold, snapshot, write_off
 from support.errors import DENIED, outcome
 from support.fleet import FAR, one_cell, read, wait
 from support.identities import create_user, with_key
@@ -168,8 +168,12 @@ def test_standby_that_is_found_in_a_forbidden_region_neither_follows_nor_takes_o
 
     wait("the report", lambda: "not an allowed region" in fleet.run("health", check=False).output)
     assert "not an allowed region" in fleet.fails("account", "failover", account.id, "--force", "--yes")
+
+    write_off(fleet, "c1")
+    assert "not an allowed region" in fleet.fails("account", "failover", account.id, "--force", "--yes")
     fleet.run("account", "regions", account.id, "us-east-1", FAR)
-    fleet.caught_up()
+    fleet.run("account", "failover", account.id, "--force", "--yes")
+    wait("the account", account.s3.list_buckets)
 
 
 @one_cell

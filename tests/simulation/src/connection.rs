@@ -339,9 +339,9 @@ impl Dialer {
 }
 
 impl service::Dialer for Dialer {
-    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn service::DialedStream>>> {
+    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn service::AsyncStream>>> {
         let connecting = self.open(to.port_u16());
-        Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn service::DialedStream>) })
+        Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn service::AsyncStream>) })
     }
 }
 

@@ -29,7 +29,8 @@ use bulkhead_cell_index::{
     index::IndexHandle,
 };
 use bulkhead_cell_jobs::{
-    JobContext, MaintenanceJobs, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats, throttling::TenantLoad,
+    JobContext, MaintenanceJobs, packs::PackRewriteJob, purge::PurgeRequests, stats::SharedJobState,
+    throttling::TenantLoad,
 };
 use bulkhead_cell_ops::{NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring};
 use bulkhead_cell_s3::RequestGuards;
@@ -98,7 +99,7 @@ pub struct NodeHandles {
     pub context: NodeContext,
     pub replica: Replica,
     pub internal_api: axum::Router,
-    pub stats: Arc<JobStats>,
+    pub stats: Arc<SharedJobState>,
     s3: bulkhead_cell_s3::S3Service,
 }
 
@@ -519,7 +520,7 @@ impl BootConfig {
         replica.add_peer_status_exchange(Arc::new(chunk_store.clone()));
 
         let internal_api = replica.peer_api().merge(peer::routes(chunk_store.clone(), env.clock.clone(), tokens));
-        let stats = Arc::<JobStats>::default();
+        let stats = Arc::<SharedJobState>::default();
         env.tasks.spawn("membership", node::sync_chunk_topology(env.clone(), replica.clone(), chunk_store.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
 

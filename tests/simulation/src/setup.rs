@@ -184,7 +184,11 @@ impl CellSimulation {
 
         table.keys.insert(access_key(), test_account_id());
         for host in self.hosts.iter().filter(|host| !host.is_retired) {
-            table.cells.entry(CELL_NAMES[host.cell_index()].parse().expect("a valid name")).or_default().push(host.route());
+            table
+                .cells
+                .entry(CELL_NAMES[host.cell_index()].parse().expect("a valid name"))
+                .or_default()
+                .push(host.route());
         }
         table
     }

@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
     access::BucketAccess, identity::IdentityKind, record::Bucket, version::Tags, view::IndexView,
 };
 use bulkhead_cell_ops::{
-    Caller, Requester,
+    AuthorizationContext, Caller,
     authorise::{AccessVerdict, Resource, evaluate, evaluate_in_account},
     caller::CallerPolicies,
     denial::{self, PolicySource},
@@ -81,8 +81,12 @@ fn evaluate_access<R: StateReader>(
     };
 
     let missing_keys = Arc::clone(&condition_values.missing_keys);
-    let requester =
-        Arc::new(Requester { identity, caller_policies, condition_values: Box::new(condition_values), policy_cache });
+    let requester = Arc::new(AuthorizationContext {
+        identity,
+        caller_policies,
+        condition_values: Box::new(condition_values),
+        policy_cache,
+    });
 
     let caller = Caller {
         account: charged_account,

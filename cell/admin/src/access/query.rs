@@ -182,9 +182,9 @@ impl ConditionValueSource for QueriedConditionValues {
 }
 
 /// Whether the value of this condition key comes from the request itself, and not from the user, the bucket or the
-/// object. The "extended" keys are those that were added in storage format 14.
+/// object.
 pub fn is_request_condition_key(key: &Key) -> bool {
-    if key.is_extended() {
+    if key.needs_index_format_14() {
         return matches!(
             key,
             Key::Tag(TagOwner::Request, _)

@@ -275,7 +275,7 @@ fn every_request_condition_key_reaches_policies() {
         let caller_policies = CallerPolicies { identity_policies, ..CallerPolicies::default() };
         let identity = Identity::User { account: account(1), path: "/".into(), name: "bob".into(), id: "1".into() };
         let identity = bulkhead_policy::Caller::Authenticated(identity);
-        let requester = Requester {
+        let requester = AuthorizationContext {
             identity,
             caller_policies,
             condition_values: Box::new(condition_values),

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     format,
     keys::{
         accounts, credentials, queues,
-        row_types::{AccountTag, CredentialTag, RowCategory},
+        row_types::{AccountRowType, CredentialRowType, RowCategory},
         undo,
     },
     move_state::{self, UNSERVED_EPOCH},
@@ -62,12 +62,12 @@ pub fn compute_ignoring_rewind(
         account_scan::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)?
     {
         let value = value.unwrap_or_default();
-        match AccountTag::of(&key) {
-            Some(AccountTag::Secret) => {}
-            Some(AccountTag::AccountKey) => {
+        match AccountRowType::of(&key) {
+            Some(AccountRowType::Secret) => {}
+            Some(AccountRowType::AccountKey) => {
                 add_row(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0)
             }
-            Some(AccountTag::Record) => {
+            Some(AccountRowType::Record) => {
                 add_row(
                     accounts::FAMILY,
                     &key,
@@ -80,7 +80,7 @@ pub fn compute_ignoring_rewind(
 
     for RowChange { key: row_key, value, .. } in account_scan::access_key_rows(view, account)? {
         let value = value.unwrap_or_default();
-        if CredentialTag::of(&row_key) == Some(CredentialTag::Credential) {
+        if CredentialRowType::of(&row_key) == Some(CredentialRowType::Credential) {
             let secret =
                 cell_key.decrypt_secret(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
             add_row(credentials::FAMILY, &row_key, secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes());

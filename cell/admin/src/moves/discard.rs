@@ -67,7 +67,7 @@ impl TransferService {
 
     /// Whether this cell's copy can be deleted without a proof from another cell or the control plane. That is the case
     /// if the copy is incomplete or was restored from a backup, or if there is no copy.
-    pub(super) async fn is_deletable_without_proof(&self, account: AccountId) -> Result<bool, TransferError> {
+    pub(super) async fn is_copy_incomplete_or_restored(&self, account: AccountId) -> Result<bool, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let move_state = move_state::load(view.reader(), account)?;
         let feed = keys::feeds::feed(account).get(view.reader())?;

@@ -6,7 +6,7 @@ use bulkhead_cell_ops::{OpError, encryption::RootKeyError};
 use bulkhead_model::error_text::{self, TransferErrorCode};
 use bulkhead_raft_store::{ReadError, StoreError};
 use bulkhead_service::env::UnfinishedTaskError;
-use bulkhead_transfer::{call::TransferFailure, response::CodedFailure, ticket::TicketError};
+use bulkhead_transfer::{call::TransferFailure, response::FailureWithCode, ticket::TicketError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
@@ -85,7 +85,7 @@ pub enum TransferError {
     PutChunk(#[from] PutError),
 }
 
-impl From<TransferError> for CodedFailure {
+impl From<TransferError> for FailureWithCode {
     fn from(error: TransferError) -> Self {
         let code = if matches!(error, TransferError::CopyPositionChanged) {
             TransferErrorCode::CopyChanged

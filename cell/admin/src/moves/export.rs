@@ -30,7 +30,7 @@ use bulkhead_cell_index::{
     version::Versioning,
 };
 use bulkhead_cell_limits::moves::{
-    LARGE_PAGE_BYTES_MAX, PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_PACK_SIZE_DIVISOR, PAGE_ROWS_MAX,
+    LARGE_PAGE_BYTES_MAX, PACK_DISCOUNT_FACTOR_MAX, PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_ROWS_MAX,
     ROW_GROWTH_BYTES_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -180,9 +180,9 @@ fn is_large_row(value: Option<&Bytes>) -> bool {
 /// that it adds `added_bytes` of blobs to the page.
 ///
 /// An object or part with a manifest refers to shared blobs, most of which the target cell usually has already. It
-/// therefore counts as `len` bytes, clamped to between `added_bytes / PAGE_PACK_SIZE_DIVISOR` and `added_bytes`.
+/// therefore counts as `len` bytes, clamped to between `added_bytes / PACK_DISCOUNT_FACTOR_MAX` and `added_bytes`.
 pub(super) fn counted_blob_bytes(has_manifest: bool, len: u64, added_bytes: u64) -> u64 {
-    if has_manifest { len.clamp(added_bytes / PAGE_PACK_SIZE_DIVISOR, added_bytes) } else { added_bytes }
+    if has_manifest { len.clamp(added_bytes / PACK_DISCOUNT_FACTOR_MAX, added_bytes) } else { added_bytes }
 }
 
 struct PageBuilder<'v> {

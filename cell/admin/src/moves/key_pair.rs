@@ -58,7 +58,7 @@ impl TransferService {
 
     /// Returns the secret that only this cell and `peer` can compute.
     pub(super) async fn shared_secret(&self, peer: PublicKey) -> Result<[u8; 32], TransferError> {
-        if peer == PublicKey::NO_RECIPIENT {
+        if peer == PublicKey::THROWAWAY {
             return Ok(self.random_secret());
         }
         if let Some(cached_secret) = self.shared_secrets_by_peer.lock().get(&peer) {

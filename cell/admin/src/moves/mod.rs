@@ -70,7 +70,7 @@ use bulkhead_transfer::{
     backup::RestoreObject,
     call::{self, AccountDigests, AccountStatus, Call, ExportedPage},
     limits::MESSAGE_BYTES_MAX,
-    response::{self, CodedFailure},
+    response::{self, FailureWithCode},
     ticket::{PublicKey, TicketError},
 };
 use bytes::Bytes;
@@ -165,7 +165,7 @@ impl TransferService {
 
     async fn handle_call(&self, account: AccountId, call: Call) -> Bytes {
         #[cfg(debug_assertions)]
-        bulkhead_service::flaw::delay_transfer().await;
+        bulkhead_service::injected_bug::delay_transfer().await;
         let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICATION_MIN_FORMAT };
         if self.node.index.replica().format_version() < min_format {
             return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
@@ -231,13 +231,13 @@ impl TransferService {
             Call::DeleteCopyWithProof { step, proof } => {
                 encode_response(self.delete_copy(account, step, Some(proof)).await)
             }
-            Call::BeginImportSeries { start_epoch } => {
+            Call::BeginImportSession { start_epoch } => {
                 encode_response(self.start_import_series(account, start_epoch).await)
             }
             Call::ChangeSource { step, params: parameters } => {
                 encode_response(self.change_standby_source(account, step, parameters).await)
             }
-            Call::IsDeletableWithoutProof => encode_response(self.is_deletable_without_proof(account).await),
+            Call::IsCopyIncompleteOrRestored => encode_response(self.is_copy_incomplete_or_restored(account).await),
             Call::ExportWithDigests { feed_consumer, position } => {
                 encode_response(self.export(account, feed_consumer, &position, true).await)
             }
@@ -471,5 +471,5 @@ impl TransferService {
 }
 
 fn encode_response<T: Serialize>(result: Result<T, TransferError>) -> Bytes {
-    response::encode(result.map_err(CodedFailure::from))
+    response::encode(result.map_err(FailureWithCode::from))
 }

@@ -197,7 +197,7 @@ fn defer_shared_blobs(
 /// Returns the next page of the cell's shared blobs. A row gets a layout, and is therefore read, only if the blob
 /// belongs to the account, is still referenced, and is not an inline body.
 fn shared_blob_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
-    let family = keys::shared_family::SHARED_FAMILY;
+    let family = keys::mixed_records::MIXED_RECORDS_FAMILY;
     let prefix = keys::sharing::BLOB_PREFIX;
     let mut rows = Vec::new();
     let mut bytes = 0;
@@ -243,7 +243,7 @@ fn bucket_rows(view: &IndexView, bucket: BucketId, after: Option<&RowKey>) -> Re
 
 /// Returns the next records of the undo log in time order, so that records added during the check are read too.
 fn undo_log_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
-    let family = keys::shared_family::SHARED_FAMILY;
+    let family = keys::mixed_records::MIXED_RECORDS_FAMILY;
     let time_prefix = keys::undo::time_prefix(account);
     let mut rows = Vec::new();
     let mut cursor = view.reader().cursor(family);

@@ -75,7 +75,7 @@ struct SourceBucket {
 
 /// Returns the non-empty replication queues of all accounts that the cell serves.
 pub fn all_replication_queues(view: &IndexView) -> Result<Vec<ReplicationQueue>, StoreError> {
-    let mut cursor = view.reader().cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.reader().cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut replication_queues = Vec::new();
     cursor.seek(&queues::PREFIX)?;
     while let Some((rest, _)) =
@@ -113,7 +113,7 @@ fn may_send_queued_versions(
 
 fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
     let prefix = queues::queue_prefix(BucketId(queue.bucket_id), queue.is_failed_queue);
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut positions = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
     while let Some((position, _)) =

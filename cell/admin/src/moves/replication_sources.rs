@@ -62,7 +62,7 @@ pub(super) fn account_queues(view: &IndexView, account: AccountId) -> Result<Vec
     }
 
     let mut bucket_cursor = view.reader().cursor(buckets::FAMILY);
-    let mut queue_cursor = view.reader().cursor(keys::shared_family::SHARED_FAMILY);
+    let mut queue_cursor = view.reader().cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     bucket_cursor.seek(&owner_prefix)?;
     while let Some((name, _)) =
         entry_with_prefix(&*bucket_cursor, &owner_prefix).filter(|_| queues.len() < LISTED_QUEUES_MAX)

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     encryption::AccountKey,
     feed::RowChange,
     format::{self, Record},
-    keys::{self, accounts, credentials, row_types::CredentialTag},
+    keys::{self, accounts, credentials, row_types::CredentialRowType},
     move_state::{AccountSecret, ImportPage},
     record::Credential,
     view::IndexView,
@@ -167,7 +167,8 @@ impl TransferService {
         let secret_row = accounts::secret(account);
         for RowChange { family_index: family, key, value } in &mut page.rows {
             let Some(value) = value else { continue };
-            if *family == credentials::FAMILY.index && CredentialTag::of(key) == Some(CredentialTag::Credential) {
+            if *family == credentials::FAMILY.index && CredentialRowType::of(key) == Some(CredentialRowType::Credential)
+            {
                 let id = credentials::parse_access_key(&key[1..])?;
                 let credential: Credential = format::decode(value)?;
                 let secret =

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
         self, accounts, buckets, credentials, objects,
         owner::{RowOwner, owner_from_key},
         parts, queues,
-        row_types::{AccountTag, BucketTag, CredentialTag, RowCategory},
+        row_types::{AccountRowType, BucketRowType, CredentialRowType, RowCategory},
         uploads,
         versions::{self, VersionRowKind},
     },
@@ -243,26 +243,30 @@ fn describe_change(
         RowOwner::Account(_) if account_scan::is_queue_message_row(family, &row.key) => {
             return describe_message(view, entry, row).map(Some);
         }
-        RowOwner::Account(_) => match AccountTag::of(&row.key)
-            .filter(|row_type| row_type.belongs() == RowCategory::Tenant)
-        {
-            None | Some(AccountTag::Record | AccountTag::Revision) => return Ok(None),
-            Some(
-                row_type @ (AccountTag::User
-                | AccountTag::Group
-                | AccountTag::Policy
-                | AccountTag::Role
-                | AccountTag::Provider
-                | AccountTag::Queue
-                | AccountTag::Topic),
-            ) => (format!("{row_type:?}").to_lowercase(), Some(accounts::parse_key_with_name(&row.key)?.1)),
-            Some(AccountTag::NamedKey | AccountTag::Alias | AccountTag::AccountKey) => ("encryption key".into(), None),
-            Some(AccountTag::QueueActivity) => {
-                ("queue status".into(), Some(accounts::parse_key_with_name(&row.key)?.1))
+        RowOwner::Account(_) => {
+            match AccountRowType::of(&row.key).filter(|row_type| row_type.category() == RowCategory::Tenant) {
+                None | Some(AccountRowType::Record | AccountRowType::Revision) => return Ok(None),
+                Some(
+                    row_type @ (AccountRowType::User
+                    | AccountRowType::Group
+                    | AccountRowType::Policy
+                    | AccountRowType::Role
+                    | AccountRowType::Provider
+                    | AccountRowType::Queue
+                    | AccountRowType::Topic),
+                ) => (format!("{row_type:?}").to_lowercase(), Some(accounts::parse_key_with_name(&row.key)?.1)),
+                Some(AccountRowType::NamedKey | AccountRowType::Alias | AccountRowType::AccountKey) => {
+                    ("encryption key".into(), None)
+                }
+                Some(AccountRowType::QueueActivity) => {
+                    ("queue status".into(), Some(accounts::parse_key_with_name(&row.key)?.1))
+                }
+                Some(_) => ("account setting".into(), None),
             }
-            Some(_) => ("account setting".into(), None),
-        },
-        RowOwner::AccessKey(_) if CredentialTag::of(&row.key) == Some(CredentialTag::KeyUse) => return Ok(None),
+        }
+        RowOwner::AccessKey(_) if CredentialRowType::of(&row.key) == Some(CredentialRowType::KeyUse) => {
+            return Ok(None);
+        }
         RowOwner::AccessKey(key) => ("access key".into(), Some(key.to_string())),
         RowOwner::BucketByName(name) => {
             bucket = Some(name);
@@ -324,7 +328,7 @@ fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<Buck
             (if family == parts::FAMILY { "part" } else { "upload" }, bucket, uploads::parse_key(upload)?.0, None)
         }
         _ => {
-            let setting = BucketTag::of(&row.key).map(|row_type| format!("{row_type:?}").to_lowercase());
+            let setting = BucketRowType::of(&row.key).map(|row_type| format!("{row_type:?}").to_lowercase());
             return Ok(Some(("bucket setting".into(), setting, None)));
         }
     };

@@ -80,7 +80,7 @@ pub async fn authenticate(
             .map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time()))
         {
             Some(Ok(TicketClaims { grant, peer_key, .. })) => {
-                (Some(grant), Some(peer_key.unwrap_or(PublicKey::NO_RECIPIENT)))
+                (Some(grant), Some(peer_key.unwrap_or(PublicKey::THROWAWAY)))
             }
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),

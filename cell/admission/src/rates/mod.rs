@@ -208,8 +208,8 @@ impl RateLimiter {
         Err(LimitError::TooManyAccounts)
     }
 
-    /// Returns whether every loan that this node may have made before its restart has expired.
-    pub fn pre_restart_loans_expired(&self) -> bool {
+    /// Whether every part of a rate limit that this node may have lent to a peer before restarting has expired.
+    pub fn have_earlier_rate_leases_expired(&self) -> bool {
         self.0.clock.now() >= self.0.started_at + LENT_RATE_RECLAIM_DELAY
     }
 

@@ -109,7 +109,7 @@ impl WatchedDisk {
 
         let outcome = call();
         let state = Arc::clone(&self.state);
-        simulated_wait::run_after_waits(move || state.lock().record_call_finished(start_tick));
+        simulated_wait::defer_until_simulated_waits_finish(move || state.lock().record_call_finished(start_tick));
         outcome
     }
 

@@ -21,7 +21,7 @@ impl DiskSet {
         for disk in self.disks.load().iter() {
             let Some(fingerprint) = disk.components.chunk_index.get(id).map(content_fingerprint) else { continue };
             if *expected_fingerprint.get_or_insert(fingerprint) != fingerprint {
-                return Err(ReplicaReadError::Unreachable(
+                return Err(ReplicaReadError::Unavailable(
                     "two of its disks have different copies of the chunk".to_owned(),
                 ));
             }

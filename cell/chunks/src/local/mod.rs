@@ -158,7 +158,7 @@ impl LocalStore {
     /// if no other disk has the chunk.
     ///
     /// # Errors
-    /// Returns [`ReplicaReadError::Unreachable`] if the chunk may be on a disk that cannot be read now. After
+    /// Returns [`ReplicaReadError::Unavailable`] if the chunk may be on a disk that cannot be read now. After
     /// [`ReplicaReadError::Damaged`] the chunk counts as missing on this node.
     pub async fn read(
         &self,

@@ -195,8 +195,9 @@ impl DiskSet {
             return;
         }
 
-        let unwatched_disk = Arc::clone(&disk.components.disk.inner);
-        if matches!(disk.tasks.run_blocking_work(move || unwatched_disk.check_present()).await, Ok(Ok(()))) {
+        // The closed `WatchedDisk` rejects all calls, so check the disk that it wraps.
+        let inner_disk = Arc::clone(&disk.components.disk.inner);
+        if matches!(disk.tasks.run_blocking_work(move || inner_disk.check_present()).await, Ok(Ok(()))) {
             // If an additional disk was not mounted when the node started, it was not among the configured directories,
             // so it was registered with writes disabled. Enable them now that the disk is mounted.
             let is_mounted_late = disk.open_report.get().is_none() && !disk.has_metadata_index();

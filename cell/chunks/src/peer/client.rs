@@ -177,7 +177,7 @@ fn to_read_error(error: ClientError) -> ReplicaReadError {
         ClientError::TimedOut(_) => ReplicaReadError::DeadlineExceeded,
         ClientError::Unreachable(reason)
         | ClientError::CertificateRejected(reason)
-        | ClientError::ConnectionLost(reason) => ReplicaReadError::Unreachable(reason),
+        | ClientError::ConnectionLost(reason) => ReplicaReadError::Unavailable(reason),
         ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::MalformedResponse(_) => {
             ReplicaReadError::Protocol(error.to_string())
         }

@@ -197,7 +197,7 @@ pub fn read_error_response(error: &ReplicaReadError) -> (StatusCode, HeaderMap) 
         ReplicaReadError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         ReplicaReadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
         ReplicaReadError::Protocol(_) => StatusCode::BAD_REQUEST,
-        ReplicaReadError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        ReplicaReadError::Unavailable(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
 
     (status, headers)

@@ -61,7 +61,7 @@ async fn read_that_runs_out_of_memory_keeps_the_copy() {
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
 
     disk.schedule_fault(DiskFault::ReadNoMemory(0));
-    assert!(matches!(read_chunk(&store, 1, 5_000).await, Err(ReplicaReadError::Unreachable(_))));
+    assert!(matches!(read_chunk(&store, 1, 5_000).await, Err(ReplicaReadError::Unavailable(_))));
     assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 

@@ -83,7 +83,7 @@ async fn idle_disk_unmount_is_detected_and_chunks_return_on_remount() {
         put_chunks(&store, 20..40).await;
         assert!(is_disk_missing(&store, 1) && !store.has_chunk(chunk_id(unmounted_chunk)) && !dirs.dir("a").exists());
         assert!(
-            matches!(read_chunk(&store, unmounted_chunk, 1).await, Err(ReplicaReadError::Unreachable(_))),
+            matches!(read_chunk(&store, unmounted_chunk, 1).await, Err(ReplicaReadError::Unavailable(_))),
             "a chunk on an unmounted disk must be reported as unreachable, not as missing"
         );
 

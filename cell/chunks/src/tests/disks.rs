@@ -173,7 +173,7 @@ async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
         assert!(matches!(store.disk_state(), DiskState::Suspect { .. }));
         assert!(matches!(
             read_chunk(&store, failed_disk_chunk, SMALL_CHUNK_LEN).await,
-            Err(ReplicaReadError::Unreachable(_))
+            Err(ReplicaReadError::Unavailable(_))
         ));
 
         fake_disks.io_simulators[1].set_failed(false);
@@ -209,7 +209,7 @@ async fn hung_disk_delays_only_its_own_requests_and_recovers() {
     };
 
     let (read_results, (), ()) = tokio::join!(blocked_reads, other_requests, put_chunks(&store, [hung_disk_chunks[1]]));
-    assert!(read_results.iter().all(|outcome| matches!(outcome, Err(ReplicaReadError::Unreachable(_)))));
+    assert!(read_results.iter().all(|outcome| matches!(outcome, Err(ReplicaReadError::Unavailable(_)))));
     assert_eq!(
         (store.disks()[1].outage(), store.has_chunk(chunk_id(hung_disk_chunks[0]))),
         (Some(DiskOutage::Hung), false)
@@ -306,7 +306,7 @@ async fn disks_open_in_parallel_and_a_hung_one_enters_service_later() {
     let store = fake_disks.open().await;
     assert!(matches!(
         read_chunk(&store, hung_disk_chunk, SMALL_CHUNK_LEN).await,
-        Err(ReplicaReadError::Unreachable(_))
+        Err(ReplicaReadError::Unavailable(_))
     ));
     put_chunks(&store, 40..50).await;
     fake_disks.io_simulators[2].set_hung(false);

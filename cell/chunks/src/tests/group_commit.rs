@@ -67,7 +67,7 @@ fn writer(
         deferred_writes: Vec::new(),
         deferred_since: None,
         active_extent: None,
-        other_kind_extent: None,
+        inactive_extent: None,
         is_writing_shards: false,
         extent_id_allocator: Arc::default(),
         had_write_burst: false,

@@ -8,7 +8,7 @@ use crate::{
     bookkeeping::{BucketState, ClaimFence, DeletedBucket, OutboxMessage},
     command::{BucketChange, BucketModeConflict, CommandResponse, Rejection},
     encryption::BucketEncryption,
-    keys::{self, row_types::BucketTag},
+    keys::{self, row_types::BucketRowType},
     lifecycle::Lifecycle,
     metering::StorageMeter,
     record::{Bucket, BucketId, Usage},
@@ -308,10 +308,12 @@ fn delete_metadata_rows(transaction: &mut Transaction<'_>, id: BucketId, state: 
     usage::subtract_bucket(transaction, state)?;
     for kind in keys::buckets::setting_row_types() {
         let key = keys::buckets::setting_key(kind, id, &state.name);
-        // Delete the rows of the newer kinds of settings (row type `BucketTag::Replication` and later) only if they
+        // Delete the rows of the newer kinds of settings (row type `BucketRowType::Replication` and later) only if they
         // exist. Builds before data format 13 do not know these kinds, and all builds must produce the same mutations
         // for a command.
-        if (kind as u8) < BucketTag::Replication as u8 || transaction.get_raw(keys::buckets::FAMILY, &key)?.is_some() {
+        if (kind as u8) < BucketRowType::Replication as u8
+            || transaction.get_raw(keys::buckets::FAMILY, &key)?.is_some()
+        {
             transaction.delete_raw(keys::buckets::FAMILY, key);
         }
     }

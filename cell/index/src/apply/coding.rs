@@ -9,7 +9,7 @@ use super::{ApplyResult, transaction::Transaction};
 use crate::{
     account_scan,
     bookkeeping::BlobState,
-    coding::{self, CodedBlob, CodingCommand, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
+    coding::{self, CodedBlob, CodingCommand, CodingPhase, CodingQueue, ErasureCodingDueTime, ErasureCodingUsage},
     command::CommandResponse,
     format,
     keys::{self, coding::queue_entry},
@@ -187,7 +187,7 @@ fn blobs_to_code_immediately(transaction: &Transaction<'_>) -> Result<Vec<BlobId
 
 fn schedule_coding_now(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
     let now = transaction.time();
-    if transaction.get(&keys::coding::due_time(blob))?.is_some_and(|CodingDueTime(due_at)| due_at > now)
+    if transaction.get(&keys::coding::due_time(blob))?.is_some_and(|ErasureCodingDueTime(due_at)| due_at > now)
         && let Some(segment) = take_from_waiting_queue(transaction, blob)?
     {
         add_to_waiting_queue(transaction, segment, now);
@@ -196,13 +196,13 @@ fn schedule_coding_now(transaction: &mut Transaction<'_>, blob: BlobId) -> Resul
 }
 
 fn add_to_waiting_queue(transaction: &mut Transaction<'_>, segment: Segment, due_at: Timestamp) {
-    transaction.put(keys::coding::due_time(segment.blob), &CodingDueTime(due_at));
+    transaction.put(keys::coding::due_time(segment.blob), &ErasureCodingDueTime(due_at));
     transaction.put(queue_entry(CodingQueue::Waiting, (due_at, segment.blob)), &segment);
 }
 
 /// Removes a blob from [`CodingQueue::Waiting`], if it is in that queue.
 fn take_from_waiting_queue(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<Option<Segment>, StoreError> {
-    let Some(CodingDueTime(due_at)) = transaction.get(&keys::coding::due_time(blob))? else { return Ok(None) };
+    let Some(ErasureCodingDueTime(due_at)) = transaction.get(&keys::coding::due_time(blob))? else { return Ok(None) };
     let row = queue_entry(CodingQueue::Waiting, (due_at, blob));
     let segment = transaction.get(&row)?;
     transaction.delete(row);
@@ -212,7 +212,7 @@ fn take_from_waiting_queue(transaction: &mut Transaction<'_>, blob: BlobId) -> R
 
 fn update_coding_totals(
     transaction: &mut Transaction<'_>,
-    change: impl FnOnce(&mut CodingUsage),
+    change: impl FnOnce(&mut ErasureCodingUsage),
 ) -> Result<(), StoreError> {
     let mut usage = transaction.get(&keys::coding::usage())?.unwrap_or_default();
     change(&mut usage);

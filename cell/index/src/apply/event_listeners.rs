@@ -4,7 +4,7 @@
 use super::{ApplyResult, moves, queues, transaction::Transaction, usage};
 use crate::{
     command::{CommandResponse, Rejection},
-    keys::{self, accounts, row_types::AccountTag},
+    keys::{self, accounts, row_types::AccountRowType},
     notification::{Listener, ListenerCommand, Listeners, listener_queue_name},
     queue::{Queue, QueueId, command::QueueRejection, read},
 };
@@ -73,7 +73,7 @@ fn listeners_of_served_accounts(
 ) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
     let mut bucket_listeners = Vec::new();
     for (key, Listeners(listeners)) in
-        read::account_family_rows(transaction.view_before_command(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
+        read::scan_account_rows(transaction.view_before_command(), &[AccountRowType::Listeners as u8], &[], usize::MAX)?
     {
         let (account, bucket) = accounts::parse_key_with_name(&key)?;
         if !moves::is_fenced_or_copy(transaction, account)? {

@@ -16,7 +16,7 @@ use crate::{
     keys,
     lifecycle::{FilterInput, Lifecycle},
     record::{BucketId, Object},
-    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    restrictions::{ConfigItemKind, is_bucket_config_paused},
     version::{ClientVersionId, VersionId},
     version_lookup::{self, StoredVersion},
 };
@@ -50,7 +50,7 @@ pub(super) fn run(
     // Rules that filter by object tags are paused after the account was restored to an earlier state, because that may
     // have brought back a tag that the tenant had removed in order to keep the object.
     let are_tag_rules_paused =
-        is_paused_for_bucket(transaction.view_before_command(), bucket, ConfigItemKind::ObjectTags)?;
+        is_bucket_config_paused(transaction.view_before_command(), bucket, ConfigItemKind::ObjectTags)?;
     let paused_tag_rules = lifecycle.rules.iter().filter(|rule| are_tag_rules_paused && !rule.filter.tags.is_empty());
     let paused_rules =
         Lifecycle { rules: paused_tag_rules.cloned().collect(), paused_rule_ids: BTreeSet::new(), ..lifecycle };

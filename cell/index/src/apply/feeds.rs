@@ -163,7 +163,7 @@ pub(super) fn expire_consumers_and_entries(transaction: &mut Transaction<'_>) ->
     let idle_cutoff = Timestamp(
         transaction.time().0.saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
     );
-    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&feeds::FEED_PREFIX)?;
 
     while let Some((account, mut feed)) = feeds::feed_at(&*cursor)? {
@@ -286,7 +286,7 @@ pub(super) fn record_changes(transaction: &mut Transaction<'_>) -> Result<(), St
     for (account, rows) in changes.rows {
         // Skip accounts of which this cell has only a copy. Their changes are imported from the source cell, which
         // already has them.
-        if transaction.cell_state.fenced_or_copy_account_count == 0
+        if transaction.cell_state.non_serving_account_count == 0
             || !matches!(moves::move_state(transaction, account)?.presence, AccountPresence::Copy { .. })
         {
             append(transaction, account, rows)?;

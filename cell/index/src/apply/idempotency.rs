@@ -22,7 +22,7 @@ pub(super) fn recorded_outcome(
     request_id: Option<RequestId>,
 ) -> Result<Option<Outcome>, StoreError> {
     let Some(request_id) = request_id else { return Ok(None) };
-    Ok(keys::shared_family::outcome_by_request(request_id).get(view)?.map(|record| record.outcome))
+    Ok(keys::mixed_records::outcome_by_request(request_id).get(view)?.map(|record| record.outcome))
 }
 
 /// Rejects a request if the table of recorded outcomes is full.
@@ -45,10 +45,10 @@ pub(super) fn record(transaction: &mut Transaction<'_>, request_id: Option<Reque
     }
     let applied_tick = transaction.cell_state.tick_count;
     transaction.put(
-        keys::shared_family::outcome_by_request(request_id),
+        keys::mixed_records::outcome_by_request(request_id),
         &RecordedOutcome { applied_tick, outcome: outcome.clone() },
     );
-    transaction.put(keys::shared_family::outcome_by_age(applied_tick, request_id), &());
+    transaction.put(keys::mixed_records::outcome_by_age(applied_tick, request_id), &());
     transaction.cell_state.recorded_outcome_count += 1;
 }
 
@@ -64,28 +64,28 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, max_count: usize) -> Res
         return Ok(());
     }
 
-    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     match transaction.cell_state.last_expired_outcome {
         Some((applied_tick, request_id)) => {
-            cursor.seek(&keys::shared_family::outcome_by_age(applied_tick, request_id).key)?
+            cursor.seek(&keys::mixed_records::outcome_by_age(applied_tick, request_id).key)?
         }
-        None => cursor.seek(&keys::shared_family::OUTCOME_AGE_PREFIX)?,
+        None => cursor.seek(&keys::mixed_records::OUTCOME_AGE_PREFIX)?,
     }
 
     for _ in 0..max_count {
-        let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::shared_family::OUTCOME_AGE_PREFIX) else {
+        let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::mixed_records::OUTCOME_AGE_PREFIX) else {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(current_tick);
             return Ok(());
         };
 
-        let (applied_tick, request_id) = keys::shared_family::parse_outcome_age_key(key_suffix)?;
+        let (applied_tick, request_id) = keys::mixed_records::parse_outcome_by_age_key(key_suffix)?;
         if expiry_tick(applied_tick) > current_tick {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(applied_tick);
             return Ok(());
         }
 
-        transaction.delete(keys::shared_family::outcome_by_request(request_id));
-        transaction.delete(keys::shared_family::outcome_by_age(applied_tick, request_id));
+        transaction.delete(keys::mixed_records::outcome_by_request(request_id));
+        transaction.delete(keys::mixed_records::outcome_by_age(applied_tick, request_id));
         transaction.cell_state.last_expired_outcome = Some((applied_tick, request_id));
         transaction.cell_state.recorded_outcome_count = transaction.cell_state.recorded_outcome_count.saturating_sub(1);
         cursor.advance()?;

@@ -114,7 +114,7 @@ pub(super) fn move_state(transaction: &Transaction<'_>, account: AccountId) -> R
 /// Returns whether the account is fenced or is a copy. The cell then stores its rows but must not change them. Skips
 /// the lookup if the cell has no such accounts.
 pub(super) fn is_fenced_or_copy(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
-    if transaction.cell_state.fenced_or_copy_account_count == 0 {
+    if transaction.cell_state.non_serving_account_count == 0 {
         return Ok(false);
     }
     Ok(transaction
@@ -125,7 +125,7 @@ pub(super) fn is_fenced_or_copy(transaction: &Transaction<'_>, account: AccountI
 /// Rejects the command if it has written a row of an account that is fenced or is a copy. This applies to all commands,
 /// whether they come from a request, a job or the control plane.
 pub(super) fn reject_writes_to_unserved_accounts(transaction: &Transaction<'_>) -> ApplyResult<()> {
-    if transaction.cell_state.fenced_or_copy_account_count == 0 {
+    if transaction.cell_state.non_serving_account_count == 0 {
         return Ok(());
     }
 
@@ -232,8 +232,8 @@ pub(super) fn set_presence(
     old_state: MoveState,
     presence: AccountPresence,
 ) {
-    transaction.cell_state.fenced_or_copy_account_count += u64::from(presence.is_stored_but_not_served());
-    transaction.cell_state.fenced_or_copy_account_count -= u64::from(old_state.presence.is_stored_but_not_served());
+    transaction.cell_state.non_serving_account_count += u64::from(presence.is_stored_but_not_served());
+    transaction.cell_state.non_serving_account_count -= u64::from(old_state.presence.is_stored_but_not_served());
     transaction.put(keys::meta::move_state(account), &MoveState { presence, ..old_state });
 }
 
@@ -248,7 +248,7 @@ fn delete_copy(
         && state.import_step == expected_import_step
     {
         discard::discard_account(transaction, account, proof)?;
-        transaction.cell_state.fenced_or_copy_account_count -= 1;
+        transaction.cell_state.non_serving_account_count -= 1;
         let presence = AccountPresence::Absent { last_epoch: Epoch(copy_start_epoch.0.saturating_sub(1)) };
         transaction.put(
             keys::meta::move_state(account),

@@ -8,7 +8,7 @@
 use super::{queues::totals::QueueTotalsUpdate, replicas, transaction::Transaction};
 use crate::keys::{
     accounts, buckets, objects,
-    row_types::{AccountTag, BucketTag, RowCategory},
+    row_types::{AccountRowType, BucketRowType, RowCategory},
     versions,
 };
 use bulkhead_raft_store::StoreError;
@@ -22,11 +22,11 @@ pub(super) fn update_pending_work_index(transaction: &mut Transaction<'_>) -> Re
 
     for ((family, key), value) in transaction.pending_writes() {
         changes_notification_rules |=
-            *family == buckets::FAMILY && BucketTag::of(key) == Some(BucketTag::Notifications);
+            *family == buckets::FAMILY && BucketRowType::of(key) == Some(BucketRowType::Notifications);
         let is_version_row = [objects::FAMILY, versions::FAMILY].contains(family);
         let is_queue_row = *family == accounts::FAMILY
-            && AccountTag::of(key)
-                .is_some_and(|row_type| row_type.is_queue_row() && row_type.belongs() != RowCategory::CellLocal);
+            && AccountRowType::of(key)
+                .is_some_and(|row_type| row_type.is_queue_row() && row_type.category() != RowCategory::CellLocal);
         if !is_version_row && !is_queue_row {
             continue;
         }

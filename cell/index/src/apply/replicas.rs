@@ -154,7 +154,7 @@ fn store_restored(
 
     restrictions::objects::inherit_earlier_bucket_denials(transaction, &state.name, object.modified_at)?;
     super::scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
-    let access_kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection];
+    let access_kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::LostKeyOrLockChange];
     restrictions::objects::pause_restored_object_access(
         transaction,
         state.owner,

@@ -16,7 +16,7 @@ use crate::{
     identity::{Identity, UserAccessKey},
     keys::{
         self, accounts, buckets, objects,
-        row_types::{AccountTag, BucketTag},
+        row_types::{AccountRowType, BucketRowType},
     },
     lifecycle::{Lifecycle, TransitionMinSize},
     move_state::MoveCommand,
@@ -239,7 +239,7 @@ impl Rewinder<'_, '_> {
             return Ok(());
         }
 
-        if row_type == AccountTag::User as u8 {
+        if row_type == AccountRowType::User as u8 {
             let decode_user = |value: &Option<Bytes>| value.as_deref().map(format::decode::<Identity>).transpose();
             let past_user_id = decode_user(&past_value)?.map(|user| user.id);
             if let Some(user) = decode_user(&current_value)?.filter(|user| Some(&user.id) != past_user_id.as_ref()) {
@@ -255,10 +255,9 @@ impl Rewinder<'_, '_> {
 
     /// Returns the name that a renamed user had at the target time.
     fn former_name(&self, id: &str, page_identities: &[(u8, String)]) -> ApplyResult<Option<String>> {
-        for (row_type, name) in page_identities
-            .iter()
-            .filter(|(row_type, _)| *row_type == AccountTag::User as u8 && self.transaction.cell_format >= format::V15)
-        {
+        for (row_type, name) in page_identities.iter().filter(|(row_type, _)| {
+            *row_type == AccountRowType::User as u8 && self.transaction.cell_format >= format::V15
+        }) {
             let identity_at = |time| {
                 rewind::past_and_current_identity(
                     self.transaction.view_before_command(),
@@ -339,8 +338,8 @@ impl Rewinder<'_, '_> {
             // Do not rewind the replication and notification rules of an existing bucket, because their destinations
             // rely on them.
             let is_preserved = current_bucket.is_some()
-                && (row_type == BucketTag::Notifications
-                    || (row_type == BucketTag::Replication && self.rewind.has_data_loss_safeguards));
+                && (row_type == BucketRowType::Notifications
+                    || (row_type == BucketRowType::Replication && self.rewind.has_data_loss_safeguards));
             if !is_preserved
                 && settings_changed_since_start.iter().all(|(changed_row_type, _)| *changed_row_type != row_type)
             {
@@ -368,7 +367,7 @@ impl Rewinder<'_, '_> {
         // Write the access and tag rows even if the bucket had neither. Recorded withdrawals of access are applied only
         // to the rows that a rewind writes.
         if self.transaction.cell_format >= format::V15 {
-            for row_type in [BucketTag::Access, BucketTag::Tags] {
+            for row_type in [BucketRowType::Access, BucketRowType::Tags] {
                 self.restore_setting(id, name, row_type, None)?;
             }
         }
@@ -379,15 +378,15 @@ impl Rewinder<'_, '_> {
         &mut self,
         id: BucketId,
         name: &str,
-        row_type: BucketTag,
+        row_type: BucketRowType,
         value: Option<Bytes>,
     ) -> ApplyResult<()> {
         // Restore encryption and lifecycle settings through a `BucketChange`, because they must also be reflected in
         // the bucket's other rows.
         let change = match (row_type, value) {
-            (BucketTag::ByName, None) => return Ok(()),
-            (BucketTag::ByName, Some(bucket)) => {
-                let access_kinds = [ConfigItemKind::LostObjectProtection];
+            (BucketRowType::ByName, None) => return Ok(()),
+            (BucketRowType::ByName, Some(bucket)) => {
+                let access_kinds = [ConfigItemKind::LostKeyOrLockChange];
                 restrictions::objects::pause_restored_object_access(
                     self.transaction,
                     self.account,
@@ -409,10 +408,10 @@ impl Rewinder<'_, '_> {
                     allows_customer_keys: Some(past_bucket.encryption.allows_customer_keys && !blocks_customer_keys),
                 }
             }
-            (BucketTag::Lifecycle, None) => {
+            (BucketRowType::Lifecycle, None) => {
                 BucketChange::Lifecycle { rules: Vec::new(), transition_min_size: TransitionMinSize::default() }
             }
-            (BucketTag::Lifecycle, Some(lifecycle)) => {
+            (BucketRowType::Lifecycle, Some(lifecycle)) => {
                 let past_lifecycle: Lifecycle = format::decode(&lifecycle)?;
                 let current_lifecycle = self.transaction.get(&buckets::lifecycle(id))?;
                 let paused_rule_ids = if self.rewind.has_data_loss_safeguards {

@@ -5,7 +5,7 @@
 use super::{ApplyResult, accounts, transaction::Transaction};
 use crate::{
     command::CommandResponse,
-    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
+    directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     keys,
     queue::{command::QueueRejection, usage},
 };
@@ -16,7 +16,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::StoreError;
 
 pub(super) fn put_fleet_recovery_notes(transaction: &mut Transaction<'_>, text: String) -> CommandResponse {
-    transaction.put(keys::meta::fleet_recovery_notes(), &FleetRecoveryNotes(text));
+    transaction.put(keys::meta::fleet_recovery_notes(), &DirectoryRecoveryNotes(text));
     CommandResponse::Ok
 }
 

@@ -6,7 +6,7 @@ use crate::{
     apply::restrictions::protective_settings,
     command::{CommandResponse, Rejection},
     format,
-    keys::{self, accounts, buckets, entry_with_prefix, objects, row_types::AccountTag},
+    keys::{self, accounts, buckets, entry_with_prefix, objects, row_types::AccountRowType},
     record::{Bucket, BucketId, Object},
     undo::{
         IDENTITY_KINDS, OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow,
@@ -174,7 +174,7 @@ fn changed_item(
     let is_covered = match family {
         objects::FAMILY => true,
         buckets::FAMILY => buckets::setting_row_types().any(|row_type| row_type as u8 == kind),
-        accounts::FAMILY => AccountTag::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
+        accounts::FAMILY => AccountRowType::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
         StateColumnFamily { .. } => false,
     };
 
@@ -232,7 +232,7 @@ pub(super) fn expire_records(
     let running_rewind =
         transaction.get(&keys::undo::latest_rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
     let until = running_rewind.map_or(until, |rewind| until.min(rewind.scope.target_time));
-    let mut cursor = transaction.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = transaction.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let time_prefix = keys::undo::time_prefix(account);
 
     // Start at the time of the last expired record, to avoid scanning the storage engine's tombstones of the records
@@ -257,7 +257,7 @@ pub(super) fn expire_records(
         }
 
         transaction.delete(row);
-        transaction.delete_raw(keys::shared_family::SHARED_FAMILY, [&time_prefix, rest].concat());
+        transaction.delete_raw(keys::mixed_records::MIXED_RECORDS_FAMILY, [&time_prefix, rest].concat());
         expiry_work_units += 1;
         expired_count += 1;
         last_time = Some(time);

@@ -12,10 +12,10 @@ use super::{
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
     cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
-    coding::{CodedBlob, CodingDueTime, CodingUsage},
+    coding::{CodedBlob, ErasureCodingDueTime, ErasureCodingUsage},
     command::{CommandResponse, Rejection},
     digest::BucketDigest,
-    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
+    directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
@@ -151,7 +151,7 @@ records! {
     V13;
     KmsKeyRegion => "the region of an account's keys";
     V14;
-    FleetRecoveryNotes => "the control plane's notes",
+    DirectoryRecoveryNotes => "the control plane's notes",
     StoredTombstone => "a tombstone",
     NotificationRules => "a bucket's notification rules",
     Listeners => "a bucket's listeners",
@@ -160,8 +160,8 @@ records! {
     BlobId => "the id of a shared blob",
     DedupSavings => "the bytes saved by sharing",
     CodedBlob => "a coded blob",
-    CodingDueTime => "the time at which a blob is to be coded",
-    CodingUsage => "the totals of erasure coding",
+    ErasureCodingDueTime => "the time at which a blob is to be coded",
+    ErasureCodingUsage => "the totals of erasure coding",
     Queue => "a queue",
     Topic => "a topic",
     Message => "a message",
@@ -236,7 +236,7 @@ impl Record for CellState {
     const TYPE_NAME: &'static str = "the cell's state";
     const NEWEST_FORMAT: u8 = V14;
 
-    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, fenced_or_copy_account_count: V11, undo_logs: V12, has_had_permanent_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
+    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, non_serving_account_count: V11, undo_logs: V12, has_had_permanent_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
 }
 
 impl Record for UndoLog {

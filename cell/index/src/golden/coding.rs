@@ -3,7 +3,7 @@
 
 use super::{GoldenLines, blob};
 use crate::{
-    coding::{CodedBlob, CodingCommand, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
+    coding::{CodedBlob, CodingCommand, CodingPhase, CodingQueue, ErasureCodingDueTime, ErasureCodingUsage},
     command::{Command, CommandEnvelope},
     keys,
     testing::usage,
@@ -21,11 +21,11 @@ fn coding_records_match_golden_bytes() {
         lines.add(label, &CodedBlob { scheme, len: 5, chunk_bytes: 8, phase, phase_started_at: time });
     }
 
-    lines.add("Due", &CodingDueTime(time));
+    lines.add("Due", &ErasureCodingDueTime(time));
     let [replicated_only, waiting, copies_and_shards, shards_only] = [1, 3, 5, 7].map(|bytes| usage(bytes, bytes + 1));
     lines.add(
         "CodingUsage",
-        &CodingUsage { replicated_only, waiting, copies_and_shards, shards_only, garbage_raw_bytes: 9 },
+        &ErasureCodingUsage { replicated_only, waiting, copies_and_shards, shards_only, garbage_raw_bytes: 9 },
     );
     for (name, command) in [
         ("MarkCoded", CodingCommand::MarkCoded(vec![blob()])),

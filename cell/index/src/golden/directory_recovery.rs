@@ -4,7 +4,7 @@
 use super::GoldenLines;
 use crate::{
     command::{Command, CommandEnvelope},
-    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
+    directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, Timestamp,
@@ -17,7 +17,7 @@ fn tombstones_and_recovery_notes_match_golden_bytes() {
     let account = AccountId::new(123_456_789_012).expect("a valid account id");
     let resource = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
     lines.add("Tombstone", &StoredTombstone(Tombstone { account, resource, epoch: Epoch(2) }));
-    lines.add("FleetNotes", &FleetRecoveryNotes("n".into()));
+    lines.add("FleetNotes", &DirectoryRecoveryNotes("n".into()));
 
     let command = Command::PutFleetRecoveryNotes("n".into());
     lines.add(

@@ -18,7 +18,7 @@ use bytes::Bytes;
 const KEY: Bytes = Bytes::from_static(b"k");
 
 pub(super) fn add_samples(lines: &mut GoldenLines) {
-    lines.add("CellState.withheld", &CellState { fenced_or_copy_account_count: 3, ..CellState::default() });
+    lines.add("CellState.withheld", &CellState { non_serving_account_count: 3, ..CellState::default() });
     let last_deleted_object = Some(vec![1]);
     let last_deleted_version = Some(vec![2]);
     lines.add(

@@ -400,7 +400,7 @@ fn cell_state(usage: Usage) -> CellState {
         next_outcome_expiry_tick: 10,
         feed_count: 0,
         metering_started_at: Timestamp(0),
-        fenced_or_copy_account_count: 0,
+        non_serving_account_count: 0,
         undo_logs: Default::default(),
         has_had_permanent_consumer: false,
         has_used_replication: false,

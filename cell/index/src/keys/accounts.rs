@@ -12,7 +12,7 @@
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in
 //! this family.
 
-use super::{Row, entry_with_prefix, row_types::AccountTag};
+use super::{Row, entry_with_prefix, row_types::AccountRowType};
 use crate::{
     bookkeeping::AccountTotals,
     format,
@@ -26,13 +26,13 @@ use bulkhead_raft_store::{Cursor, StateColumnFamily, StoreError};
 /// The column family for accounts.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "accounts", has_large_values: false };
 
-const RECORD: u8 = AccountTag::Record as u8;
-const TOTALS: u8 = AccountTag::Totals as u8;
-const LIMITS: u8 = AccountTag::Limits as u8;
-const SETTINGS: u8 = AccountTag::Settings as u8;
+const RECORD: u8 = AccountRowType::Record as u8;
+const TOTALS: u8 = AccountRowType::Totals as u8;
+const LIMITS: u8 = AccountRowType::Limits as u8;
+const SETTINGS: u8 = AccountRowType::Settings as u8;
 
 /// Prefix of the keys of an account's rows of one type.
-pub fn row_type_prefix(row_type: AccountTag, account: AccountId) -> Vec<u8> {
+pub fn row_type_prefix(row_type: AccountRowType, account: AccountId) -> Vec<u8> {
     key_with_row_type(row_type as u8, account)
 }
 
@@ -57,15 +57,15 @@ pub fn settings(account: AccountId) -> Row<AccountSettingsRecord> {
 }
 
 pub fn secret(account: AccountId) -> Row<AccountSecret> {
-    Row::new(FAMILY, row_type_prefix(AccountTag::Secret, account))
+    Row::new(FAMILY, row_type_prefix(AccountRowType::Secret, account))
 }
 
 pub fn kms_key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion> {
-    Row::new(FAMILY, row_type_prefix(AccountTag::KeyRegion, account))
+    Row::new(FAMILY, row_type_prefix(AccountRowType::KeyRegion, account))
 }
 
 pub fn undo_days(account: AccountId) -> Row<UndoDays> {
-    Row::new(FAMILY, row_type_prefix(AccountTag::UndoDays, account))
+    Row::new(FAMILY, row_type_prefix(AccountRowType::UndoDays, account))
 }
 
 /// Returns the key of a row that is identified by a name within its account, such as a user.

@@ -21,7 +21,7 @@
 
 use super::{
     Row, parse_utf8,
-    row_types::{BucketTag, RowCategory},
+    row_types::{BucketRowType, RowCategory},
     take_u64,
 };
 use crate::{
@@ -43,18 +43,18 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for buckets and their settings.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 2, name: "buckets", has_large_values: false };
 
-const BY_NAME: u8 = BucketTag::ByName as u8;
-const BY_OWNER: u8 = BucketTag::ByOwner as u8;
-const STATE: u8 = BucketTag::State as u8;
-const CLAIM_FENCE: u8 = BucketTag::Fence as u8;
-const TAGS: u8 = BucketTag::Tags as u8;
-const LIFECYCLE: u8 = BucketTag::Lifecycle as u8;
-const LIFECYCLE_REPORT: u8 = BucketTag::Report as u8;
-const ACCESS: u8 = BucketTag::Access as u8;
-const CORS: u8 = BucketTag::Cors as u8;
-const WEBSITE: u8 = BucketTag::Website as u8;
-const DIGEST: u8 = BucketTag::Digest as u8;
-const LOGGING: u8 = BucketTag::Logging as u8;
+const BY_NAME: u8 = BucketRowType::ByName as u8;
+const BY_OWNER: u8 = BucketRowType::ByOwner as u8;
+const STATE: u8 = BucketRowType::State as u8;
+const CLAIM_FENCE: u8 = BucketRowType::Fence as u8;
+const TAGS: u8 = BucketRowType::Tags as u8;
+const LIFECYCLE: u8 = BucketRowType::Lifecycle as u8;
+const LIFECYCLE_REPORT: u8 = BucketRowType::Report as u8;
+const ACCESS: u8 = BucketRowType::Access as u8;
+const CORS: u8 = BucketRowType::Cors as u8;
+const WEBSITE: u8 = BucketRowType::Website as u8;
+const DIGEST: u8 = BucketRowType::Digest as u8;
+const LOGGING: u8 = BucketRowType::Logging as u8;
 
 /// Prefix of the keys of [`by_name`].
 pub const NAME_PREFIX: [u8; 1] = [BY_NAME];
@@ -65,7 +65,7 @@ pub const LIFECYCLE_PREFIX: [u8; 1] = [LIFECYCLE];
 /// Prefix of the keys of [`logging`].
 pub const LOGGING_PREFIX: [u8; 1] = [LOGGING];
 /// Prefix of the keys of [`replication`].
-pub const REPLICATION_PREFIX: [u8; 1] = [BucketTag::Replication as u8];
+pub const REPLICATION_PREFIX: [u8; 1] = [BucketRowType::Replication as u8];
 
 /// The row of the bucket with this name.
 pub fn by_name(name: &str) -> Row<Bucket> {
@@ -151,15 +151,15 @@ pub fn logging(bucket: BucketId) -> Row<LoggingConfig> {
 }
 
 pub fn replication(bucket: BucketId) -> Row<ReplicationConfig> {
-    Row::new(FAMILY, key_with_row_type(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Replication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn notifications(bucket: BucketId) -> Row<NotificationRules> {
-    Row::new(FAMILY, key_with_row_type(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Notifications as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn deduplication(bucket: BucketId) -> Row<DeduplicationEnabled> {
-    Row::new(FAMILY, key_with_row_type(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Deduplication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
@@ -167,15 +167,15 @@ pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
 }
 
 /// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell: those
-/// whose category, as returned by `belongs`, is [`RowCategory::Tenant`].
-pub fn setting_row_types() -> impl Iterator<Item = BucketTag> {
-    BucketTag::ALL.iter().copied().filter(|row_type| row_type.belongs() == RowCategory::Tenant)
+/// whose category is [`RowCategory::Tenant`].
+pub fn setting_row_types() -> impl Iterator<Item = BucketRowType> {
+    BucketRowType::ALL.iter().copied().filter(|row_type| row_type.category() == RowCategory::Tenant)
 }
 
 /// Returns the key of the bucket's row of type `row_type`, which must be one of the [`setting_row_types`].
-pub fn setting_key(row_type: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
+pub fn setting_key(row_type: BucketRowType, bucket: BucketId, name: &str) -> Vec<u8> {
     match row_type {
-        BucketTag::ByName => by_name(name).key,
+        BucketRowType::ByName => by_name(name).key,
         row_type => key_with_row_type(row_type as u8, &bucket.0.to_be_bytes()),
     }
 }

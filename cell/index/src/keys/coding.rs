@@ -3,14 +3,14 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `30` | [`CodingUsage`], once an erasure-coded cell has stored its first blob |
+//! | `30` | [`ErasureCodingUsage`], once an erasure-coded cell has stored its first blob |
 //! | `31`, queue, time, blob | [`Segment`], with the lengths used in the chunk store |
 //! | `32`, blob | [`CodedBlob`] |
-//! | `33`, blob | [`CodingDueTime`], while the blob waits to be coded |
+//! | `33`, blob | [`ErasureCodingDueTime`], while the blob waits to be coded |
 
-use super::{Row, blobs, shared_family::SHARED_FAMILY, take_u64};
+use super::{Row, blobs, mixed_records::MIXED_RECORDS_FAMILY, take_u64};
 use crate::{
-    coding::{CodedBlob, CodingDueTime, CodingQueue, CodingQueuePosition, CodingUsage},
+    coding::{CodedBlob, CodingQueue, CodingQueuePosition, ErasureCodingDueTime, ErasureCodingUsage},
     record::{BlobId, Segment},
 };
 use bulkhead_model::Timestamp;
@@ -21,20 +21,20 @@ const QUEUE_ENTRY: u8 = 0x31;
 pub const BLOB_PREFIX: [u8; 1] = [0x32];
 pub const DUE_TIME_PREFIX: [u8; 1] = [0x33];
 
-pub fn usage() -> Row<CodingUsage> {
-    Row::new(SHARED_FAMILY, vec![USAGE])
+pub fn usage() -> Row<ErasureCodingUsage> {
+    Row::new(MIXED_RECORDS_FAMILY, vec![USAGE])
 }
 
 pub fn coded_blob(blob: BlobId) -> Row<CodedBlob> {
-    Row::new(SHARED_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
-pub fn due_time(blob: BlobId) -> Row<CodingDueTime> {
-    Row::new(SHARED_FAMILY, [&DUE_TIME_PREFIX[..], &blobs::encode_id(blob)].concat())
+pub fn due_time(blob: BlobId) -> Row<ErasureCodingDueTime> {
+    Row::new(MIXED_RECORDS_FAMILY, [&DUE_TIME_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn queue_entry(queue: CodingQueue, (time, blob): CodingQueuePosition) -> Row<Segment> {
-    Row::new(SHARED_FAMILY, [&entry_prefix(queue)[..], &time.0.to_be_bytes(), &blobs::encode_id(blob)].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&entry_prefix(queue)[..], &time.0.to_be_bytes(), &blobs::encode_id(blob)].concat())
 }
 
 /// Prefix of the keys of [`queue_entry`].

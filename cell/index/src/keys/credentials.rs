@@ -9,7 +9,7 @@
 
 use super::{
     Row, key_too_short, parse_utf8,
-    row_types::{CredentialTag, RowCategory},
+    row_types::{CredentialRowType, RowCategory},
 };
 use crate::record::Credential;
 use bulkhead_model::{AccessKeyId, AccountId};
@@ -18,8 +18,8 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for access keys.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "credentials", has_large_values: false };
 
-pub const BY_ACCESS_KEY: u8 = CredentialTag::Credential as u8;
-const BY_ACCOUNT: u8 = CredentialTag::ByAccount as u8;
+pub const BY_ACCESS_KEY: u8 = CredentialRowType::Credential as u8;
+const BY_ACCOUNT: u8 = CredentialRowType::ByAccount as u8;
 
 /// Prefix of the keys of [`by_account`].
 pub const BY_ACCOUNT_PREFIX: [u8; 1] = [BY_ACCOUNT];
@@ -31,10 +31,9 @@ pub fn by_access_key(key: &AccessKeyId) -> Row<Credential> {
     Row::new(FAMILY, bytes)
 }
 
-/// The keys of all rows that an access key can have, except for its [`by_account`] row. `belongs` returns the category
-/// of a row type.
+/// The keys of all rows that an access key can have, except for its [`by_account`] row.
 pub fn row_keys(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
-    let row_types = CredentialTag::ALL.iter().filter(|row_type| row_type.belongs() == RowCategory::Tenant);
+    let row_types = CredentialRowType::ALL.iter().filter(|row_type| row_type.category() == RowCategory::Tenant);
     row_types.map(|row_type| [&[*row_type as u8], key.as_str().as_bytes()].concat())
 }
 

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `0e`, account | [`AccountKey`], created at the account's first write |
 
-use super::{Row, accounts, entry_with_prefix, row_types::AccountTag};
+use super::{Row, accounts, entry_with_prefix, row_types::AccountRowType};
 use crate::{encryption::AccountKey, format};
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 
-const ACCOUNT_KEY: u8 = AccountTag::AccountKey as u8;
+const ACCOUNT_KEY: u8 = AccountRowType::AccountKey as u8;
 
 pub fn account_key(account: AccountId) -> Row<AccountKey> {
     Row::new(accounts::FAMILY, key_for_id(account.value()))

@@ -6,7 +6,7 @@
 //! | `03`, account | [`Feed`], if the account has a feed |
 //! | `04`, account, entry number | [`FeedEntry`] |
 
-use super::{Row, accounts, entry_with_prefix, shared_family, take_u64};
+use super::{Row, accounts, entry_with_prefix, mixed_records, take_u64};
 use crate::{
     feed::{Feed, FeedEntry},
     format,
@@ -21,11 +21,11 @@ const ENTRY: u8 = 4;
 pub const FEED_PREFIX: [u8; 1] = [FEED];
 
 pub fn feed(account: AccountId) -> Row<Feed> {
-    Row::new(shared_family::SHARED_FAMILY, [&[FEED][..], &account.value().to_be_bytes()].concat())
+    Row::new(mixed_records::MIXED_RECORDS_FAMILY, [&[FEED][..], &account.value().to_be_bytes()].concat())
 }
 
 pub fn entry(account: AccountId, number: u64) -> Row<FeedEntry> {
-    Row::new(shared_family::SHARED_FAMILY, [&entry_prefix(account)[..], &number.to_be_bytes()].concat())
+    Row::new(mixed_records::MIXED_RECORDS_FAMILY, [&entry_prefix(account)[..], &number.to_be_bytes()].concat())
 }
 
 /// Prefix of the keys of all entries of an account's feed.

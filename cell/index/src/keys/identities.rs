@@ -14,21 +14,21 @@
 
 use super::{
     Row, accounts, credentials,
-    row_types::{AccountTag, CredentialTag},
+    row_types::{AccountRowType, CredentialRowType},
 };
 use crate::identity::{
     AccessKeyLastUse, AccountConfigRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
 };
 use bulkhead_model::{AccessKeyId, AccountId};
 
-const CONFIG_REVISION: u8 = AccountTag::Revision as u8;
-const USER: u8 = AccountTag::User as u8;
-const GROUP: u8 = AccountTag::Group as u8;
-const POLICY: u8 = AccountTag::Policy as u8;
-const ROLE: u8 = AccountTag::Role as u8;
-const PROVIDER: u8 = AccountTag::Provider as u8;
-const USER_KEY: u8 = CredentialTag::UserKey as u8;
-const KEY_USE: u8 = CredentialTag::KeyUse as u8;
+const CONFIG_REVISION: u8 = AccountRowType::Revision as u8;
+const USER: u8 = AccountRowType::User as u8;
+const GROUP: u8 = AccountRowType::Group as u8;
+const POLICY: u8 = AccountRowType::Policy as u8;
+const ROLE: u8 = AccountRowType::Role as u8;
+const PROVIDER: u8 = AccountRowType::Provider as u8;
+const USER_KEY: u8 = CredentialRowType::UserKey as u8;
+const KEY_USE: u8 = CredentialRowType::KeyUse as u8;
 
 pub fn config_revision(account: AccountId) -> Row<AccountConfigRevision> {
     Row::new(accounts::FAMILY, prefix(CONFIG_REVISION, account))

@@ -12,7 +12,7 @@
 //! | `08` | [`VersionCountProgress`], once counting has started |
 //! | `09` | [`RootKeys`], once the cell has a root key |
 //! | `0a` | [`Usage`] of inline bodies, if the blueprint limits them |
-//! | `20` | [`FleetRecoveryNotes`], once the control plane has stored them |
+//! | `20` | [`DirectoryRecoveryNotes`], once the control plane has stored them |
 //! | `21`, the tombstone's storage key | [`StoredTombstone`] |
 //! | `22` | [`TransferPrivateKey`], since the first transfer |
 //! | `23`, account | [`LatestReplicationJob`], if the account has replicated buckets from this cell |
@@ -26,7 +26,7 @@ use super::{Row, take_u64};
 use crate::{
     bookkeeping::{CellState, DeletedBucket, LifecyclePass, StoredFleetId},
     cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
-    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
+    directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     encryption::RootKeys,
     metering::VersionCountProgress,
     move_state::{MoveState, TransferPrivateKey},
@@ -112,7 +112,7 @@ pub fn transfer_private_key() -> Row<TransferPrivateKey> {
     Row::new(FAMILY, vec![TRANSFER_PRIVATE_KEY])
 }
 
-pub fn fleet_recovery_notes() -> Row<FleetRecoveryNotes> {
+pub fn fleet_recovery_notes() -> Row<DirectoryRecoveryNotes> {
     Row::new(FAMILY, vec![FLEET_RECOVERY_NOTES])
 }
 

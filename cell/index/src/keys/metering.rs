@@ -6,7 +6,7 @@
 //! | `0c`, account, bucket id | [`MeteredBucketName`], the name of a bucket that has hourly rows |
 //! | `0d`, account, bucket id, hour | [`MeteredTraffic`], if there were requests |
 
-use super::{Row, accounts, key_too_short, row_types::AccountTag, take_u64};
+use super::{Row, accounts, key_too_short, row_types::AccountRowType, take_u64};
 use crate::{
     metering::{Hour, MeteredBucketName, MeteredHour, MeteredTraffic},
     record::BucketId,
@@ -14,9 +14,9 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 
-pub const METERED_HOUR_TAG: u8 = AccountTag::MeteredHour as u8;
-pub const BUCKET_NAME_TAG: u8 = AccountTag::MeteredBucket as u8;
-pub const TRAFFIC_TAG: u8 = AccountTag::MeteredTraffic as u8;
+pub const METERED_HOUR_TAG: u8 = AccountRowType::MeteredHour as u8;
+pub const BUCKET_NAME_TAG: u8 = AccountRowType::MeteredBucket as u8;
+pub const TRAFFIC_TAG: u8 = AccountRowType::MeteredTraffic as u8;
 
 pub fn hour(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredHour> {
     Row::new(

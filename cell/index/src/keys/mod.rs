@@ -16,6 +16,7 @@ pub mod identities;
 pub mod inline;
 pub mod meta;
 pub mod metering;
+pub mod mixed_records;
 pub mod named_keys;
 pub mod objects;
 pub mod outbox;
@@ -25,7 +26,6 @@ pub mod queues;
 pub mod replication;
 pub mod restrictions;
 pub mod row_types;
-pub mod shared_family;
 pub mod sharing;
 pub mod undo;
 pub mod uploads;
@@ -50,7 +50,7 @@ pub static FAMILIES: [StateColumnFamily; 13] = [
     parts::FAMILY,
     blobs::FAMILY,
     garbage::FAMILY,
-    shared_family::SHARED_FAMILY,
+    mixed_records::MIXED_RECORDS_FAMILY,
     outbox::FAMILY,
     inline::FAMILY,
     meta::FAMILY,

@@ -5,7 +5,7 @@
 //! | `0f`, account, id | [`NamedKey`] |
 //! | `10`, account, name | [`KeyAlias`] |
 
-use super::{Row, accounts, entry_with_prefix, key_too_short, row_types::AccountTag};
+use super::{Row, accounts, entry_with_prefix, key_too_short, row_types::AccountRowType};
 use crate::{
     encryption::NamedKeyId,
     format,
@@ -14,8 +14,8 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 
-const KEY: u8 = AccountTag::NamedKey as u8;
-const ALIAS: u8 = AccountTag::Alias as u8;
+const KEY: u8 = AccountRowType::NamedKey as u8;
+const ALIAS: u8 = AccountRowType::Alias as u8;
 const NAME_IN_ERRORS: &str = "a named key";
 
 pub fn key(account: AccountId, id: NamedKeyId) -> Row<NamedKey> {

@@ -1,9 +1,9 @@
 //! Determines the owner of a row: an account, either directly or through one of its buckets, or the cell.
 
 use super::{
-    accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parse_utf8, parts,
-    row_types::{AccountTag, BucketTag, CredentialTag, RowCategory},
-    shared_family, take_u64, uploads, versions,
+    accounts, blobs, buckets, credentials, garbage, inline, meta, mixed_records, objects, outbox, parse_utf8, parts,
+    row_types::{AccountRowType, BucketRowType, CredentialRowType, RowCategory},
+    take_u64, uploads, versions,
 };
 use crate::record::BucketId;
 use bulkhead_model::{AccessKeyId, AccountId};
@@ -34,21 +34,21 @@ pub fn owner_from_key(family: StateColumnFamily, key: &[u8]) -> Result<RowOwner,
     let owned_by_bucket = |key| Ok(RowOwner::Bucket(BucketId(take_u64(NAME_IN_ERRORS, key)?.0)));
 
     match family {
-        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown_row_type_error)?.belongs() {
+        accounts::FAMILY => match AccountRowType::of(key).ok_or_else(unknown_row_type_error)?.category() {
             RowCategory::CellLocal => Ok(RowOwner::Cell),
             RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
                 Ok(RowOwner::Account(accounts::parse_account(NAME_IN_ERRORS, rest.get(..8).unwrap_or(rest))?))
             }
         },
-        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown_row_type_error)?.belongs() {
+        credentials::FAMILY => match CredentialRowType::of(key).ok_or_else(unknown_row_type_error)?.category() {
             RowCategory::CellLocal => Ok(RowOwner::Cell),
             RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
                 Ok(RowOwner::AccessKey(credentials::parse_access_key(rest)?))
             }
         },
-        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown_row_type_error)? {
-            BucketTag::ByName => Ok(RowOwner::BucketByName(parse_utf8(NAME_IN_ERRORS, rest)?)),
-            row_type if row_type.belongs() == RowCategory::CellLocal => Ok(RowOwner::Cell),
+        buckets::FAMILY => match BucketRowType::of(key).ok_or_else(unknown_row_type_error)? {
+            BucketRowType::ByName => Ok(RowOwner::BucketByName(parse_utf8(NAME_IN_ERRORS, rest)?)),
+            row_type if row_type.category() == RowCategory::CellLocal => Ok(RowOwner::Cell),
             _ => owned_by_bucket(rest),
         },
         versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::NullVersionPointer => {
@@ -60,7 +60,7 @@ pub fn owner_from_key(family: StateColumnFamily, key: &[u8]) -> Result<RowOwner,
         | inline::FAMILY
         | meta::FAMILY
         | outbox::FAMILY
-        | shared_family::SHARED_FAMILY => Ok(RowOwner::Cell),
+        | mixed_records::MIXED_RECORDS_FAMILY => Ok(RowOwner::Cell),
         StateColumnFamily { name, .. } => {
             Err(StoreError::Corrupt { subject: NAME_IN_ERRORS, reason: format!("there is no family {name}") })
         }

@@ -15,7 +15,7 @@
 use super::{
     Row,
     accounts::{FAMILY, key_with_name, parse_account, row_type_prefix},
-    row_types::AccountTag,
+    row_types::AccountRowType,
     take_u64,
 };
 use crate::{
@@ -28,31 +28,31 @@ use bulkhead_raft_store::StoreError;
 const NAME_IN_ERRORS: &str = "the key of a queue's row";
 
 pub fn queue(account: AccountId, name: &str) -> Row<Queue> {
-    Row::new(FAMILY, key_with_name(AccountTag::Queue as u8, account, name))
+    Row::new(FAMILY, key_with_name(AccountRowType::Queue as u8, account, name))
 }
 
 pub fn topic(account: AccountId, name: &str) -> Row<Topic> {
-    Row::new(FAMILY, key_with_name(AccountTag::Topic as u8, account, name))
+    Row::new(FAMILY, key_with_name(AccountRowType::Topic as u8, account, name))
 }
 
 pub fn activity(account: AccountId, name: &str) -> Row<QueueActivity> {
-    Row::new(FAMILY, key_with_name(AccountTag::QueueActivity as u8, account, name))
+    Row::new(FAMILY, key_with_name(AccountRowType::QueueActivity as u8, account, name))
 }
 
 pub fn event_listeners(account: AccountId, bucket: &str) -> Row<Listeners> {
-    Row::new(FAMILY, key_with_name(AccountTag::Listeners as u8, account, bucket))
+    Row::new(FAMILY, key_with_name(AccountRowType::Listeners as u8, account, bucket))
 }
 
 pub fn backlog(account: AccountId, queue: QueueId) -> Row<QueueBacklog> {
-    Row::new(FAMILY, numbered_key(AccountTag::Backlog, account, &[queue.0]))
+    Row::new(FAMILY, numbered_key(AccountRowType::Backlog, account, &[queue.0]))
 }
 
 pub fn totals(account: AccountId) -> Row<MessageTotals> {
-    Row::new(FAMILY, row_type_prefix(AccountTag::MessageTotals, account))
+    Row::new(FAMILY, row_type_prefix(AccountRowType::MessageTotals, account))
 }
 
 pub fn message(account: AccountId, number: u64) -> Row<Message> {
-    Row::new(FAMILY, numbered_key(AccountTag::Message, account, &[number]))
+    Row::new(FAMILY, numbered_key(AccountRowType::Message, account, &[number]))
 }
 
 /// The entry of a message in the schedule.
@@ -64,7 +64,7 @@ pub fn schedule_entry(account: AccountId, message_placement: MessagePlacement, n
 
 /// Returns the key to seek to in order to read a queue's schedule from this time and message number onwards.
 pub fn schedule_key(account: AccountId, queue: QueueId, (time, number): (Timestamp, u64)) -> Vec<u8> {
-    numbered_key(AccountTag::Schedule, account, &[queue.0, time.0, number])
+    numbered_key(AccountRowType::Schedule, account, &[queue.0, time.0, number])
 }
 
 /// Returns the placement (queue, visibility time and whether it was received) and the number of the message in a key of
@@ -93,7 +93,7 @@ pub fn parse_numbered_key(key: &[u8]) -> Result<(AccountId, u64), StoreError> {
     ))
 }
 
-fn numbered_key(row_type: AccountTag, account: AccountId, numbers: &[u64]) -> Vec<u8> {
+fn numbered_key(row_type: AccountRowType, account: AccountId, numbers: &[u64]) -> Vec<u8> {
     let mut key = Vec::with_capacity(10 + 8 * numbers.len());
     key.push(row_type as u8);
     [account.value()].iter().chain(numbers).for_each(|number| key.extend_from_slice(&number.to_be_bytes()));

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `0b`, bucket id, 0 for pending or 1 for failed, escaped object key, version id | – |
 
-use super::{Row, escaped, key_too_short, shared_family::SHARED_FAMILY, take_u64};
+use super::{Row, escaped, key_too_short, mixed_records::MIXED_RECORDS_FAMILY, take_u64};
 use crate::{record::BucketId, version::VersionId};
 use bulkhead_raft_store::StoreError;
 
@@ -23,7 +23,7 @@ pub fn row(bucket: BucketId, has_failed: bool, key: &str, version: VersionId) ->
     let mut bytes = queue_prefix(bucket, has_failed);
     escaped::push(&mut bytes, key);
     bytes.extend_from_slice(&version.0.to_be_bytes());
-    Row::new(SHARED_FAMILY, bytes)
+    Row::new(MIXED_RECORDS_FAMILY, bytes)
 }
 
 /// Returns the bucket of a queue and whether it holds failed versions, given the bytes after [`PREFIX`].

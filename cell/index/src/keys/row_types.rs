@@ -2,7 +2,7 @@
 //! a one-byte tag that identifies its row type. These tags are unrelated to S3 tags.
 //!
 //! Each row type must declare a [`RowCategory`], which determines whether its rows are copied when an account moves to
-//! another cell. The method `belongs` returns this category.
+//! another cell. The method `category` returns it.
 
 /// Determines whether rows move with their account to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,8 +19,8 @@ pub enum RowCategory {
     CellLocal,
 }
 
-macro_rules! tags {
-    ($(#[$doc:meta])* $name:ident { $($kind:ident = $tag:literal: $belongs:ident,)+ }) => {
+macro_rules! row_types {
+    ($(#[$doc:meta])* $name:ident { $($kind:ident = $tag:literal: $category:ident,)+ }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
@@ -35,17 +35,17 @@ macro_rules! tags {
                 match key.first()? { $($tag => Some(Self::$kind),)+ _ => None }
             }
 
-            pub fn belongs(self) -> RowCategory {
-                match self { $(Self::$kind => RowCategory::$belongs),+ }
+            pub fn category(self) -> RowCategory {
+                match self { $(Self::$kind => RowCategory::$category),+ }
             }
         }
     };
 }
 
-tags! {
+row_types! {
     /// The kinds of rows in the family `accounts`. The account's id follows the tag. `Paused` and `Withdrawn` rows hold
     /// configuration that a restriction has suspended or removed. `Deliveries` rows hold a `ReplicationSummary`.
-    AccountTag {
+    AccountRowType {
         Record = 1: Tenant,
         Totals = 2: CellLocal,
         Limits = 3: Tenant,
@@ -80,7 +80,7 @@ tags! {
     }
 }
 
-impl AccountTag {
+impl AccountRowType {
     /// Whether rows of this type belong to queues or topics. Builds that cannot read data format 14 do not recognize
     /// these types.
     pub fn is_queue_row(self) -> bool {
@@ -88,10 +88,10 @@ impl AccountTag {
     }
 }
 
-tags! {
+row_types! {
     /// The kinds of rows in the family `credentials`. In rows of the category `Tenant`, the access key id follows the
     /// tag.
-    CredentialTag {
+    CredentialRowType {
         Credential = 1: Tenant,
         ByAccount = 2: CellLocal,
         UserKey = 3: Tenant,
@@ -99,10 +99,10 @@ tags! {
     }
 }
 
-tags! {
+row_types! {
     /// The kinds of rows in the family `buckets`. In rows of the category `Tenant`, the bucket id follows the tag,
     /// except that `ByName` is followed by the name.
-    BucketTag {
+    BucketRowType {
         ByName = 1: Tenant,
         ByOwner = 2: CellLocal,
         State = 3: CellLocal,

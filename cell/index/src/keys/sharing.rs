@@ -10,7 +10,7 @@
 //! | `24`, bucket id | the bucket's [`DedupSavings`], if there are any |
 //! | `25`, blob | [`BlobAncestry`], if the blob has replaced another |
 
-use super::{Row, blobs, shared_family::SHARED_FAMILY};
+use super::{Row, blobs, mixed_records::MIXED_RECORDS_FAMILY};
 use crate::{
     record::{BlobId, BucketId},
     relocation::BlobAncestry,
@@ -26,22 +26,22 @@ pub const BUCKET_SAVINGS_PREFIX: [u8; 1] = [0x24];
 const ANCESTRY_PREFIX: [u8; 1] = [0x25];
 
 pub fn shared_blob(blob: BlobId) -> Row<SharedBlob> {
-    Row::new(SHARED_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn ancestry(blob: BlobId) -> Row<BlobAncestry> {
-    Row::new(SHARED_FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn blob_by_origin(account: AccountId, origin_blob_id: BlobId) -> Row<BlobId> {
     Row::new(
-        SHARED_FAMILY,
+        MIXED_RECORDS_FAMILY,
         [&key_with_row_type(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin_blob_id)].concat(),
     )
 }
 
 pub fn pack_by_fingerprint(account: AccountId, fingerprint_prefix: u64) -> Row<BlobId> {
-    Row::new(SHARED_FAMILY, [&fingerprint_index_prefix(account)[..], &fingerprint_prefix.to_be_bytes()].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&fingerprint_index_prefix(account)[..], &fingerprint_prefix.to_be_bytes()].concat())
 }
 
 /// Prefix of the keys of an account's [`pack_by_fingerprint`] rows.
@@ -50,11 +50,11 @@ pub fn fingerprint_index_prefix(account: AccountId) -> Vec<u8> {
 }
 
 pub fn account_savings(account: AccountId) -> Row<DedupSavings> {
-    Row::new(SHARED_FAMILY, key_with_row_type(ACCOUNT_SAVINGS_PREFIX, account.value()))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(ACCOUNT_SAVINGS_PREFIX, account.value()))
 }
 
 pub fn bucket_savings(bucket: BucketId) -> Row<DedupSavings> {
-    Row::new(SHARED_FAMILY, key_with_row_type(BUCKET_SAVINGS_PREFIX, bucket.0))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(BUCKET_SAVINGS_PREFIX, bucket.0))
 }
 
 fn key_with_row_type(row_type: [u8; 1], number: u64) -> Vec<u8> {

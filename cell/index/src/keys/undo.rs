@@ -14,7 +14,7 @@
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
 
-use super::{Row, accounts, blobs, escaped, key_too_short, shared_family::SHARED_FAMILY, take_u64};
+use super::{Row, accounts, blobs, escaped, key_too_short, mixed_records::MIXED_RECORDS_FAMILY, take_u64};
 use crate::{
     record::BlobId,
     rewind::Rewind,
@@ -37,19 +37,19 @@ pub const LOG_PREFIX: [u8; 1] = [LOG];
 pub const RUNNING_REWIND_PREFIX: [u8; 1] = [RUNNING_REWIND];
 
 pub fn log(account: AccountId) -> Row<UndoLog> {
-    Row::new(SHARED_FAMILY, key_with_row_type(LOG, account))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(LOG, account))
 }
 
 pub fn latest_rewind(account: AccountId) -> Row<Rewind> {
-    Row::new(SHARED_FAMILY, key_with_row_type(LATEST_REWIND, account))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(LATEST_REWIND, account))
 }
 
 pub fn running_rewind_marker(account: AccountId) -> Row<()> {
-    Row::new(SHARED_FAMILY, key_with_row_type(RUNNING_REWIND, account))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(RUNNING_REWIND, account))
 }
 
 pub fn log_position(account: AccountId) -> Row<UndoLogPosition> {
-    Row::new(SHARED_FAMILY, key_with_row_type(LOG_POSITION, account))
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(LOG_POSITION, account))
 }
 
 /// Returns the account that follows [`LOG_PREFIX`] or [`RUNNING_REWIND_PREFIX`].
@@ -61,15 +61,15 @@ pub fn parse_account(rest: &[u8]) -> Result<AccountId, StoreError> {
 }
 
 pub fn ref_counts(blob: BlobId) -> Row<BlobRefCounts> {
-    Row::new(SHARED_FAMILY, [&[REF_COUNTS][..], &blobs::encode_id(blob)].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&[REF_COUNTS][..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn previous_value(account: AccountId, item: UndoItem<'_>, time: Timestamp) -> Row<PreviousValue> {
-    Row::new(SHARED_FAMILY, [&item_prefix(account, item)[..], &time.0.to_be_bytes()].concat())
+    Row::new(MIXED_RECORDS_FAMILY, [&item_prefix(account, item)[..], &time.0.to_be_bytes()].concat())
 }
 
 pub fn by_time(account: AccountId, item: UndoItem<'_>, time: Timestamp) -> Row<()> {
-    Row::new(SHARED_FAMILY, append_item([&time_prefix(account)[..], &time.0.to_be_bytes()].concat(), item))
+    Row::new(MIXED_RECORDS_FAMILY, append_item([&time_prefix(account)[..], &time.0.to_be_bytes()].concat(), item))
 }
 
 /// Prefix of the keys of [`by_time`].
@@ -82,7 +82,11 @@ pub fn time_prefix(account: AccountId) -> Vec<u8> {
 pub fn record_for_time_key(account: AccountId, rest: &[u8]) -> Result<(Timestamp, u8, Row<PreviousValue>), StoreError> {
     let (time, item) = take_u64(NAME_IN_ERRORS, rest)?;
     let kind = *escaped::take(NAME_IN_ERRORS, item)?.1.first().ok_or_else(|| key_too_short(NAME_IN_ERRORS))?;
-    Ok((Timestamp(time), kind, Row::new(SHARED_FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat())))
+    Ok((
+        Timestamp(time),
+        kind,
+        Row::new(MIXED_RECORDS_FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat()),
+    ))
 }
 
 /// Given the bytes after [`time_prefix`] in a key of [`by_time`], returns the time, bucket, kind and key.

@@ -6,7 +6,7 @@
 use super::{MessagePlacement, Queue, QueueBacklog, QueueId, topic::Topic};
 use crate::{
     format::{self, Record},
-    keys::{self, accounts, queues, row_types::AccountTag},
+    keys::{self, accounts, queues, row_types::AccountRowType},
 };
 use bulkhead_cell_limits::queues::{
     ACCOUNT_SHARE_DIVISOR, CELL_MESSAGE_BYTES_MAX, INVISIBLE_MESSAGES_COUNTED_MAX, MESSAGE_QUOTA_DIVISOR,
@@ -14,8 +14,9 @@ use bulkhead_cell_limits::queues::{
 use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{StateReader, StoreError};
 
-/// Up to `max` rows of the family `accounts` whose keys begin with `prefix` and are not before `from`, with their keys.
-pub fn account_family_rows<T: Record>(
+/// Returns up to `max` rows of the column family `accounts`, with their keys. Only keys that begin with `prefix` and
+/// are not before `from` are included.
+pub fn scan_account_rows<T: Record>(
     view: &dyn StateReader,
     prefix: &[u8],
     from: &[u8],
@@ -32,15 +33,15 @@ pub fn account_family_rows<T: Record>(
 /// Returns all queues of an account in the order of their names, including the internal queues of webhooks and of
 /// ListenBucketNotification requests.
 pub fn queues(view: &dyn StateReader, account: AccountId) -> Result<Vec<Queue>, StoreError> {
-    load_all(view, AccountTag::Queue, account)
+    load_all(view, AccountRowType::Queue, account)
 }
 
 pub fn topics(view: &dyn StateReader, account: AccountId) -> Result<Vec<Topic>, StoreError> {
-    load_all(view, AccountTag::Topic, account)
+    load_all(view, AccountRowType::Topic, account)
 }
 
-fn load_all<T: Record>(view: &dyn StateReader, kind: AccountTag, account: AccountId) -> Result<Vec<T>, StoreError> {
-    Ok(account_family_rows(view, &accounts::row_type_prefix(kind, account), &[], usize::MAX)?
+fn load_all<T: Record>(view: &dyn StateReader, kind: AccountRowType, account: AccountId) -> Result<Vec<T>, StoreError> {
+    Ok(scan_account_rows(view, &accounts::row_type_prefix(kind, account), &[], usize::MAX)?
         .into_iter()
         .map(|(_, row)| row)
         .collect())
@@ -57,7 +58,7 @@ pub fn backlogs(
     let parse = |(key, backlog): (Vec<u8>, _)| {
         queues::parse_numbered_key(&key).map(|(account, id)| (account, QueueId(id), backlog))
     };
-    account_family_rows(view, &[AccountTag::Backlog as u8], &from, max)?.into_iter().map(parse).collect()
+    scan_account_rows(view, &[AccountRowType::Backlog as u8], &from, max)?.into_iter().map(parse).collect()
 }
 
 /// Calls `visit` with the placement and number of each message that becomes visible between `from` and `until`,

@@ -1,7 +1,7 @@
 //! Reads the queue usage of an account.
 
 use super::{MessageTotals, read};
-use crate::keys::{accounts, queues, row_types::AccountTag};
+use crate::keys::{accounts, queues, row_types::AccountRowType};
 use bulkhead_model::{AccountId, api::usage::QueueUsage, blueprint::Capacity};
 use bulkhead_raft_store::{StateReader, StoreError};
 
@@ -35,6 +35,6 @@ pub fn next_account_with_queues(
 ) -> Result<Option<AccountId>, StoreError> {
     let from = after.map(|account| [queues::totals(account).key, vec![0]].concat()).unwrap_or_default();
     let next_row =
-        read::account_family_rows::<MessageTotals>(view, &[AccountTag::MessageTotals as u8], &from, 1)?.pop();
+        read::scan_account_rows::<MessageTotals>(view, &[AccountRowType::MessageTotals as u8], &from, 1)?.pop();
     next_row.map(|(key, _)| Ok(accounts::parse_key_with_name(&key)?.0)).transpose()
 }

@@ -22,9 +22,9 @@ mod values;
 pub(crate) mod withdrawals;
 
 use crate::{
-    keys::{self, accounts, entry_with_prefix, row_types::AccountTag},
+    keys::{self, accounts, entry_with_prefix, row_types::AccountRowType},
     named_key::NamedKey,
-    queue::{Queue, read::account_family_rows},
+    queue::{Queue, read::scan_account_rows},
     record::BucketId,
 };
 use bulkhead_model::{
@@ -151,13 +151,14 @@ pub enum ConfigItemKind {
     KeyAlias,
     /// A change of the KMS key or object lock of a bucket or some of its objects may have been lost. This kind has no
     /// row, and is only reported to the operator.
-    LostObjectProtection,
+    #[serde(rename = "LostObjectProtection")]
+    LostKeyOrLockChange,
     Logging,
     /// An access key or principal kept its access for a while after that access was revoked or restricted. This kind is
     /// only reported to the operator.
     LateRevocation,
     /// Any version in a bucket may have lost its retention or legal hold, so none can be deleted. This kind is always
-    /// paused together with `LostObjectProtection`.
+    /// paused together with `LostKeyOrLockChange`.
     LostObjectLocks,
     /// Some of the account's restrictions were dropped for lack of space, so any policy may be missing a `Deny`
     /// statement. This kind is only reported to the operator.
@@ -217,7 +218,7 @@ pub fn load_since(
 ) -> Result<Restrictions, StoreError> {
     let mut entries = Vec::new();
     for (_, stored) in
-        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Restriction, account), &[], usize::MAX)?
+        scan_account_rows(view, &accounts::row_type_prefix(AccountRowType::Restriction, account), &[], usize::MAX)?
     {
         let StoredRestriction { restriction, state, applied_at } = stored;
         // The `EvictionMarker` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it
@@ -302,7 +303,7 @@ pub(crate) fn lost_changes_entries(
     view: &dyn StateReader,
     account: AccountId,
 ) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
-    let stored_entries = account_family_rows::<StoredRestriction>(
+    let stored_entries = scan_account_rows::<StoredRestriction>(
         view,
         &keys::restrictions::lost_changes_prefix(account),
         &[],
@@ -330,7 +331,7 @@ pub fn load_restriction_state(
 
 pub fn paused_config_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
     let paused_rows =
-        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
+        scan_account_rows(view, &accounts::row_type_prefix(AccountRowType::Paused, account), &[], usize::MAX)?;
     Ok(paused_rows.into_iter().map(|(_, PausedItem(item))| item).collect())
 }
 
@@ -344,7 +345,7 @@ pub fn is_paused(
 }
 
 /// Whether an item of this kind is paused for a bucket. For example, paused object ACLs or tags must not grant access.
-pub fn is_paused_for_bucket(
+pub fn is_bucket_config_paused(
     view: &dyn StateReader,
     bucket: BucketId,
     kind: ConfigItemKind,
@@ -353,8 +354,9 @@ pub fn is_paused_for_bucket(
     is_paused(view, state.owner, kind, state.name)
 }
 
-/// Returns the restriction that records when an operator ended the pause of a bucket's object tags.
-pub(crate) fn tags_confirmation_entry(bucket: &str) -> Restriction {
+/// Returns the marker that records when an operator resumed tag-based access to a bucket's objects. It is stored as a
+/// `Denial` entry, although it is not a `Deny` statement.
+pub(crate) fn tag_access_resumed_marker(bucket: &str) -> Restriction {
     Restriction::Denial { scope: format!("confirmed tags of {bucket}"), description: "before".into() }
 }
 
@@ -366,7 +368,7 @@ pub(crate) fn had_outdated_tags(
     bucket: &str,
     time: Timestamp,
 ) -> Result<bool, StoreError> {
-    let confirmation = load_restriction_state(view, account, &tags_confirmation_entry(bucket))?;
+    let confirmation = load_restriction_state(view, account, &tag_access_resumed_marker(bucket))?;
     let eviction_marker = load_restriction_state(view, account, &Restriction::EvictionMarker)?;
     Ok(confirmation.or(eviction_marker).is_some_and(|entry| time <= entry.imposed_at))
 }
@@ -398,7 +400,7 @@ pub fn original_config_items(
     account: AccountId,
 ) -> Result<Vec<OriginalConfigItem>, StoreError> {
     let original_rows =
-        account_family_rows(view, &accounts::row_type_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
+        scan_account_rows(view, &accounts::row_type_prefix(AccountRowType::Withdrawn, account), &[], usize::MAX)?;
     Ok(original_rows.into_iter().map(|(_, original)| original).collect())
 }
 

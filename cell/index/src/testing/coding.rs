@@ -3,7 +3,7 @@
 use super::consistency::rows;
 use crate::{
     bookkeeping::BlobState,
-    coding::{self, CodedBlob, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
+    coding::{self, CodedBlob, CodingPhase, CodingQueue, ErasureCodingDueTime, ErasureCodingUsage},
     format::Record,
     keys,
     record::{BlobId, Segment},
@@ -15,9 +15,12 @@ use std::collections::BTreeMap;
 pub(super) fn check_consistency(store: &dyn StateReader) {
     let Some(stored_usage) = keys::coding::usage().get(store).expect("in-memory read") else { return };
     let mut coded_blobs =
-        rows_by_blob::<CodedBlob>(store, keys::shared_family::SHARED_FAMILY, &keys::coding::BLOB_PREFIX);
-    let mut due_times =
-        rows_by_blob::<CodingDueTime>(store, keys::shared_family::SHARED_FAMILY, &keys::coding::DUE_TIME_PREFIX);
+        rows_by_blob::<CodedBlob>(store, keys::mixed_records::MIXED_RECORDS_FAMILY, &keys::coding::BLOB_PREFIX);
+    let mut due_times = rows_by_blob::<ErasureCodingDueTime>(
+        store,
+        keys::mixed_records::MIXED_RECORDS_FAMILY,
+        &keys::coding::DUE_TIME_PREFIX,
+    );
     let queue_entries =
         |queue: CodingQueue| queue.list_page(store, CodingQueue::start_position(), usize::MAX).expect("in-memory read");
     for (_, Segment { blob, .. }) in queue_entries(CodingQueue::CopiesToFree) {
@@ -27,7 +30,7 @@ pub(super) fn check_consistency(store: &dyn StateReader) {
         );
     }
 
-    let mut recounted_usage = CodingUsage::default();
+    let mut recounted_usage = ErasureCodingUsage::default();
     let mut waiting_blobs = Vec::new();
     let mut with_copies_and_shards = Vec::new();
     for (_, Segment { blob, len, .. }) in rows::<Segment>(store, keys::garbage::FAMILY, &[]) {
@@ -42,7 +45,7 @@ pub(super) fn check_consistency(store: &dyn StateReader) {
 
         let usage = match (due_times.remove(&blob), row) {
             (None, None) => &mut recounted_usage.replicated_only,
-            (Some(CodingDueTime(due_at)), None) => {
+            (Some(ErasureCodingDueTime(due_at)), None) => {
                 waiting_blobs.push((due_at, segment));
                 &mut recounted_usage.waiting
             }

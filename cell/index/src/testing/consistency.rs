@@ -187,11 +187,13 @@ fn compare_ref_counts(
     }
 
     let mut total_undo_size = UndoSize::default();
-    let undo_logs = rows::<UndoLog>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::LOG_PREFIX).into_iter();
+    let undo_logs =
+        rows::<UndoLog>(store, keys::mixed_records::MIXED_RECORDS_FAMILY, &keys::undo::LOG_PREFIX).into_iter();
     let accounts_with_logs =
         undo_logs.map(|(key, _)| keys::undo::parse_account(&key).expect("stored keys can be parsed"));
     for account in accounts_with_logs.chain([account(1), account(2)]).collect::<BTreeSet<_>>() {
-        let time_index_rows = rows::<()>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::time_prefix(account));
+        let time_index_rows =
+            rows::<()>(store, keys::mixed_records::MIXED_RECORDS_FAMILY, &keys::undo::time_prefix(account));
         let mut size = UndoSize::default();
         for (rest, ()) in time_index_rows {
             let (_, kind, row) = keys::undo::record_for_time_key(account, &rest).expect("stored keys can be parsed");
@@ -209,8 +211,12 @@ fn compare_ref_counts(
         }
 
         assert_eq!(
-            rows::<PreviousValue>(store, keys::shared_family::SHARED_FAMILY, &keys::undo::account_prefix(account)).len()
-                as u64,
+            rows::<PreviousValue>(
+                store,
+                keys::mixed_records::MIXED_RECORDS_FAMILY,
+                &keys::undo::account_prefix(account)
+            )
+            .len() as u64,
             size.records
         );
 

@@ -6,7 +6,7 @@ use crate::{
     account_scan,
     apply::ref_counts,
     format,
-    keys::{self, inline, objects, parts, shared_family, versions},
+    keys::{self, inline, mixed_records, objects, parts, versions},
     manifest::{self, Manifest},
     record::{BlobId, BucketId, Layout, Object, Part},
     sharing::{DedupSavings, SharedBlob},
@@ -56,7 +56,8 @@ pub(super) fn referrers(view: &dyn StateReader) -> Vec<BlobReferrer> {
 }
 
 pub fn shared_blobs(view: &dyn StateReader) -> BTreeMap<BlobId, SharedBlob> {
-    let entries = rows::<SharedBlob>(view, shared_family::SHARED_FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
+    let entries =
+        rows::<SharedBlob>(view, mixed_records::MIXED_RECORDS_FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
     entries.map(|(key, shared)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), shared)).collect()
 }
 
@@ -122,7 +123,7 @@ pub(super) fn check_consistency(view: &dyn StateReader, referrers: &[BlobReferre
     }
 
     for prefix in [keys::sharing::ORIGIN_PREFIX, keys::sharing::FINGERPRINT_PREFIX] {
-        for (key, blob) in rows::<BlobId>(view, shared_family::SHARED_FAMILY, &prefix) {
+        for (key, blob) in rows::<BlobId>(view, mixed_records::MIXED_RECORDS_FAMILY, &prefix) {
             let is_same_account = shared
                 .get(&blob)
                 .is_some_and(|shared_blob| key.starts_with(&shared_blob.account.value().to_be_bytes()));
@@ -176,7 +177,7 @@ fn compare_savings(
 
     recounted_savings.retain(|_, savings| (savings.bytes, savings.manifest_count) != (0, 0));
     assert_eq!(
-        BTreeMap::from_iter(rows::<DedupSavings>(view, shared_family::SHARED_FAMILY, &prefix)),
+        BTreeMap::from_iter(rows::<DedupSavings>(view, mixed_records::MIXED_RECORDS_FAMILY, &prefix)),
         recounted_savings,
         "savings {prefix:x?}"
     );

@@ -29,7 +29,7 @@ pub fn due_commands(
     let size = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
     let amount_of_exceeded_resource = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
-    let mut log_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut log_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut commands = Vec::new();
     let mut largest_log = None;
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
@@ -113,7 +113,7 @@ pub fn bytes_max_during_shortage(
         return Ok(current_limit);
     }
 
-    let mut log_cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut log_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
     while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
         if format::decode::<UndoLog>(value)?
@@ -195,7 +195,7 @@ fn cursor_at_oldest<'v>(
     account: AccountId,
     log: &UndoLog,
 ) -> Result<Box<dyn Cursor + 'v>, StoreError> {
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&[&keys::undo::time_prefix(account)[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
     Ok(cursor)
 }

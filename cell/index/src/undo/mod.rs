@@ -13,7 +13,7 @@ pub use expiry::{DiskShortage, bytes_max_during_shortage, due_commands};
 
 use super::{
     format,
-    keys::{self, entry_with_prefix, row_types::AccountTag},
+    keys::{self, entry_with_prefix, row_types::AccountRowType},
     record::ObjectHead,
     rewind::{RewindPage, RewindScope},
 };
@@ -30,8 +30,13 @@ use std::time::Duration;
 pub const OBJECT_KIND: u8 = 0;
 /// The account-level rows that the log covers. Access keys and named keys are excluded: once deleted, they are never
 /// restored.
-pub const IDENTITY_KINDS: [AccountTag; 5] =
-    [AccountTag::User, AccountTag::Group, AccountTag::Policy, AccountTag::Role, AccountTag::Provider];
+pub const IDENTITY_KINDS: [AccountRowType; 5] = [
+    AccountRowType::User,
+    AccountRowType::Group,
+    AccountRowType::Policy,
+    AccountRowType::Role,
+    AccountRowType::Provider,
+];
 
 /// Identifies a row of an account. Buckets are identified by name, so that a recreated bucket shares the history of the
 /// deleted one.

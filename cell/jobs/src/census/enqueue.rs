@@ -3,7 +3,7 @@
 
 use crate::{
     chunk_survey::{ChunkSurvey, RedundancyMargin},
-    stats::JobStats,
+    stats::SharedJobState,
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_ROUND_DURATION;
@@ -17,7 +17,7 @@ const UNVERIFIED_SHARDS_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(crate) struct RepairEnqueuer {
     chunks: ChunkStore,
-    stats: Arc<JobStats>,
+    stats: Arc<SharedJobState>,
     clock: Clock,
     /// Other nodes are not queried about shards without a disk before this time, so that a hung node does not delay
     /// every page of the census.
@@ -28,7 +28,7 @@ pub(crate) struct RepairEnqueuer {
 }
 
 impl RepairEnqueuer {
-    pub fn new(chunks: ChunkStore, stats: Arc<JobStats>, clock: Clock) -> Self {
+    pub fn new(chunks: ChunkStore, stats: Arc<SharedJobState>, clock: Clock) -> Self {
         Self { next_query_at: clock.now(), has_unverified_shards: false, chunks, stats, clock }
     }
 

@@ -4,7 +4,7 @@
 use super::*;
 use bulkhead_cell_index::{
     bookkeeping::{BlobState, CellState},
-    coding::{CodedBlob, CodingPhase, CodingUsage},
+    coding::{CodedBlob, CodingPhase, ErasureCodingUsage},
     format, keys,
     record::{BlobId, BucketId, UploadEpoch},
     view::IndexView,
@@ -56,7 +56,7 @@ fn liveness_with_phases(
             let usage = keys::coding::usage();
             let coded = CodedBlob { scheme: SCHEME, len, chunk_bytes: 10, phase, phase_started_at: Timestamp(0) };
             rows.push(put(row.family, row.key, format::encode(&coded)));
-            rows.push(put(usage.family, usage.key, format::encode(&CodingUsage::default())));
+            rows.push(put(usage.family, usage.key, format::encode(&ErasureCodingUsage::default())));
         }
     }
 

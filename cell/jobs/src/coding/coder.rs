@@ -255,8 +255,8 @@ impl ErasureCodingJob {
         let can_all_nodes_code =
             plan::has_space_for_all_nodes_to_code(&self.space_budget, index.local_view().raw_usage()?, node_count);
         let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
-        let is_at_min_rate = pace == "gentle" || tenant_load.is_node_saturated();
-        Ok(plan::rate_limit(is_at_min_rate, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
+        let force_min_rate = pace == "gentle" || tenant_load.is_node_saturated();
+        Ok(plan::rate_limit(force_min_rate, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
     }
 
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), StopReason> {

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     GARBAGE_ROW_RETENTION,
-    coding::{CODING_QUEUE_PAGE_ENTRIES, CODING_SCAN_INTERVAL, SURVEY_CHUNKS_MAX},
+    coding::{CODING_QUEUE_PAGE_ENTRIES, CODING_SCAN_INTERVAL, SHARD_LOOKUP_CHUNKS_MAX},
 };
 use bulkhead_model::erasure::ErasureScheme;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -131,7 +131,7 @@ impl FullCopyReclaimer {
             }
 
             total_chunks += chunk_count(segment.len, segment.chunk_bytes);
-            if total_chunks > SURVEY_CHUNKS_MAX && !blobs.is_empty() {
+            if total_chunks > SHARD_LOOKUP_CHUNKS_MAX && !blobs.is_empty() {
                 self.coded_queue_scan.next_position = Some((coded_at, segment.blob));
                 return Ok(blobs);
             }

@@ -80,13 +80,13 @@ pub fn assignee(blob: BlobId, nodes: &[NodeId]) -> Option<NodeId> {
 /// Coding needs CPU time and network bandwidth, which the disks' own rate limits do not account for. While tenants use
 /// the node, coding therefore runs only fast enough to keep up with their writes.
 pub fn rate_limit(
-    is_at_min_rate: bool,
+    force_min_rate: bool,
     has_tenant_traffic: bool,
     disk_count: usize,
     throughput_share: u64,
 ) -> Option<u64> {
     let min_rate = THROTTLED_BYTES_PER_SECOND * disk_count as u64;
-    if is_at_min_rate { Some(min_rate) } else { has_tenant_traffic.then(|| min_rate.max(throughput_share)) }
+    if force_min_rate { Some(min_rate) } else { has_tenant_traffic.then(|| min_rate.max(throughput_share)) }
 }
 
 #[cfg(test)]

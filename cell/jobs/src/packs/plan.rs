@@ -29,7 +29,7 @@ pub fn next_account_with_manifests(
     view: &dyn StateReader,
     after: Option<AccountId>,
 ) -> Result<Option<AccountId>, StoreError> {
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor
         .seek(&after.map_or(ACCOUNT_SAVINGS_PREFIX.to_vec(), |account| keys::sharing::account_savings(account).key))?;
     while let Some((_, value)) = entry_with_prefix(&*cursor, &ACCOUNT_SAVINGS_PREFIX) {

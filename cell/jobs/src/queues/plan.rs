@@ -1,7 +1,7 @@
 //! Finds the message queues that need a maintenance command or have a problem. Only reads the index.
 
 use bulkhead_cell_index::{
-    keys::{accounts, queues, row_types::AccountTag},
+    keys::{accounts, queues, row_types::AccountRowType},
     move_state,
     queue::{QueueActivity, QueueBacklog, QueueId, Redrive, RedriveState, command::QueueCommand, read, usage},
 };
@@ -45,9 +45,9 @@ impl QueueScanPass {
                 continue;
             }
 
-            let backlogs = read::account_family_rows::<QueueBacklog>(
+            let backlogs = read::scan_account_rows::<QueueBacklog>(
                 view,
-                &accounts::row_type_prefix(AccountTag::Backlog, account),
+                &accounts::row_type_prefix(AccountRowType::Backlog, account),
                 &[],
                 QUEUE_SCAN_ROWS_PER_PAGE,
             )?;
@@ -81,9 +81,8 @@ impl QueueScanPass {
     /// an ordinary queue is not a loss, because the tenant has chosen its retention.
     fn report_losses(&mut self, view: &dyn StateReader, account: AccountId, now: Timestamp) -> Result<(), StoreError> {
         let is_recent = |timestamp: &Timestamp| now < timestamp.plus(LOSS_REPORT_DURATION);
-        let prefix = accounts::row_type_prefix(AccountTag::QueueActivity, account);
-        for (key, activity) in read::account_family_rows::<QueueActivity>(view, &prefix, &[], QUEUE_SCAN_ROWS_PER_PAGE)?
-        {
+        let prefix = accounts::row_type_prefix(AccountRowType::QueueActivity, account);
+        for (key, activity) in read::scan_account_rows::<QueueActivity>(view, &prefix, &[], QUEUE_SCAN_ROWS_PER_PAGE)? {
             let (_, queue) = accounts::parse_key_with_name(&key)?;
             if let Some(last) = activity.last_dropped_at.filter(is_recent) {
                 self.report_problem(

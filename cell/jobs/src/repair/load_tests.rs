@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     redundancy::CensusTriggerCounters,
     slow_disk_cell::{CHUNK_LEN, DISK_SPEED, DISKS_PER_NODE, SlowDiskCell, account, chunk_id},
-    stats::JobStats,
+    stats::SharedJobState,
     throttling::duration_at_rate,
 };
 use bulkhead_cell_chunks::ChunkId;
@@ -71,7 +71,7 @@ async fn fail_last_disk(cell: &SlowDiskCell) -> Vec<ChunkId> {
 /// Repairs chunks of the first node in one round. Returns the time that this took.
 async fn run_repair_round(
     cell: &SlowDiskCell,
-    stats: &JobStats,
+    stats: &SharedJobState,
     lost_chunks: &[ChunkId],
     rate_limit: impl Fn(IoClass) -> u64 + Sync,
 ) -> Duration {
@@ -105,8 +105,9 @@ async fn repair_uses_spare_disk_time_and_tenants_keep_their_latency_objective() 
 
     let rate_limit = bulkhead_service::settings::LiveSettings::default().number(&REPAIR_BYTES_PER_SECOND_MAX, None);
     let mut elapsed = Duration::ZERO;
-    let work =
-        async { elapsed = run_repair_round(&cell, &JobStats::default(), &lost_chunks, |_| rate_limit / 256).await };
+    let work = async {
+        elapsed = run_repair_round(&cell, &SharedJobState::default(), &lost_chunks, |_| rate_limit / 256).await
+    };
     let repair_p99 = p99(&latencies_under_load(&cell, &all_chunks, work).await);
     let rate =
         f64::from(u32::try_from(lost_chunks.len()).expect("the chunk count fits in u32")) / elapsed.as_secs_f64();
@@ -142,7 +143,7 @@ async fn hung_disk_delays_only_requests_that_need_it() {
 #[tokio::test(start_paused = true)]
 async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
     let cell = SlowDiskCell::start(1_200).await;
-    let stats = JobStats::default();
+    let stats = SharedJobState::default();
     let store = &cell.stores[0];
     let estimate = || stats.repair_estimate(store, cell.env.clock.now());
     let finish_census = || {
@@ -192,7 +193,7 @@ async fn excess_chunks_without_an_intact_copy_are_left_to_the_next_census() {
         |copy: MissingCopy| (copy, RepairRequest { chunk_id: copy.chunk_id, account: account(), chunk_len: CHUNK_LEN });
     let missing: Vec<_> = store.repair_queue().list().into_iter().map(request).collect();
     let counters_before = CensusTriggerCounters::from_store(store);
-    RepairRound::new(store, &JobStats::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
+    RepairRound::new(store, &SharedJobState::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
     assert!((1..CENSUS_QUEUED_REPAIRS_MAX).contains(&store.repair_queue().queued_local_count()));
     assert_ne!(CensusTriggerCounters::from_store(store), counters_before, "another census must find them again");
 }
@@ -211,7 +212,7 @@ async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
         RepairRequest { chunk_id: chunk, account: account(), chunk_len: CHUNK_LEN },
     )];
     let round_summary =
-        RepairRound::new(store, &JobStats::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
+        RepairRound::new(store, &SharedJobState::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
     assert!(round_summary.unavailable.contains(&chunk) && !store.repair_queue().is_lost(chunk), "{round_summary:?}");
 }
 
@@ -224,5 +225,7 @@ async fn chunk_with_one_copy_left_bypasses_the_background_io_limit() {
     let disks: Vec<_> = cell.stores.iter().flat_map(|store| store.local_store().disks()).collect();
     let _all_permits =
         futures::future::join_all(disks.iter().map(|disk| disk.pacer().acquire(IoClass::Background, 0))).await;
-    assert!(run_repair_round(&cell, &JobStats::default(), &[chunk_id(0)], |_| u64::MAX).await < LATENCY_OBJECTIVE);
+    assert!(
+        run_repair_round(&cell, &SharedJobState::default(), &[chunk_id(0)], |_| u64::MAX).await < LATENCY_OBJECTIVE
+    );
 }

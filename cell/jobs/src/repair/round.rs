@@ -4,7 +4,7 @@
 use super::plan::{RepairPlan, RepairTask, plan_repairs};
 use crate::{
     chunk_survey::{ChunkSurvey, RedundancyMargin},
-    stats::JobStats,
+    stats::SharedJobState,
     throttling::{Throttle, duration_at_rate},
 };
 use bulkhead_cell_chunks::{
@@ -42,7 +42,7 @@ type RateLimit<'a> = &'a (dyn Fn(IoClass) -> u64 + Sync);
 
 pub struct RepairRound<'a> {
     chunks: &'a ChunkStore,
-    stats: &'a JobStats,
+    stats: &'a SharedJobState,
     clock: &'a Clock,
     rate_limit: RateLimit<'a>,
     throttle: Mutex<Throttle>,
@@ -62,7 +62,7 @@ pub fn writable_disk_count(chunks: &ChunkStore) -> usize {
 }
 
 impl<'a> RepairRound<'a> {
-    pub fn new(chunks: &'a ChunkStore, stats: &'a JobStats, clock: &'a Clock, rate_limit: RateLimit<'a>) -> Self {
+    pub fn new(chunks: &'a ChunkStore, stats: &'a SharedJobState, clock: &'a Clock, rate_limit: RateLimit<'a>) -> Self {
         let throttle = Mutex::new(Throttle::new(clock.now()));
         let (skipped_target_nodes, nodes_without_disk, retried_chunks, summary) = Default::default();
         Self {

@@ -9,7 +9,7 @@ use crate::{
     chunk_survey::{ChunkSurvey, CopyStatus},
     redundancy::CensusTriggerCounters,
     slow_disk_cell::{CHUNK_LEN, SlowDiskCell, account, chunk_id},
-    stats::JobStats,
+    stats::SharedJobState,
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
@@ -48,9 +48,9 @@ fn request(chunk: ChunkId) -> RepairRequest {
 }
 
 /// Starts a cell, and returns it with the job statistics and the [`RepairEnqueuer`] of its first node.
-async fn start() -> (SlowDiskCell, Arc<JobStats>, RepairEnqueuer) {
+async fn start() -> (SlowDiskCell, Arc<SharedJobState>, RepairEnqueuer) {
     let cell = SlowDiskCell::start(REPLICATED_CHUNK + 1).await;
-    let stats = Arc::<JobStats>::default();
+    let stats = Arc::<SharedJobState>::default();
     let coded_chunks: Vec<_> = (0..REPLICATED_CHUNK).map(chunk_id).collect();
     for chunk in &coded_chunks {
         cell.stores[0].erasure_code(request(*chunk), SCHEME, IoClass::Urgent, cell.deadline()).await.expect("coded");
@@ -78,7 +78,7 @@ fn queued_repairs(cell: &SlowDiskCell, node: usize) -> Vec<(MissingCopy, RepairR
     cell.stores[node].repair_queue().list().into_iter().map(|copy| (copy, request(copy.chunk_id))).collect()
 }
 
-async fn run_round(cell: &SlowDiskCell, node: usize, stats: &JobStats) -> RoundSummary {
+async fn run_round(cell: &SlowDiskCell, node: usize, stats: &SharedJobState) -> RoundSummary {
     RepairRound::new(&cell.stores[node], stats, &cell.env.clock, &|_| u64::MAX).run(&queued_repairs(cell, node)).await
 }
 
@@ -173,7 +173,7 @@ async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
     assert!(store.repair_queue().is_empty());
 
     // Simulate a census that found nothing missing, after which readers report the shard as missing.
-    let later_stats = JobStats::default();
+    let later_stats = SharedJobState::default();
     later_stats.record_census_end(cell.env.clock.wall_time(), store.topology());
     later_stats.redundancy.lock().counters_when_fully_queued = Some(CensusTriggerCounters::from_store(store));
     for node in [0, 1] {

@@ -4,7 +4,7 @@ use super::*;
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::{BlobState, BucketState, CellState},
-    coding::{CodedBlob, CodingPhase, CodingUsage},
+    coding::{CodedBlob, CodingPhase, ErasureCodingUsage},
     command::Command,
     format::{self, Record},
     keys::{self, Row},
@@ -76,7 +76,7 @@ fn coding_phase_determines_whether_copies_or_shards_are_repaired() {
         (Some(CodingPhase::ShardsOnly), [RepairNeed::Unneeded, repair_needed(shard), RepairNeed::Unneeded]),
     ] {
         let mut store = index_with_three_blobs(account);
-        put(&mut store, keys::coding::usage(), &CodingUsage::default());
+        put(&mut store, keys::coding::usage(), &ErasureCodingUsage::default());
         if let Some(phase) = phase {
             let coded = CodedBlob { scheme, len: 25, chunk_bytes: 10, phase, phase_started_at: Timestamp(0) };
             put(&mut store, keys::coding::coded_blob(blob(1)), &coded);

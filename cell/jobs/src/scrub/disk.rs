@@ -6,7 +6,7 @@
 use super::saved_progress::SavedProgress;
 use crate::{
     per_disk::DiskJob,
-    stats::{JobStats, ScrubStats as DiskScrubStats},
+    stats::{ScrubStats as DiskScrubStats, SharedJobState},
     throttling::{Throttle, duration_at_rate},
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::ExtentId, io_pacer::IoClass};
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 /// The settings and stats that the scrubs of all disks share.
 pub struct SharedScrubState {
     pub chunks: ChunkStore,
-    pub stats: Arc<JobStats>,
+    pub stats: Arc<SharedJobState>,
     pub env: Env,
     /// Whether tenants use the node.
     pub is_node_busy: Box<dyn Fn() -> bool + Send + Sync>,
@@ -77,8 +77,8 @@ pub struct DiskScrub {
     /// The saved progress, or `None` until its file has been read.
     saved_progress: Option<SavedProgress>,
     pass: Option<ScrubPass>,
-    /// The last [scrub request](JobStats::request_scrub) for which a pass has started. A full scrub is requested before
-    /// a node is replaced, and the request is identified by the id of the new node.
+    /// The last [scrub request](SharedJobState::request_scrub) for which a pass has started. A full scrub is
+    /// requested before a node is replaced, and the request is identified by the id of the new node.
     scrub_started_for_node: Option<NodeId>,
 }
 

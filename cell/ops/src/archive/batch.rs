@@ -71,7 +71,7 @@ pub async fn put(
             // Report a retryable error for this object instead of `AccountMoved`, because the router cannot resend only
             // a part of a batch to the new cell.
             Err(OpError::Rejected(Rejection::AccountMoved { .. })) => {
-                Err(OpError::Overloaded(Reason::AccountMoves).into())
+                Err(OpError::Overloaded(Reason::AccountMoving).into())
             }
             result => Ok::<_, ArchiveError>(etag::format(&result?.etag)),
         }

@@ -3,7 +3,7 @@
 
 use super::pack::{self, TABLE_ENTRY_BYTES, TableEntry};
 use crate::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     blob_io::{self, AccountBlobStore, ObjectData},
     body::{Body, BodyStream, DeclaredDigests},
     data_keys::DataKey,
@@ -194,5 +194,10 @@ fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (By
 }
 
 fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(account, Requester::root(account), RequestId(node.env.rng.u128()), node.commit_deadline())
+    Caller::internal(
+        account,
+        AuthorizationContext::root(account),
+        RequestId(node.env.rng.u128()),
+        node.commit_deadline(),
+    )
 }

@@ -28,9 +28,9 @@ pub(super) fn clear_faults() {
 }
 
 pub(super) fn faulty_disk_stats() -> Vec<FaultyDiskStats> {
-    let faulty_disks =
+    let disks_with_injected_faults =
         IoSimulator::registered_simulators().into_iter().filter(|(_, io_simulator)| io_simulator.has_fault());
-    faulty_disks
+    disks_with_injected_faults
         .map(|(path, io_simulator)| {
             let usage = io_simulator.usage();
             let busy_ms = u64::try_from(usage.busy_time.as_millis()).unwrap_or(u64::MAX);

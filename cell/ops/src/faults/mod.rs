@@ -214,7 +214,7 @@ impl FaultInjector {
             partitioned_from: self.0.partitioned_from.lock().clone(),
             clock_offset_ms: injected_faults().clock_offset_ms(),
             filled_bytes: std::fs::metadata(filler_path(&self.0.data_dir)).map_or(0, |metadata| metadata.len()),
-            faulty_disks: disks::faulty_disk_stats(),
+            disks_with_injected_faults: disks::faulty_disk_stats(),
         }
     }
 

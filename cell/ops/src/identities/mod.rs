@@ -219,7 +219,11 @@ impl IdentityEdit<'_> {
 
     /// Rejects the creation of an entity that already exists, unless an earlier attempt of this request was already
     /// executed.
-    fn check_absent<T>(&self, existing: Option<&T>, describe: impl FnOnce() -> String) -> Result<(), OpError> {
+    fn check_absent_unless_retry<T>(
+        &self,
+        existing: Option<&T>,
+        describe: impl FnOnce() -> String,
+    ) -> Result<(), OpError> {
         if existing.is_some() && !self.was_already_executed {
             Err(IdentityError::AlreadyExists(describe()).into())
         } else {

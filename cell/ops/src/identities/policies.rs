@@ -33,7 +33,7 @@ pub(super) fn check_identity_policy(document: &str, data_format: u8) -> Result<(
 /// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during
 /// log delivery. Nodes of older builds also cannot parse an identity policy that uses them.
 pub(super) fn reject_source_condition_keys(policy: Policy) -> Result<Policy, OpError> {
-    if policy.uses_log_delivery() {
+    if policy.uses_log_delivery_or_source_keys() {
         let reason = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket \
             policies, queue policies and topic policies.";
         return Err(IdentityError::MalformedPolicy(reason.into()).into());
@@ -160,7 +160,7 @@ impl IdentityEdit<'_> {
         minify_and_check_managed_policy(&mut document, self.data_format)?;
 
         let existing = self.view.managed_policy(self.account, name)?;
-        self.check_absent(existing.as_ref(), || format!("policy with name {name}"))?;
+        self.check_absent_unless_retry(existing.as_ref(), || format!("policy with name {name}"))?;
         if let Some(policy) = existing {
             return Ok(policy);
         }

@@ -49,7 +49,7 @@ impl IdentityEdit<'_> {
             .map_err(|error| IdentityError::Invalid(error.to_string()))?;
         let name = provider_name(issuer);
         let existing = self.view.identity_provider(self.account, name)?;
-        self.check_absent(existing.as_ref(), || format!("provider with url {issuer}"))?;
+        self.check_absent_unless_retry(existing.as_ref(), || format!("provider with url {issuer}"))?;
         if let Some(provider) = existing {
             return Ok(provider);
         }

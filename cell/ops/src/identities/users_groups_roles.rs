@@ -70,7 +70,7 @@ impl IdentityEdit<'_> {
         check_tags(&Tags::new(), &tags)?;
 
         let existing = self.view.identity(self.account, kind, name)?;
-        self.check_absent(existing.as_ref(), || describe_identity(kind, name))?;
+        self.check_absent_unless_retry(existing.as_ref(), || describe_identity(kind, name))?;
         if let Some(identity) = existing {
             return Ok(identity);
         }
@@ -199,7 +199,7 @@ impl IdentityEdit<'_> {
         }
 
         if let Some(new_name) = changed_name {
-            self.check_absent(self.view.identity(self.account, kind, new_name)?.as_ref(), || {
+            self.check_absent_unless_retry(self.view.identity(self.account, kind, new_name)?.as_ref(), || {
                 describe_identity(kind, new_name)
             })?;
 

@@ -6,7 +6,7 @@
 //! listener fails.
 
 use super::{event_json, require_owner};
-use crate::{Caller, NodeContext, OpError, Requester, bucket, queues::require_queue_support};
+use crate::{AuthorizationContext, Caller, NodeContext, OpError, bucket, queues::require_queue_support};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     index::{RequestMetadata, SubmitError},
@@ -65,7 +65,7 @@ impl EventListener {
         filter: EventFilter,
     ) -> Result<Self, OpError> {
         require_queue_support(node, caller, "Listening for events").await?;
-        let bucket = bucket::find_authorised(
+        let bucket = bucket::find_and_authorise(
             &node.linearizable_view(caller).await?,
             caller,
             Call::ListenBucketNotification,
@@ -105,7 +105,11 @@ impl EventListener {
     ///
     /// # Errors
     /// Fails if the permission was revoked, the bucket was deleted, the account has moved, or an event was lost.
-    pub fn read(&self, requester: Requester, cursor: &mut QueueCursor) -> Result<(String, EventBatch), OpError> {
+    pub fn read(
+        &self,
+        requester: AuthorizationContext,
+        cursor: &mut QueueCursor,
+    ) -> Result<(String, EventBatch), OpError> {
         let view = self.node.index.local_view();
         let account = self.account;
         let queue_name = listener_queue_name(self.queue_id);
@@ -114,7 +118,7 @@ impl EventListener {
         }
 
         let caller = Caller::internal(account, requester, RequestId(0), self.node.commit_deadline());
-        if bucket::find_authorised(&view, &caller, Call::ListenBucketNotification, &self.bucket_name_and_id.0)?.id
+        if bucket::find_and_authorise(&view, &caller, Call::ListenBucketNotification, &self.bucket_name_and_id.0)?.id
             != self.bucket_name_and_id.1
         {
             return Err(Rejection::NoSuchBucket.into());

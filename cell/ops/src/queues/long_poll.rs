@@ -77,7 +77,7 @@ async fn try_receive(
         return Ok(Vec::new());
     }
 
-    caller.await_then_admit_commit(async { Ok(()) }).await?;
+    caller.await_input_before_commit(async { Ok(()) }).await?;
     match super::execute_idempotent(
         node,
         caller,

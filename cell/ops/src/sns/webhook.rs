@@ -13,7 +13,7 @@ use super::{
     invalid_parameter,
 };
 use crate::{
-    Caller, NodeContext, OpError, Requester,
+    AuthorizationContext, Caller, NodeContext, OpError,
     encryption::UnwrappedAccountKey,
     queues::{self, ReceiveOptions, render},
 };
@@ -123,7 +123,7 @@ impl WebhookSender {
             while node.env.clock.now() < deadline {
                 let caller = Caller::internal(
                     account,
-                    Requester::root(account),
+                    AuthorizationContext::root(account),
                     RequestId(node.env.rng.u128()),
                     node.commit_deadline(),
                 );

@@ -20,7 +20,7 @@ use bulkhead_cell_limits::{
     notifications::{LISTENER_PING_INTERVAL_MAX, LISTENER_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::{
-    Requester,
+    AuthorizationContext,
     notifications::listener::{EventListener, QueueCursor},
 };
 use bulkhead_s3::Query;
@@ -149,7 +149,7 @@ impl EventStreamClient {
 
     /// Returns the signer of the request with its current policies. Fails if its credentials or its presigned URL are
     /// no longer valid.
-    async fn requester(&self) -> Result<Requester, Error> {
+    async fn requester(&self) -> Result<AuthorizationContext, Error> {
         let S3Api { node, access_keys, policy_cache, .. } = &*self.api;
         let wall_time = node.env.clock.wall_time();
         let now = node.env.clock.now();
@@ -176,7 +176,7 @@ impl EventStreamClient {
             region,
         });
 
-        Ok(Requester {
+        Ok(AuthorizationContext {
             identity: signer.identity.clone(),
             caller_policies: signer.policies.clone(),
             condition_values,

@@ -47,7 +47,9 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
 
     // Accept a policy that names the log delivery service as a principal only after all nodes have been upgraded. An
     // older node could not parse the policy, and would reject every request to the bucket.
-    if policy.uses_log_delivery() && cx.node().index.replica().format_version() < ACCESS_LOGGING_MIN_FORMAT {
+    if policy.uses_log_delivery_or_source_keys()
+        && cx.node().index.replica().format_version() < ACCESS_LOGGING_MIN_FORMAT
+    {
         let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }

@@ -109,7 +109,7 @@ impl Action {
     /// a newly created key.
     fn affected_resources(&self, request: &Request, created_key_id: Option<&str>) -> AffectedResources {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
-            return AffectedResources::RequestAddress;
+            return AffectedResources::BucketOrObjectInUrl;
         }
 
         let names = [

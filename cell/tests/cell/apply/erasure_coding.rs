@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
     coding::{
         self,
         CodingCommand::{self, Dequeue, MarkCoded, MarkCopiesFreeable},
-        CodingDueTime, CodingQueue, CodingUsage,
+        CodingQueue, ErasureCodingDueTime, ErasureCodingUsage,
     },
     command::Command,
     keys,
@@ -53,7 +53,7 @@ fn copies_are_freed_only_after_being_marked_coded_then_freeable() {
     let due_at = START_TIME.plus(Duration::from_secs(86_400));
     assert_eq!(
         keys::coding::due_time(blob).get(&test_index.store).expect("in-memory read"),
-        Some(CodingDueTime(due_at))
+        Some(ErasureCodingDueTime(due_at))
     );
     for (command, expected) in [
         (MarkCopiesFreeable(vec![blob]), (Referenced, NotYetCollectable, 15)),
@@ -107,7 +107,7 @@ fn deleted_blob_keeps_coding_phase_until_grace_period_ends() {
         test_index.run_ok(Command::ExpireGarbage { rows: vec![(START_TIME, blob)] });
         commands.iter().for_each(|command| run_and_assert_consistent(&mut test_index, command.clone()));
         assert_eq!(verdicts_and_usage(&test_index, blob), (Collectable, Collectable, 0));
-        assert_eq!(coding::usage(&test_index.store).expect("in-memory read"), CodingUsage::default());
+        assert_eq!(coding::usage(&test_index.store).expect("in-memory read"), ErasureCodingUsage::default());
     }
 }
 

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     feed::RowChange,
     format,
     identity::AccountConfigChange,
-    keys::{self, row_types::AccountTag},
+    keys::{self, row_types::AccountRowType},
     move_state::ImportPage,
     notification::{EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule},
     queue::{Message, MessageBody, MessageDestination, Queue, QueueId, command::QueueRejection, read},
@@ -63,7 +63,7 @@ pub(super) fn stored_events(test_index: &TestIndex) -> Vec<String> {
     let mut events = Vec::new();
     let mut last_sequencer = 0;
     for (_, message) in
-        read::account_family_rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
+        read::scan_account_rows::<Message>(&test_index.store, &[AccountRowType::Message as u8], &[], usize::MAX)
             .expect("in-memory read")
     {
         let MessageBody::Event(event) = message.body else { panic!("the queue should contain only events") };

@@ -7,7 +7,7 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     identity::AccountConfigChange,
-    keys::{self, row_types::AccountTag},
+    keys::{self, row_types::AccountRowType},
     move_state::UNSERVED_EPOCH,
     queue::{
         Message, MessageDestination, MessageId, Queue, QueueActivity, QueueId, RedrivePolicy, RedriveState,
@@ -114,7 +114,7 @@ fn clean_up_messages(test_index: &mut TestIndex) {
 /// stored messages.
 fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
     let messages =
-        read::account_family_rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
+        read::scan_account_rows::<Message>(&test_index.store, &[AccountRowType::Message as u8], &[], usize::MAX)
             .expect("in-memory read");
     let schedule_key_of = |(key, message): &(Vec<u8>, Message)| {
         keys::queues::schedule_entry(
@@ -125,7 +125,7 @@ fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
         .key
     };
 
-    let schedule = read::account_family_rows::<()>(&test_index.store, &[AccountTag::Schedule as u8], &[], usize::MAX)
+    let schedule = read::scan_account_rows::<()>(&test_index.store, &[AccountRowType::Schedule as u8], &[], usize::MAX)
         .expect("in-memory read");
     assert_eq!(
         messages.iter().map(schedule_key_of).collect::<BTreeSet<_>>(),

@@ -72,7 +72,7 @@ fn tick(test_index: &mut TestIndex) {
 }
 
 fn outcome_row_count(test_index: &TestIndex) -> usize {
-    test_index.store.len(keys::shared_family::SHARED_FAMILY)
+    test_index.store.len(keys::mixed_records::MIXED_RECORDS_FAMILY)
 }
 
 #[test]

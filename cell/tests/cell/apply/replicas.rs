@@ -30,7 +30,7 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
     let bucket = bucket_id(test_index, "one");
     [false, true].map(|has_failed| {
         let prefix = queues::queue_prefix(bucket, has_failed);
-        let mut cursor = test_index.store.cursor(keys::shared_family::SHARED_FAMILY);
+        let mut cursor = test_index.store.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
         let mut queued = Vec::new();
         cursor.seek(&prefix).expect("in-memory read");
         while let Some((row_key, _)) = keys::entry_with_prefix(&*cursor, &prefix) {

@@ -10,7 +10,7 @@ use super::{
 };
 use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
-    coding::CodingDueTime,
+    coding::ErasureCodingDueTime,
     command::{BucketChange, Command, CommandResponse, LifecycleActionOutcome, ObjectChange, PutObject},
     keys,
     lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
@@ -184,7 +184,7 @@ fn transition_makes_data_due_for_erasure_coding() {
 
     let Layout::Segments(segments) = object(&test_index, "k").layout else { panic!("the object is not inline") };
     let is_due_for_coding = |test_index: &TestIndex| {
-        let CodingDueTime(due_at) = keys::coding::due_time(segments[0].blob)
+        let ErasureCodingDueTime(due_at) = keys::coding::due_time(segments[0].blob)
             .get(&test_index.store)
             .expect("in-memory read")
             .expect("it is queued");

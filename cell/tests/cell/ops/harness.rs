@@ -20,7 +20,7 @@ use bulkhead_cell_index::{
     testing::account,
 };
 use bulkhead_cell_ops::{
-    Caller, NodeContext, OpError, Requester, body::Body, control_plane_client, create_bucket, delete_object,
+    AuthorizationContext, Caller, NodeContext, OpError, body::Body, control_plane_client, create_bucket, delete_object,
     encryption::Keyring, get_object, put_object,
 };
 use bulkhead_model::{
@@ -183,7 +183,7 @@ impl TestCell {
     pub fn root_caller(&self, n: u64) -> Caller {
         let request = RequestId(self.env.rng.u128());
         let deadline = self.env.clock.now() + TIMEOUT;
-        Caller::internal(account(n), Requester::root(account(n)), request, deadline)
+        Caller::internal(account(n), AuthorizationContext::root(account(n)), request, deadline)
     }
 
     /// Returns the context of node `n`, modulo the number of nodes, for running operations.

@@ -4,7 +4,8 @@ use super::harness::{TestCell, TestNode, delete_request, test_data, wait_until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
-    Job as _, JobContext, census::Census, compact::Compaction, repair::Repair, stats::JobStats, throttling::TenantLoad,
+    Job as _, JobContext, census::Census, compact::Compaction, repair::Repair, stats::SharedJobState,
+    throttling::TenantLoad,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::LiveSettings;
@@ -19,7 +20,7 @@ fn object_len(cell: &TestCell) -> usize {
 
 /// Returns the context for a node's jobs, with no grace period, so that unreferenced chunks are freed at once.
 pub fn job_context(node: &TestNode) -> JobContext {
-    let stats = Arc::<JobStats>::default();
+    let stats = Arc::<SharedJobState>::default();
     let node_context = &node.context;
     let env = node.env.clone();
     let index = node_context.index.clone();
@@ -31,7 +32,7 @@ pub fn job_context(node: &TestNode) -> JobContext {
 }
 
 /// Starts the census (which compares a node's chunks with the index), repair and compaction jobs on a node.
-pub fn start_maintenance_jobs(node: &TestNode) -> Arc<JobStats> {
+pub fn start_maintenance_jobs(node: &TestNode) -> Arc<SharedJobState> {
     let cx = job_context(node);
     let runner = bulkhead_cell_jobs::create_runner(node.context.admission.clone(), node.env.clone());
     let stats = Arc::clone(&cx.stats);

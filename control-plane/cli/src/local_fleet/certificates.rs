@@ -107,7 +107,7 @@ mod tests {
     fn certificates_are_created_once_and_cover_all_fleet_addresses() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let hosts = ["10.1.1.1", "10.1.1.2", "10.1.1.3"].map(|host| host.parse().expect("an address"));
-        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a valid layout").with_hosts(&hosts);
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a valid layout").with_listen_ips(&hosts);
         let clock = Clock::system();
         create_for_mutual_tls(&layout, &clock).expect("writable");
 

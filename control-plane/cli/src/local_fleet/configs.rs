@@ -365,7 +365,7 @@ mod tests {
         assert!(layout.file_path("cells.endpoint.toml").exists());
 
         let multi_host_layout =
-            layout.with_hosts(&["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address")));
+            layout.with_listen_ips(&["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address")));
         write(&multi_host_layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let config: Config = config::load(&multi_host_layout.file_path("control-plane.toml"))

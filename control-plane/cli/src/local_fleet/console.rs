@@ -77,7 +77,7 @@ pub async fn run_dev_console(options: &GlobalOptions) -> Result<Output, CliError
         )));
     };
 
-    let layout = layout.with_hosts(&[s3_address.ip()]);
+    let layout = layout.with_listen_ips(&[s3_address.ip()]);
     check_console_responds(&layout).await.map_err(CliError::Failed)?;
     let link = create_signed_in_link(&layout, &options.connect()?).await;
     for warning in &link.warnings {

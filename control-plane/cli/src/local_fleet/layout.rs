@@ -102,7 +102,7 @@ impl FleetLayout {
     /// Sets the addresses to listen on: the first for the router and the control plane, the others for cell nodes. If
     /// `hosts` is empty, nothing changes.
     #[must_use]
-    pub fn with_hosts(mut self, hosts: &[IpAddr]) -> Self {
+    pub fn with_listen_ips(mut self, hosts: &[IpAddr]) -> Self {
         if let Some((host, node_hosts)) = hosts.split_first() {
             self.listen_ip = *host;
             self.cell_node_ips = node_hosts.to_vec();

@@ -66,7 +66,7 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
     let env = Env::system();
     let _lock = data_dir::lock_for_dev_up(data_path, &env.clock).await?;
     let layout = FleetLayout::resolve(data_path, options.port)?
-        .with_hosts(&options.hosts)
+        .with_listen_ips(&options.hosts)
         .with_control_plane_count(options.control_planes)?;
     let blueprint_dir = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
     let waive_certification = options.uncertified || (!options.certified && configs::is_certification_waived(&layout));
@@ -292,7 +292,8 @@ impl LocalFleet {
         if !api.supports(&rollouts::STATUS.spec).await? {
             for node in self.layout.control_plane_nodes() {
                 let name = self.layout.control_plane_spec(&node).name;
-                local::rollouts::switch_build(&self.process_manager, &name, &self.layout.binary_dir, &self.env.clock).await?;
+                local::rollouts::switch_build(&self.process_manager, &name, &self.layout.binary_dir, &self.env.clock)
+                    .await?;
                 self.wait_for_control_plane().await?;
             }
         }

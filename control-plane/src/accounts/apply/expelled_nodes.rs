@@ -16,8 +16,9 @@ use bulkhead_model::{
     AccountId,
     restrictions::{Restriction, Restrictions},
 };
+use bulkhead_raft_store::StoreError;
 
-/// If the `added` restrictions record a data loss, marks the affected expelled nodes to be searched again. `account` is
+/// If the `added` restrictions record a data loss, marks the expelled nodes to be searched again. `account` is
 /// the account to which the restrictions belong, or `None` for those of the fleet.
 pub(super) fn schedule_search_after_loss(
     changes: &mut ChangeSet<'_>,
@@ -27,23 +28,26 @@ pub(super) fn schedule_search_after_loss(
     // A newly expelled node also counts as a loss. A cell recovery records its expelled nodes first, and records each
     // account's loss only later, possibly after waiting for an operator.
     let is_loss =
-        |entry: &&Restriction| matches!(entry, Restriction::LostChanges { .. } | Restriction::ExpelledNode { .. });
-    let losses: Vec<_> = added.imposed().filter(is_loss).collect();
-    if losses.is_empty() {
-        return Ok(());
+        |entry: &Restriction| matches!(entry, Restriction::LostChanges { .. } | Restriction::ExpelledNode { .. });
+    if added.imposed().any(is_loss) {
+        schedule_search(changes, account)?;
     }
+    Ok(())
+}
 
+/// Marks all expelled nodes to be searched again for the writes of `account`, or with `None` of all accounts.
+pub fn schedule_search(changes: &mut ChangeSet<'_>, account: Option<AccountId>) -> Result<(), StoreError> {
     for restriction in read::restrictions(changes.view, None)?.imposed() {
         let Restriction::ExpelledNode { cell, node } = restriction else { continue };
         let Some(mut record) = read::expelled_node(changes.view, cell, *node)? else { continue };
-        let has_new_expulsion_in_cell = losses.iter().any(
-            |loss| matches!(loss, Restriction::ExpelledNode { cell: expelling_cell, .. } if expelling_cell == cell),
-        );
+        // The nodes of a written-off cell are searched by the controller for written-off cells instead.
+        if read::written_off_cell(changes.view, cell)?.is_some() {
+            continue;
+        }
 
-        record.write_recovery_state = match account {
-            Some(account) => add_account_to_search_again(record.write_recovery_state, account),
-            None if has_new_expulsion_in_cell => ExpelledWriteRecovery::Pending,
-            None => continue,
+        record.unsent_writes_state = match account {
+            Some(account) => add_account_to_search_again(record.unsent_writes_state, account),
+            None => ExpelledWriteRecovery::Pending,
         };
         record.loss_count += 1;
         changes.put(keys::META, keys::expelled_node(cell, *node), &record);

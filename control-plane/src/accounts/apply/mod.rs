@@ -4,7 +4,7 @@
 pub mod deletions;
 #[cfg(test)]
 mod deletions_tests;
-mod expelled_nodes;
+pub mod expelled_nodes;
 pub mod keys;
 pub mod limits;
 pub mod reservations;

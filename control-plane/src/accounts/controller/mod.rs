@@ -61,7 +61,7 @@ async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
         };
 
         if let Err(error) = result {
-            tracing::warn!(thing = ?item, %error, "failed to finish a pending change; will retry");
+            tracing::warn!(?item, %error, "failed to finish a pending change; will retry");
             if error.unresponsive_cell().is_some() {
                 return;
             }

@@ -56,8 +56,12 @@ pub async fn impose(
 /// Lifts the restriction that marks an account as deleted, so that the account can serve requests after an operator has
 /// restored it.
 pub async fn lift_deletion_restriction(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
+    lift(directory, account, vec![Restriction::AccountDeletion]).await
+}
+
+pub async fn lift(directory: &Directory, account: AccountId, lifted: Vec<Restriction>) -> Result<(), DirectoryError> {
     let mut restrictions = read::restrictions(&directory.linearizable_view().await?, Some(account))?;
-    restrictions.lift(Restriction::AccountDeletion);
+    lifted.into_iter().for_each(|restriction| restrictions.lift(restriction));
     merge_into_directory(directory, account, None, &restrictions).await.map(drop)
 }
 

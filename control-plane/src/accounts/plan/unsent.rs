@@ -7,7 +7,7 @@ use crate::{
     directory::{
         command::Rejection,
         read,
-        record::{disaster_recovery::WriteRecoveryState, moves::StandbyPhase},
+        record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
     },
     http::error::HttpError,
 };
@@ -63,7 +63,7 @@ fn written_off_cell_with_unsaved_writes(
     let mut cells_with_unsaved_writes = read::written_off_cells(view)?;
     cells_with_unsaved_writes.retain(|(cell, record)| {
         candidate_cells.contains(cell)
-            && !matches!(record.write_recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+            && !matches!(record.unsent_writes_state, UnsentWritesState::Saved | UnsentWritesState::Discarded)
     });
     Ok(cells_with_unsaved_writes.pop().map(|(cell, _)| cell))
 }

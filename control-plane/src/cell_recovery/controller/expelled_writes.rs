@@ -18,7 +18,7 @@ use crate::{
         rules::cell,
     },
     limits::standbys::{ACCOUNTS_WITH_UNSAVED_WRITES_MAX, STORED_ERROR_CHARS_MAX, UNSENT_WRITES_RETRY_PAUSE},
-    transfers::standbys::controller::copy_unsent,
+    transfers::standbys::controller::copy_unsent_writes,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_api::CellNode;
@@ -59,7 +59,7 @@ async fn save_writes_of_nodes(cx: Context, id: CellId, expelled_nodes: Vec<CellN
         let Some(expelled_node) = read::expelled_node(&cx.directory.linearizable_view().await?, &id, node.node)? else {
             continue;
         };
-        let accounts = match &expelled_node.write_recovery_state {
+        let accounts = match &expelled_node.unsent_writes_state {
             ExpelledWriteRecovery::Saved => continue,
             ExpelledWriteRecovery::Pending => None,
             ExpelledWriteRecovery::Incomplete { accounts, .. } => accounts.clone(),
@@ -67,9 +67,9 @@ async fn save_writes_of_nodes(cx: Context, id: CellId, expelled_nodes: Vec<CellN
 
         let write_recovery = save_writes_of_node(&cx, &id, node, accounts).boxed().await;
         has_failed |= write_recovery != ExpelledWriteRecovery::Saved;
-        if expelled_node.write_recovery_state != write_recovery {
+        if expelled_node.unsent_writes_state != write_recovery {
             tracing::info!(cell = %id, node = %node.node, writes = ?write_recovery, "searched an expelled node for writes");
-            let record = ExpelledNode { write_recovery_state: write_recovery, ..expelled_node };
+            let record = ExpelledNode { unsent_writes_state: write_recovery, ..expelled_node };
             cx.directory.propose(RecordExpelledWrites { cell: id.clone(), node: node.node, record }).await?;
         }
     }
@@ -178,7 +178,7 @@ async fn save_writes_of_account(
         failed_over_at: Some(diverged_at),
     };
 
-    if let Some(failures) = copy_unsent(cx, search).await? {
+    if let Some(failures) = copy_unsent_writes(cx, search).await? {
         bail!(failures.describe("write"));
     }
     Ok(())

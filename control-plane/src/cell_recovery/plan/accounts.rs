@@ -241,7 +241,7 @@ async fn evaluate_inbound_move(
             || matches!(target_status.presence, AccountPresence::Absent { .. })
             || require_transfer_client(cx, &inbound_move.to, account)
                 .await?
-                .call(&Call::IsDeletableWithoutProof)
+                .call(&Call::IsCopyIncompleteOrRestored)
                 .await?;
         return Ok(if is_partial {
             AccountVerdict::IncompleteInboundMove(inbound_move.clone())
@@ -290,13 +290,13 @@ pub async fn finish_outbound_move(
 ) -> Result<(), AccountCheckError> {
     let MoveStep::Switched { last_claim_id } = outbound_move.step else { return Ok(()) };
     if let Some(target) = cx.cell_admin.transfer_client(&outbound_move.to, account).await? {
-        let activate_order = PresenceCommand::Activate {
+        let activate_command = PresenceCommand::Activate {
             start_epoch: outbound_move.start_epoch,
             epoch: outbound_move.current_owner().1,
         };
         target
             .change_presence(
-                activate_order,
+                activate_command,
                 PresenceCommandParams { last_claim_id, ..PresenceCommandParams::default() },
             )
             .await?;

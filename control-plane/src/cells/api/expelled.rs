@@ -5,7 +5,6 @@
 
 use crate::{context::Context, directory::read, http::error::HttpError};
 use bulkhead_model::{CellId, NodeId};
-use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Fails if replacing `node` could lose unsaved writes. `is_lost` means that the operator accepts losing the data of
 /// unreachable nodes.
@@ -14,7 +13,7 @@ pub async fn check_node_writes_saved(cx: &Context, id: &CellId, node: NodeId, is
     if read::expelled_write_recovery(&view, id, node)?.is_none() {
         return Ok(());
     }
-    let unsaved_nodes = nodes_with_unsaved_writes(&view, id)?;
+    let unsaved_nodes = read::nodes_with_unsaved_writes(&view, id)?;
     drop(view);
 
     let Some(advice) = advice_for_saving(cx, id, node, is_lost).await? else { return Ok(()) };
@@ -36,23 +35,13 @@ pub async fn check_node_writes_saved(cx: &Context, id: &CellId, node: NodeId, is
 
 /// Checks that removing the whole cell deletes no unsaved writes.
 pub async fn check_all_writes_saved(cx: &Context, id: &CellId) -> Result<(), HttpError> {
-    let unsaved_nodes = nodes_with_unsaved_writes(&cx.directory.linearizable_view().await?, id)?;
+    let unsaved_nodes = read::nodes_with_unsaved_writes(&cx.directory.linearizable_view().await?, id)?;
     for node in unsaved_nodes {
         if let Some(advice) = advice_for_saving(cx, id, node, false).await? {
             return Err(unsaved_writes_error(id, node, advice));
         }
     }
     Ok(())
-}
-
-fn nodes_with_unsaved_writes(view: &dyn StateReader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
-    let mut unsaved_nodes = Vec::new();
-    for member in read::cell(view, id)?.into_iter().flat_map(|cell| cell.nodes) {
-        if read::has_unsaved_writes(view, id, member.node)? {
-            unsaved_nodes.push(member.node);
-        }
-    }
-    Ok(unsaved_nodes)
 }
 
 fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> HttpError {

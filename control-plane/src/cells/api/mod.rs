@@ -25,7 +25,7 @@ use crate::{
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
     operations::{self, api::AcceptedResponse},
     placement::plan::{
-        cells::{down_reason, rejection_reason, to_api_certificate},
+        cells::{down_reason, new_account_rejection_reason, to_api_certificate},
         headroom,
     },
     provision::ProvisionError,
@@ -431,7 +431,7 @@ pub async fn list_jobs(State(cx): State<Context>, PathId(id): PathId<CellId>) ->
 
 fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
     let capacity = record.capacity();
-    let closed_reason = rejection_reason(cx, &id, &record);
+    let closed_reason = new_account_rejection_reason(cx, &id, &record);
     let reason_if_down = down_reason(cx, &id, &record);
     Cell {
         roles: cx.cell_monitor.member_roles(&id),

@@ -26,7 +26,7 @@ use crate::{
         Directory, DirectoryError,
         command::{Command, Rejection},
         read,
-        record::{Cell, disaster_recovery::WriteRecoveryState},
+        record::{Cell, disaster_recovery::UnsentWritesState},
         rules::cell,
     },
     limits::{IDLE_CELLS_CHECKED_PER_ROUND, RECONCILE_INTERVAL, standbys::WRITTEN_OFF_NODE_REMOVAL_TIMEOUT},
@@ -418,17 +418,17 @@ impl CellController {
     /// else, may belong to another fleet, or may hold accounts. The directory lists no accounts in this cell, so any
     /// account on a node is missing from the directory.
     async fn reason_not_to_remove(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
-        let write_recovery_state =
-            read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery_state);
-        let write_recovery_state = write_recovery_state.as_ref();
+        let unsent_writes_state =
+            read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.unsent_writes_state);
+        let unsent_writes_state = unsent_writes_state.as_ref();
         let started_nodes = self.provisioner.node_provisioner.discover_nodes()?;
 
         // A host that has just come back online may still be starting its node.
         let may_have_late_starting_node = self.provisioner.host_provisioner().is_some()
             && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
             && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_NODE_REMOVAL_TIMEOUT);
-        if matches!(write_recovery_state, Some(WriteRecoveryState::Running(_)))
-            || write_recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_late_starting_node
+        if matches!(unsent_writes_state, Some(UnsentWritesState::Running(_)))
+            || unsent_writes_state == Some(&UnsentWritesState::Waiting) && may_have_late_starting_node
         {
             return Ok(Some(format!(
                 "some nodes may have writes to save; to give those up, run `bulkhead cell write-off {id} \
@@ -446,11 +446,11 @@ impl CellController {
                 return status.err().filter(CellError::is_other_fleet_rejection).map(|error| error.to_string());
             }
 
-            if let Some(write_recovery_state) = write_recovery_state {
+            if let Some(unsent_writes_state) = unsent_writes_state {
                 let has_data = status.is_ok_and(|status| status.applied_index > 0);
                 let reason = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
                 return (has_data
-                    && !matches!(write_recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+                    && !matches!(unsent_writes_state, UnsentWritesState::Saved | UnsentWritesState::Discarded)
                     && cell.nodes.contains(&node))
                 .then_some(reason);
             }

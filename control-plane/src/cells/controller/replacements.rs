@@ -60,7 +60,13 @@ impl CellController {
         .await;
 
         let old_node_has_index = old_status.as_ref().is_some_and(|status| status.applied_index > 0);
-        if (old_node_has_index || !is_old_lost) && self.is_blocked_by_unsaved_writes(id, cell, replacement.old).await? {
+        let needed_nodes: Vec<NodeId> = if !is_old_lost && self.is_expelled(id, replacement.old)? {
+            // The writes of the other expelled nodes may need this node's chunks.
+            cell.nodes.iter().map(|node| node.node).collect()
+        } else {
+            old_node_has_index.then_some(replacement.old).into_iter().collect()
+        };
+        if self.is_blocked_by_unsaved_writes(id, cell, needed_nodes).await? {
             return Ok(());
         }
 
@@ -91,17 +97,20 @@ impl CellController {
         self.execute_next_action(id, cell, replacement, &observation).await
     }
 
-    /// Returns whether a cell recovery has expelled the node, and the node may still hold writes that exist nowhere
+    fn is_expelled(&self, id: &CellId, node: NodeId) -> Result<bool, DirectoryError> {
+        Ok(read::expelled_node(&self.directory.local_view(), id, node)?.is_some())
+    }
+
+    /// Returns whether a cell recovery has expelled one of `nodes`, and it may still hold writes that exist nowhere
     /// else. If so, also records in the cell's operation that the replacement is waiting for them.
     async fn is_blocked_by_unsaved_writes(
         &self,
         id: &CellId,
         cell: &Cell,
-        node: NodeId,
+        nodes: Vec<NodeId>,
     ) -> Result<bool, DirectoryError> {
-        if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
-            return Ok(false);
-        }
+        let unsaved_nodes = read::nodes_with_unsaved_writes(&self.directory.local_view(), id)?;
+        let Some(node) = unsaved_nodes.into_iter().find(|node| nodes.contains(node)) else { return Ok(false) };
 
         let message = format!(
             "waiting until the writes of node {id}-{node} are saved (see `bulkhead health`). To give them up, stop \

@@ -424,7 +424,10 @@ async fn active_cells_are_spread_over_rounds_but_forming_cell_is_in_each() {
     let active_cell = ControlPlaneFixture::start().await.cell_record("c1");
     let forming_cell = super::Cell { state: super::CellState::Forming, ..active_cell.clone() };
     let cell = |n| {
-        (format!("c{n}").parse().expect("a valid name"), if n == 7 { forming_cell.clone() } else { active_cell.clone() })
+        (
+            format!("c{n}").parse().expect("a valid name"),
+            if n == 7 { forming_cell.clone() } else { active_cell.clone() },
+        )
     };
     let cells = (0..3 * super::IDLE_CELLS_CHECKED_PER_ROUND).map(cell).collect();
     let scheduled_cells: Vec<_> = (5..8).flat_map(|round| super::cells_in_round(&cells, round)).collect();

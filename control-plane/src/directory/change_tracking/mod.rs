@@ -193,19 +193,19 @@ impl<K: Ord + Clone, V: Clone> CachedTable<K, V> {
     }
 }
 
-/// Items ordered by the time `T` at which each is due.
-pub struct Schedule<K, T> {
+/// A map from each item `K` to a time `T`, such as a deadline or the time of its last backup, ordered by that time.
+pub struct TimeOrderedMap<K, T> {
     times: BTreeMap<K, T>,
     order: BTreeSet<(T, K)>,
 }
 
-impl<K, T> Default for Schedule<K, T> {
+impl<K, T> Default for TimeOrderedMap<K, T> {
     fn default() -> Self {
         Self { times: BTreeMap::new(), order: BTreeSet::new() }
     }
 }
 
-impl<K: Ord + Clone, T: Ord + Copy> Schedule<K, T> {
+impl<K: Ord + Clone, T: Ord + Copy> TimeOrderedMap<K, T> {
     /// Sets the time of an item, or removes the item.
     pub fn set(&mut self, item: K, due_at: Option<T>) {
         if let Some(old_due_at) = self.times.remove(&item) {

@@ -1,6 +1,6 @@
 //! Tests of [`ChangeTracker`] and [`AccountWatch`].
 
-use super::{AccountWatch, ChangeTracker, Schedule, TableChange};
+use super::{AccountWatch, ChangeTracker, TableChange, TimeOrderedMap};
 use crate::{
     directory::{
         command::{Command, CreateAccount},
@@ -104,7 +104,7 @@ async fn watch_wakes_only_for_own_account_and_fleet_wide_changes() {
 
 #[test]
 fn schedule_keeps_only_latest_time_of_each_item() {
-    let mut schedule = Schedule::default();
+    let mut schedule = TimeOrderedMap::default();
     for (item, due) in [('a', Some(1)), ('b', Some(5)), ('c', Some(2)), ('d', Some(3)), ('a', Some(6)), ('c', None)] {
         schedule.set(item, due);
     }

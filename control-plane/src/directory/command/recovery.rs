@@ -49,10 +49,11 @@ pub enum RecoveryStep {
     /// Removes access keys and accounts that the cells do not have. Only during a recovery.
     #[serde(rename = "DropAccounts")]
     DropKeysAndAccounts { keys: Vec<AccessKeyId>, accounts: Vec<AccountId> },
-    /// Finishes a recovery, because the directory agrees with its cells. `last_claim` is the highest id of a bucket
-    /// name reservation that any cell has seen. Ids up to it are never issued again.
+    /// Ends the comparison with the cells, so that the routing table is published. If the directory has a hold, the
+    /// recovery continues until that is released. `last_claim` is the highest id of a bucket name reservation that any
+    /// cell has seen. Ids up to it are never issued again.
     #[serde(rename = "Trust")]
-    FinishRecovery { last_claim: ClaimId },
+    FinishComparison { last_claim: ClaimId },
     /// Raises the routing table's version, because a router already has a later version than the directory.
     #[serde(rename = "SkipVersions")]
     AdvanceRoutingVersion { to: u64 },

@@ -337,7 +337,7 @@ pub fn expelled_write_recovery(
     id: &CellId,
     node: NodeId,
 ) -> Result<Option<ExpelledWriteRecovery>, StoreError> {
-    Ok(expelled_node(view, id, node)?.map(|record| record.write_recovery_state))
+    Ok(expelled_node(view, id, node)?.map(|record| record.unsent_writes_state))
 }
 
 /// Like [`expelled_write_recovery`], but returns the whole record.
@@ -353,14 +353,20 @@ pub fn expelled_node(view: &dyn StateReader, id: &CellId, node: NodeId) -> Resul
     let stored = stored.filter(|stored| stored.cell_created == cell.created);
     Ok(Some(stored.unwrap_or(ExpelledNode {
         cell_created: cell.created,
-        write_recovery_state: ExpelledWriteRecovery::Pending,
+        unsent_writes_state: ExpelledWriteRecovery::Pending,
         loss_count: 0,
     })))
 }
 
-/// Whether the node is expelled, and may have writes that no other node has.
-pub fn has_unsaved_writes(view: &dyn StateReader, id: &CellId, node: NodeId) -> Result<bool, StoreError> {
-    Ok(expelled_write_recovery(view, id, node)?.is_some_and(|state| state != ExpelledWriteRecovery::Saved))
+/// Returns the cell's expelled nodes that may have writes which no other node has.
+pub fn nodes_with_unsaved_writes(view: &dyn StateReader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
+    let mut unsaved_nodes = Vec::new();
+    for member in cell(view, id)?.into_iter().flat_map(|cell| cell.nodes) {
+        if expelled_write_recovery(view, id, member.node)?.is_some_and(|state| state != ExpelledWriteRecovery::Saved) {
+            unsaved_nodes.push(member.node);
+        }
+    }
+    Ok(unsaved_nodes)
 }
 
 pub fn written_off_cell(view: &dyn StateReader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {

@@ -41,12 +41,12 @@ pub struct ReservedBucketName(pub AccountId);
 pub struct WrittenOffCell {
     pub nodes: Vec<CellNode>,
     #[serde(rename = "rescue")]
-    pub write_recovery_state: WriteRecoveryState,
+    pub unsent_writes_state: UnsentWritesState,
 }
 
 /// The progress of copying the writes that exist only in a written-off cell to the cells that now serve its accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WriteRecoveryState {
+pub enum UnsentWritesState {
     /// No node of the cell that still has data is responding.
     Waiting,
     /// The writes are being saved. Holds the current step, or the reason why it is blocked.

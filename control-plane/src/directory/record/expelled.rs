@@ -11,7 +11,7 @@ pub struct ExpelledNode {
     /// Distinguishes the cell from a later one of the same name.
     pub cell_created: Timestamp,
     #[serde(rename = "writes")]
-    pub write_recovery_state: ExpelledWriteRecovery,
+    pub unsent_writes_state: ExpelledWriteRecovery,
     /// The number of times that a recovery or failover has lost changes of some account since the node was expelled.
     /// The result of a search of the node for unsaved writes is ignored if this number changed during the search.
     pub loss_count: u64,

@@ -201,7 +201,8 @@ fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
     let decide_after = |change: fn(&mut [ObservedHost], &mut Cell)| {
         let (mut hosts, mut cell) = serving_hosts();
         change(&mut hosts, &mut cell);
-        maintenance::FleetState::new(&hosts, &[("c1".parse().expect("a valid name"), cell)], 1).decide_maintenance(&hosts[0])
+        maintenance::FleetState::new(&hosts, &[("c1".parse().expect("a valid name"), cell)], 1)
+            .decide_maintenance(&hosts[0])
     };
 
     fn mark_not_ready(host: &mut ObservedHost) {

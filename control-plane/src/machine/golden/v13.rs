@@ -8,7 +8,7 @@ use crate::{
     directory::record::{
         backups::{BackupScheduleChangedAt, BackupTargetChangedAt},
         disaster_recovery::{
-            LastFreshnessMarker, ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffCell,
+            LastFreshnessMarker, ReservedBucketName, StoredRestrictions, UnsentWritesState, WrittenOffCell,
         },
         expelled::{ExpelledNode, ExpelledWriteRecovery},
     },
@@ -31,13 +31,13 @@ fn directory_format_13_encodings_match_release() {
     lines.add_command("MergeRestrictions", MergeRestrictions { account: None, restrictions, must_send_to_cell: true });
     lines.add(
         "WrittenOffCell",
-        &WrittenOffCell { nodes: Vec::new(), write_recovery_state: WriteRecoveryState::Running("a".into()) },
+        &WrittenOffCell { nodes: Vec::new(), unsent_writes_state: UnsentWritesState::Running("a".into()) },
     );
 
     lines.add_command("ReserveName", StandbyCommand::ReserveLostBucketName { bucket: "b".into(), claim: ClaimId(2) });
     lines.add_command(
         "NoteRescue",
-        StandbyCommand::RecordWriteRecovery { cell: sample_cell_id(), write_recovery: WriteRecoveryState::Discarded },
+        StandbyCommand::RecordWriteRecovery { cell: sample_cell_id(), write_recovery: UnsentWritesState::Discarded },
     );
     lines.add_command(
         "AddStandbyOfWrittenOff",
@@ -81,10 +81,10 @@ fn directory_format_13_encodings_match_release() {
         ExpelledWriteRecovery::Incomplete { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
     lines.add(
         "ExpelledWrites",
-        &ExpelledNode { cell_created: Timestamp(2), write_recovery_state: write_recovery, loss_count: 4 },
+        &ExpelledNode { cell_created: Timestamp(2), unsent_writes_state: write_recovery, loss_count: 4 },
     );
     let record =
-        ExpelledNode { cell_created: Timestamp(2), write_recovery_state: ExpelledWriteRecovery::Saved, loss_count: 4 };
+        ExpelledNode { cell_created: Timestamp(2), unsent_writes_state: ExpelledWriteRecovery::Saved, loss_count: 4 };
     let node = bulkhead_model::NodeId(3);
     lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: sample_cell_id(), node, record });
     lines.assert_matches(include_str!("v13.txt"));

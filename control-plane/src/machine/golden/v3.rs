@@ -29,7 +29,7 @@ fn setting_record() -> SettingRecord {
     let configured =
         ConfiguredValues { fleet: Some(setting_value()), wave_overrides: cells.clone(), cell_overrides: cells };
     let rollout = SettingRollout {
-        target: SettingTarget::Wave(vec![sample_cell_id()]),
+        target: SettingTarget::OrderedCells(vec![sample_cell_id()]),
         new_value: None,
         updated_cells: vec![UpdatedCell { cell: sample_cell_id(), ready_nodes: 3 }],
         remaining_cells: vec![sample_cell_id()],
@@ -49,7 +49,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     };
     vec![
         ("SetSetting.Fleet", set(SettingTarget::Fleet, Some(setting_value()))),
-        ("SetSetting.Wave", set(SettingTarget::Wave(vec![sample_cell_id()]), None)),
+        ("SetSetting.Wave", set(SettingTarget::OrderedCells(vec![sample_cell_id()]), None)),
         ("SetSetting.Cell", set(SettingTarget::Cell(sample_cell_id()), None)),
         (
             "StepSetting",

@@ -73,7 +73,7 @@ fn recovery_steps() -> Vec<(&'static str, RecoveryStep)> {
             "DropAccounts",
             RecoveryStep::DropKeysAndAccounts { keys: vec![sample_key_id()], accounts: vec![sample_account_id()] },
         ),
-        ("Trust", RecoveryStep::FinishRecovery { last_claim: ClaimId(7) }),
+        ("Trust", RecoveryStep::FinishComparison { last_claim: ClaimId(7) }),
         ("SkipVersions", RecoveryStep::AdvanceRoutingVersion { to: 300 }),
     ]
 }

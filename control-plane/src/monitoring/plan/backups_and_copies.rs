@@ -5,7 +5,7 @@ use crate::{
     context::health::{BackupIndex, CopyIndex, DataProtectionIndexes},
     directory::{
         Directory,
-        change_tracking::{Schedule, TableChange},
+        change_tracking::{TableChange, TimeOrderedMap},
         format, read,
         record::{
             Account,
@@ -222,7 +222,7 @@ pub fn failover_candidates(indexes: &DataProtectionIndexes, failed_cells: &BTree
     candidates
 }
 
-fn key_with_earliest_time<K: Ord + Clone>(times: &Schedule<K, Timestamp>) -> Option<&K> {
+fn key_with_earliest_time<K: Ord + Clone>(times: &TimeOrderedMap<K, Timestamp>) -> Option<&K> {
     times.due_items(Timestamp(u64::MAX)).next()
 }
 

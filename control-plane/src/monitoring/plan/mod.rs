@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::{Cell, disaster_recovery::WriteRecoveryState},
+        record::{Cell, disaster_recovery::UnsentWritesState},
     },
     limits::{
         DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK,
@@ -67,7 +67,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     if let Some(host_provisioner) = cx.provisioner.host_provisioner() {
         let problem_hosts = crate::hosts::plan::hosts_with_problems(cx, host_provisioner)?;
         let mut problems = problem_hosts.iter().filter_map(rules::host_problem);
-        if host_provisioner.reports.is_report_grace_period_over() {
+        if host_provisioner.reports.has_waited_for_first_reports() {
             detected_problems.extend(problems);
         } else if problems.next().is_some() {
             detected_problems.push(rules::health_unknown_problem(
@@ -176,13 +176,13 @@ fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec
         .retain(|_, last_contact| cx.env.clock.now() < *last_contact + RETIRED_CELL_CONTACT_REPORT_DURATION);
     let written_off = BTreeMap::from_iter(read::written_off_cells(view)?);
     let cells_in_write_recovery =
-        written_off.iter().filter(|(_, record)| matches!(record.write_recovery_state, WriteRecoveryState::Running(_)));
+        written_off.iter().filter(|(_, record)| matches!(record.unsent_writes_state, UnsentWritesState::Running(_)));
 
     for cell in BTreeSet::from_iter(cells_in_write_recovery.map(|(cell, _)| cell).chain(contacted_retired_cells.keys()))
     {
         detected_problems.push(rules::action_needed::removed_cell_running_problem(
             cell,
-            written_off.get(cell).map(|record| &record.write_recovery_state),
+            written_off.get(cell).map(|record| &record.unsent_writes_state),
         ));
     }
 

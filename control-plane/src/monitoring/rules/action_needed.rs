@@ -1,7 +1,7 @@
 //! Reports problems that last until an operator or a tenant makes a decision.
 
 use super::{DetectedProblem, warning};
-use crate::{directory::record::disaster_recovery::WriteRecoveryState, limits::JOB_FAILURES_BEFORE_REPORT};
+use crate::{directory::record::disaster_recovery::UnsentWritesState, limits::JOB_FAILURES_BEFORE_REPORT};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     AccountId, CellId,
@@ -72,19 +72,19 @@ pub fn restriction_import_problem(job: &JobStatus) -> Option<DetectedProblem> {
 
 /// Reports a removed cell whose nodes are running. `write_recovery` is the progress of saving the writes that only this
 /// cell has, or `None` if the directory has no record that the cell was written off.
-pub fn removed_cell_running_problem(cell: &CellId, write_recovery: Option<&WriteRecoveryState>) -> DetectedProblem {
+pub fn removed_cell_running_problem(cell: &CellId, write_recovery: Option<&UnsentWritesState>) -> DetectedProblem {
     let description = "it was removed from the fleet, but its nodes are running";
     let data_at_risk_impact = "its disks may hold writes that no other cell has";
     let (tenant_impact, remediation) = match write_recovery {
         None => (data_at_risk_impact, "stop its nodes".to_owned()),
-        Some(WriteRecoveryState::Waiting) => {
+        Some(UnsentWritesState::Waiting) => {
             (data_at_risk_impact, "let the control plane reach its nodes, to save their writes".to_owned())
         }
-        Some(WriteRecoveryState::Running(step)) => (
+        Some(UnsentWritesState::Running(step)) => (
             data_at_risk_impact,
             format!("{step}; to give its data up, run `bulkhead cell write-off {cell} --discard-writes`"),
         ),
-        Some(WriteRecoveryState::Saved | WriteRecoveryState::Discarded) => (
+        Some(UnsentWritesState::Saved | UnsentWritesState::Discarded) => (
             "keys, users, buckets and settings that only this cell had must be created again",
             "its writes have been saved or given up; stop its nodes".to_owned(),
         ),

@@ -58,7 +58,7 @@ fn to_fleet_cell(cx: &Context, is_draining: bool, id: CellId, record: record::Ce
         next_action: match &down_reason {
             Some(reason) => format!("resume service when a majority of its nodes is running: {reason}"),
             None if is_draining => format!("finish draining (accounts and copies left: {})", record.account_count),
-            None => describe_next_action(&record, cells::rejection_reason(cx, &id, &record)),
+            None => describe_next_action(&record, cells::new_account_rejection_reason(cx, &id, &record)),
         },
         certificate: cells::to_api_certificate(&record.certificate),
         build,

@@ -27,7 +27,7 @@ pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<S
 }
 
 /// Returns why a cell would reject even an account that reserves no capacity, or `None` if it would accept one.
-pub fn rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn new_account_rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one_account = ResourceAmounts { accounts: 1, ..ResourceAmounts::default() };
     closed_reason(cx, id, record)
         .or_else(|| record.capacity_usage(cx.cell_monitor.used_capacity(id, record)).rejection_reason(one_account))

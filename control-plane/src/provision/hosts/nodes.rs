@@ -78,7 +78,7 @@ impl HostProvisioner {
     }
 
     fn no_host_available<T>(&self, reason: String) -> Result<Progress<T>, ProvisionError> {
-        if self.reports.is_report_grace_period_over() {
+        if self.reports.has_waited_for_first_reports() {
             Err(ProvisionError::NoSuitableHost(reason))
         } else {
             Ok(Progress::Pending(WAITING_FOR_REPORTS.into()))
@@ -179,7 +179,7 @@ impl NodeProvisioner for HostProvisioner {
             find_host_for_in_place_replacement(&hosts, cell_ref, old, lost_node == Some(old.node)),
         ) {
             (Ok(free_hosts), _) => free_hosts[0],
-            (Err(_), Some(host)) if self.reports.is_report_grace_period_over() => {
+            (Err(_), Some(host)) if self.reports.has_waited_for_first_reports() => {
                 self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |node| {
                     host.record.placed_node(cell_ref.id, node).is_some()
                 })
@@ -237,7 +237,7 @@ impl NodeProvisioner for HostProvisioner {
             Some(report) => {
                 report.process(&placed_node.node_ref.name()).is_some_and(|process| process.running.is_some())
             }
-            None => host.report.is_some() || !self.reports.is_report_grace_period_over(),
+            None => host.report.is_some() || !self.reports.has_waited_for_first_reports(),
         };
         Ok(is_responding || placed_node.desired == DesiredState::Run || may_be_running_on_host)
     }
@@ -265,7 +265,7 @@ impl NodeProvisioner for HostProvisioner {
         self.set_desired_state_where(cell_ref.id, DesiredState::Remove, |_| true).await?;
         self.delete_removed_node_entries(&self.hosts_of_cell(cell_ref.id, |_| true)?).await?;
         let remaining = self.hosts_of_cell(cell_ref.id, |_| true)?;
-        Ok(match remaining.iter().find(|host| host.report.is_none() && self.reports.is_report_grace_period_over()) {
+        Ok(match remaining.iter().find(|host| host.report.is_none() && self.reports.has_waited_for_first_reports()) {
             Some(ObservedHost { name, .. }) => Progress::Pending(format!(
                 "host {name} is not reporting; start it, or run `bulkhead host remove {name}`"
             )),

@@ -95,8 +95,8 @@ impl RolloutProvisioner for HostProvisioner {
         self.config.dir.clone()
     }
 
-    fn is_report_grace_period_over(&self) -> bool {
-        self.reports.is_report_grace_period_over()
+    fn has_waited_for_first_reports(&self) -> bool {
+        self.reports.has_waited_for_first_reports()
     }
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {

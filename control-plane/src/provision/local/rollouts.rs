@@ -100,7 +100,8 @@ impl RolloutProvisioner for LocalProvisioner {
         self.config.run_dir.parent().unwrap_or(&self.config.run_dir).to_owned()
     }
 
-    fn is_report_grace_period_over(&self) -> bool {
+    fn has_waited_for_first_reports(&self) -> bool {
+        // Local processes are inspected directly, so there are no status reports to wait for.
         true
     }
 

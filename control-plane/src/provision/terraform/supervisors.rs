@@ -92,8 +92,8 @@ impl RolloutProvisioner for Supervisors {
         self.supervisor_dir.clone()
     }
 
-    fn is_report_grace_period_over(&self) -> bool {
-        self.reports.is_report_grace_period_over()
+    fn has_waited_for_first_reports(&self) -> bool {
+        self.reports.has_waited_for_first_reports()
     }
 
     /// Lists the fleet's processes. The nodes of cells and of the control plane are known from the directory. Routers

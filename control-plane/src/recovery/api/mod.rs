@@ -47,7 +47,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::LIST_WRITTEN_OFF_ACCOUNTS, write_off::list)
         .add(endpoints::DOWNLOAD_SNAPSHOT, download_snapshot)
         .add(endpoints::SHOW, show)
-        .add(endpoints::FINISH, finish)
+        .add(endpoints::FINISH, publish_routing_or_record_review)
         .add(endpoints::ADD_NODE, add_node)
 }
 
@@ -125,7 +125,7 @@ pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
 /// Publishes the routing table although some cells have not responded. The directory stays on hold (nothing is deleted
 /// or assigned) until they respond or are written off. Once all cells have responded, this call instead records that
 /// the operator has reviewed the changes that were made with revoked tokens.
-pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
+pub async fn publish_routing_or_record_review(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let deadline = cx.env.clock.now() + RECOVERY_FINISH_WAIT;
     // Wait until the directory records which cells it is still waiting for. That happens after all reachable cells have
     // been compared and imported.
@@ -142,9 +142,9 @@ pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     }
 
     let hold = read::directory_hold(&cx.directory.linearizable_view().await?)?;
-    let is_routing_published = cx.directory_verification.unverified_reason(&cx.directory)?.is_none();
+    let is_routing_published = cx.directory_verification.routing_blocker(&cx.directory)?.is_none();
     if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_routing_published) {
-        cx.directory.propose(Command::Recover(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) })).await?;
+        cx.directory.propose(Command::Recover(RecoveryStep::FinishComparison { last_claim: ClaimId(0) })).await?;
     } else {
         mark_token_misuse_reviewed(&cx).await?;
     }

@@ -68,7 +68,7 @@ pub async fn discard_unsent_writes(
     cx.directory
         .propose(StandbyCommand::RecordWriteRecovery {
             cell,
-            write_recovery: record::disaster_recovery::WriteRecoveryState::Discarded,
+            write_recovery: record::disaster_recovery::UnsentWritesState::Discarded,
         })
         .await?;
     Ok(StatusCode::NO_CONTENT)

@@ -54,7 +54,7 @@ pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResul
         RecoveryStep::ImportBuckets { buckets } => import_buckets(changes, buckets),
         RecoveryStep::DropBuckets { buckets } => drop_buckets(changes, &buckets),
         RecoveryStep::DropKeysAndAccounts { keys, accounts } => drop_keys_and_accounts(changes, keys, accounts),
-        RecoveryStep::FinishRecovery { last_claim } => finish_recovery(changes, last_claim),
+        RecoveryStep::FinishComparison { last_claim } => finish_comparison(changes, last_claim),
         RecoveryStep::AdvanceRoutingVersion { to } => {
             // Leave a gap in the routing table's version numbers, which forces routers to fetch the whole table.
             changes.meta.routing_version = changes.meta.routing_version.max(to);
@@ -123,7 +123,7 @@ fn mark_directory_out_of_date(changes: &mut ChangeSet<'_>) -> ApplyResult {
     Ok(CommandResult::Ok)
 }
 
-fn finish_recovery(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyResult {
+fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyResult {
     match read::fleet(changes.view)? {
         Some(FleetRecord { recovery: RecoveryState::Importing { .. }, .. }) => {
             return Err(Rejection::NotRecovering.into());

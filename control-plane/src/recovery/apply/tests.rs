@@ -183,7 +183,7 @@ fn stale_records_are_dropped_only_during_recovery() {
     assert!(read::account(&fixture.store, account_id(2)).expect("readable").is_none());
     assert!(read::account_id_by_email(&fixture.store, "a2@example.com").expect("readable").is_none());
     assert_eq!(read::cell(&fixture.store, &cell_id("c1")).expect("readable").map(|cell| cell.account_count), Some(1));
-    fixture.apply_ok(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(70) }));
+    fixture.apply_ok(recovery_command(RecoveryStep::FinishComparison { last_claim: ClaimId(70) }));
     fixture.apply_ok(recovery_command(RecoveryStep::AdvanceRoutingVersion { to: 900 }));
 
     let meta = read::meta(&fixture.store).expect("readable");
@@ -222,7 +222,7 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
     }
 
     let early_result =
-        recovered_directory.apply(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) }));
+        recovered_directory.apply(recovery_command(RecoveryStep::FinishComparison { last_claim: ClaimId(0) }));
     assert_eq!(early_result, Err(Rejection::NotRecovering), "the snapshot import may be incomplete");
     recovered_directory.apply_ok(recovery_command(RecoveryStep::FinishImport));
     assert_eq!(recovered_directory.apply(import(&rows)), Err(Rejection::NotRecovering));

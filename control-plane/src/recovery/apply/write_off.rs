@@ -5,7 +5,7 @@
 //! bucket names, and the names are released last. Each command does a limited amount of work and is idempotent.
 
 use crate::{
-    accounts::apply::{release_capacity, remove_account_records, unpublish_routes},
+    accounts::apply::{expelled_nodes, release_capacity, remove_account_records, unpublish_routes},
     buckets::apply::remove_name_record,
     cells::apply::lifecycle,
     directory::{
@@ -16,7 +16,7 @@ use crate::{
         record::{
             Cell,
             disaster_recovery::{
-                ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffAccount, WrittenOffCell,
+                ReservedBucketName, StoredRestrictions, UnsentWritesState, WrittenOffAccount, WrittenOffCell,
             },
             moves::StandbyPhase,
         },
@@ -51,7 +51,7 @@ pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> Ap
         changes.put(
             keys::META,
             keys::written_off_cell(&id),
-            &WrittenOffCell { nodes, write_recovery_state: WriteRecoveryState::Waiting },
+            &WrittenOffCell { nodes, unsent_writes_state: UnsentWritesState::Waiting },
         );
 
         for ((account, _), copy) in
@@ -86,6 +86,7 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
         }
         if changes.format_version >= V13 {
             expire_kept_copies(changes, account)?;
+            expelled_nodes::schedule_search(changes, None)?;
         }
 
         release_capacity(&mut cell_record, &record);
@@ -148,7 +149,8 @@ pub fn remove_accounts_recording_deletions(
     remove_accounts(changes, id, account_ids)
 }
 
-/// Frees bucket names of accounts that were written off with the cell. Skips other names.
+/// Removes the name records of buckets whose accounts were written off with the cell, and skips other names. From
+/// directory format 13, each removed name stays reserved for the account that owned it.
 pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<String>) -> ApplyResult {
     let cell_record = require_lost_cell(changes, &id)?;
     let mut last_bucket = None;

@@ -206,7 +206,7 @@ impl DirectoryReconciler {
                 // Publish the routing table, because the controllers that can resolve the remaining reason for the hold
                 // start only after that. The directory stays on hold.
                 if !is_routing_published {
-                    self.propose_step(RecoveryStep::FinishRecovery { last_claim: comparison.last_claim }).await?;
+                    self.propose_step(RecoveryStep::FinishComparison { last_claim: comparison.last_claim }).await?;
                 }
                 return Ok(is_routing_published);
             }
@@ -359,7 +359,7 @@ impl DirectoryReconciler {
         let ComparisonResult { last_claim, mut conflicts, unreachable_cells, .. } = comparison;
         if read::is_on_hold(view_before_cell_queries)? || last_claim > read::meta(view_before_cell_queries)?.last_claim
         {
-            self.propose_step(RecoveryStep::FinishRecovery { last_claim }).await?;
+            self.propose_step(RecoveryStep::FinishComparison { last_claim }).await?;
         }
         if read::is_on_hold(view_before_cell_queries)?
             && read::directory_hold(&self.directory.linearizable_view().await?)?.is_some()

@@ -120,7 +120,7 @@ impl PerCellController for RecoveryNotesSender {
         // Skip cells that have not been compared with the directory yet, because their recovery notes may be newer than
         // the directory.
         let pending_cells = cells.iter().filter(|(id, cell)| {
-            has_running_raft_group(&cell.state) && !self.cx.directory_verification.is_unreachable(id)
+            has_running_raft_group(&cell.state) && !self.cx.directory_verification.is_awaiting_comparison(id)
         });
 
         // Identify each cell together with the time of its last recovery, so that the notes are sent again after a

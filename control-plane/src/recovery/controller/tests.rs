@@ -76,7 +76,7 @@ async fn rolled_back_directory_assigns_no_names_and_imports_cell_contents() {
     let fixture = ControlPlaneFixture::start_with_unverified_directory().await;
     fixture.fake_cell.lock().inventory = Some(cell_contents());
     assert!(
-        fixture.cx.directory_verification.unverified_reason(&fixture.cx.directory).expect("readable").is_some(),
+        fixture.cx.directory_verification.routing_blocker(&fixture.cx.directory).expect("readable").is_some(),
         "nothing is compared yet"
     );
 

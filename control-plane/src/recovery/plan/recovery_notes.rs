@@ -12,7 +12,7 @@ use crate::{
         record::{
             Cell,
             backups::RestoreRecord,
-            disaster_recovery::{ReservedBucketName, WriteRecoveryState},
+            disaster_recovery::{ReservedBucketName, UnsentWritesState},
             rollout::{BuildRollout, RolloutState},
         },
         rules::cell,
@@ -162,8 +162,8 @@ fn write_offs(view: &dyn StateReader, cells: &BTreeMap<CellId, Cell>) -> Result<
     for (id, mut record) in read::written_off_cells(view)? {
         // Record only whether the cell's unsent writes were discarded. The progress of saving them changes too often to
         // be sent to every cell.
-        if record.write_recovery_state != WriteRecoveryState::Discarded {
-            record.write_recovery_state = WriteRecoveryState::Waiting;
+        if record.unsent_writes_state != UnsentWritesState::Discarded {
+            record.unsent_writes_state = UnsentWritesState::Waiting;
         }
         let cell =
             cells.get(&id).filter(|cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired));

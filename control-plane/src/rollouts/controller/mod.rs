@@ -91,7 +91,7 @@ impl RolloutController {
         // Continue after an error here, because a build that cannot be started must still be rolled back.
         let provisioner = &*self.cx.provisioner.rollout_provisioner;
         let apply_error = provisioner.apply_rollout(&rollout).await.err();
-        if !rollout.is_in_progress() || !provisioner.is_report_grace_period_over() {
+        if !rollout.is_in_progress() || !provisioner.has_waited_for_first_reports() {
             self.bake = None;
             return apply_error.map_or(Ok(()), Err);
         }

@@ -76,7 +76,7 @@ fn rollout_cells(
             let all_cells = read::cells(changes.view)?.into_iter();
             return Ok(all_cells.filter(|(_, record)| is_running(record)).map(|(id, _)| id).collect());
         }
-        SettingTarget::Wave(wave) => wave.as_slice(),
+        SettingTarget::OrderedCells(wave) => wave.as_slice(),
         SettingTarget::Cell(cell) => std::slice::from_ref(cell),
     };
 

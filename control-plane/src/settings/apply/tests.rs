@@ -142,7 +142,7 @@ fn rollback_reverts_running_rollout_then_earlier_changes() {
 #[test]
 fn wave_keeps_its_order_and_rejects_unknown_cells() {
     let mut fixture = fixture(&["c1", "c2", "c3"]);
-    let wave = |names: &[&str]| SettingTarget::Wave(names.iter().map(|name| cell_id(name)).collect());
+    let wave = |names: &[&str]| SettingTarget::OrderedCells(names.iter().map(|name| cell_id(name)).collect());
     assert_eq!(fixture.apply(set_command(1, wave(&["c2", "c9"]), None, 60)), Err(Rejection::NoSuchCell(cell_id("c9"))));
     fixture.apply_ok(set_command(1, wave(&["c3", "c1", "c3"]), None, 60));
     assert_eq!(remaining_cells(&fixture), [cell_id("c3"), cell_id("c1")]);

@@ -218,7 +218,8 @@ async fn router_receives_per_cell_values_with_percent_overrides() {
     let values_by_setting =
         fetch_settings(&fixture, None, 0).await.scoped_values.expect("the version differs, so the response has values");
     let scoped_values = values_by_setting.get("router.second-tries").expect("routers read this setting");
-    let c2_value = scoped_values.cells.get(&"c2".parse().expect("a valid name")).cloned().flatten().expect("said of it");
+    let c2_value =
+        scoped_values.cells.get(&"c2".parse().expect("a valid name")).cloned().flatten().expect("said of it");
     assert_eq!(
         (scoped_values.fleet.as_ref(), c2_value.value.to_string(), c2_value.percent_overrides.len()),
         (None, "off".into(), 1)

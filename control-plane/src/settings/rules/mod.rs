@@ -103,7 +103,9 @@ pub fn values_after_change(
 
     match target {
         SettingTarget::Fleet => configured.fleet = new_value.cloned(),
-        SettingTarget::Wave(wave) => wave.iter().for_each(|cell| set_or_remove(&mut configured.wave_overrides, cell)),
+        SettingTarget::OrderedCells(wave) => {
+            wave.iter().for_each(|cell| set_or_remove(&mut configured.wave_overrides, cell))
+        }
         SettingTarget::Cell(cell) => set_or_remove(&mut configured.cell_overrides, cell),
     }
 
@@ -125,8 +127,12 @@ pub fn value_for_cell(
 
     let cell_value =
         with_rollout_applied(|target| matches!(target, SettingTarget::Cell(_)), configured.cell_overrides.get(cell));
-    let wave_value =
-        || with_rollout_applied(|target| matches!(target, SettingTarget::Wave(_)), configured.wave_overrides.get(cell));
+    let wave_value = || {
+        with_rollout_applied(
+            |target| matches!(target, SettingTarget::OrderedCells(_)),
+            configured.wave_overrides.get(cell),
+        )
+    };
     let fleet_value =
         || with_rollout_applied(|target| matches!(target, SettingTarget::Fleet), configured.fleet.as_ref());
     cell_value.or_else(wave_value).or_else(fleet_value)
@@ -229,7 +235,7 @@ mod tests {
         };
 
         assert_eq!(updated_counts_at_wave_ends(SettingTarget::Fleet), [1, 2, 10, 40]);
-        assert_eq!(updated_counts_at_wave_ends(SettingTarget::Wave(Vec::new())), Vec::from_iter(1..=40));
+        assert_eq!(updated_counts_at_wave_ends(SettingTarget::OrderedCells(Vec::new())), Vec::from_iter(1..=40));
     }
 
     #[test]
@@ -257,7 +263,7 @@ mod tests {
         assert_eq!(effective_values(None), [1, 2, 3, 1]);
         assert_eq!(effective_values(Some(&rollout(SettingTarget::Fleet, &updated_cells, &["c4"]))), [9, 2, 3, 1]);
         assert_eq!(
-            effective_values(Some(&rollout(SettingTarget::Wave(Vec::new()), &updated_cells[1..], &[]))),
+            effective_values(Some(&rollout(SettingTarget::OrderedCells(Vec::new()), &updated_cells[1..], &[]))),
             [1, 9, 3, 1]
         );
 
@@ -277,7 +283,7 @@ mod tests {
 
     #[test]
     fn finished_change_is_stored_for_its_target_and_can_be_removed() {
-        let wave = SettingTarget::Wave(vec![cell("c1"), cell("c2")]);
+        let wave = SettingTarget::OrderedCells(vec![cell("c1"), cell("c2")]);
         let mut configured = ConfiguredValues::default();
         for target in [&SettingTarget::Fleet, &wave, &SettingTarget::Cell(cell("c1"))] {
             configured = values_after_change(configured, target, Some(&setting_value(9)));

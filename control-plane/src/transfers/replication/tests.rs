@@ -13,7 +13,7 @@ use bulkhead_transfer::{
     AccountPresence, CellClient, InFlightWindow, Throttle,
     call::{self, AccountStatus, Call, ImportReceipt, TransferFailure},
     replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
-    response::{self, CodedFailure},
+    response::{self, FailureWithCode},
     ticket::PublicKey,
 };
 use bulkhead_worker::{
@@ -75,7 +75,7 @@ fn respond(
         outcome_sender.try_send(versions).expect("the channel has capacity");
         encode_ok(())
     } else {
-        response::encode::<()>(Err(CodedFailure::unknown_call()))
+        response::encode::<()>(Err(FailureWithCode::unknown_call()))
     }
 }
 
@@ -165,7 +165,7 @@ async fn old_cell_lists_replicating_accounts_by_their_queues() {
 
 #[tokio::test]
 async fn job_skips_ticket_revocation_only_if_cell_has_no_tickets() {
-    let respond_unknown_call: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(CodedFailure::unknown_call()));
+    let respond_unknown_call: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(FailureWithCode::unknown_call()));
     let respond_malformed_call: fn(&Call) -> Bytes = |_| response::encode(response::decode_call(&[]));
 
     for (respond_fn, public_key, expected) in [

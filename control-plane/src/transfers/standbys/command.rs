@@ -3,7 +3,7 @@
 use crate::directory::{
     command::DirectoryCommand,
     format::{V11, V12, V13},
-    record::{disaster_recovery::WriteRecoveryState, moves::StandbyPhase},
+    record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{
@@ -110,7 +110,7 @@ pub enum StandbyCommand {
     RecordWriteRecovery {
         cell: CellId,
         #[serde(rename = "rescue")]
-        write_recovery: WriteRecoveryState,
+        write_recovery: UnsentWritesState,
     },
     /// Reserves the name of a bucket that was lost in a failover for its owner, before the claim on the name is
     /// released. Requires directory format 13.

@@ -27,9 +27,9 @@ pub const LAST_FAILOVER: Endpoint<(), Failover, 1> =
         .require_admin()
         .with_query_params(&[("page", "page of the list of changes, starting at 0")]);
 pub const LIST_UNSENT: Endpoint<ListUnsentRequest, UnsentVersions, 1> =
-    Endpoint::post_read_only("/v1/accounts/{account}/unsent/list", "List unsent versions, one page at a time.")
+    Endpoint::post_with_read_access("/v1/accounts/{account}/unsent/list", "List unsent versions, one page at a time.")
         .require_admin();
-pub const READ_UNSENT: Endpoint<ReadUnsentRequest, UnsentBytes, 1> = Endpoint::post_read_only(
+pub const READ_UNSENT: Endpoint<ReadUnsentRequest, UnsentBytes, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/unsent/read",
     "Download the next decrypted chunk of an unsent version.",
 )

@@ -12,9 +12,9 @@ use std::net::SocketAddr;
 pub const LIST: Endpoint<(), Vec<Worker>> = Endpoint::get("/v1/workers", "List transfer workers.");
 pub const REMOVE: Endpoint<(), (), 1> = Endpoint::delete("/v1/workers/{name}", "Remove a worker that is down.");
 pub const POLL: Endpoint<WorkerPoll, WorkerOrders, 1> =
-    Endpoint::post_read_only(POLL_PATH, "Wait for orders. Requires the worker's token.").allow_anonymous();
+    Endpoint::post_with_read_access(POLL_PATH, "Wait for orders. Requires the worker's token.").allow_anonymous();
 pub const REPORT: Endpoint<JobReports, (), 1> =
-    Endpoint::post_read_only(REPORT_PATH, "Report the state of jobs. Requires the worker's token.")
+    Endpoint::post_with_read_access(REPORT_PATH, "Report the state of jobs. Requires the worker's token.")
         .allow_anonymous()
         .with_status(204);
 

@@ -10,7 +10,7 @@ use super::repository::{
     writer::{self, AccountInfo, ExportSource},
 };
 use crate::{
-    limits::backups::{BACKUP_RETRY_PAUSE, PROGRESS_REPORT_INTERVAL, WRITE_RETRY_PAUSE_INITIAL},
+    limits::backups::{BACKUP_RETRY_PAUSE_MAX, PROGRESS_REPORT_INTERVAL, WRITE_RETRY_PAUSE_INITIAL},
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, RestoreOutcome};
@@ -103,7 +103,7 @@ impl Task for WriteBackup {
                 tracing::warn!(account = %cell_client.account, why = error, "the backup was interrupted");
                 (task_context.report_progress)(report);
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(BACKUP_RETRY_PAUSE);
+                pause = (pause * 2).min(BACKUP_RETRY_PAUSE_MAX);
             }
         })
     }
@@ -243,13 +243,13 @@ impl RestoreObjects {
     }
 }
 
-/// Repairs lost chunks in the cell that the job's last cell client calls. Reports the ids of the repaired chunks.
+/// Repairs a cell's lost chunks from a backup or from another cell. Reports the ids of the repaired chunks.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RepairChunks {
     #[serde(rename = "lost")]
     pub lost_chunks: Vec<LostChunk>,
-    /// The backup chain to search for intact copies. If `None`, the cell that the job's first cell client calls is
-    /// searched instead.
+    /// The backup chain to search for intact copies. If `None`, another cell is searched instead, and the job needs
+    /// two cell clients: first one for the cell to search, then one for the cell to repair.
     pub chain: Option<ChainHandle>,
 }
 

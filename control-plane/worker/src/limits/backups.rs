@@ -38,11 +38,12 @@ pub const CONCURRENT_INDEX_FILE_READS: usize = 16;
 pub const MISSING_FILES_REPORTED_MAX: usize = 100;
 /// Interval at which a backup reports its progress.
 pub const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE`].
+/// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE_MAX`].
 pub const WRITE_RETRY_PAUSE_INITIAL: Duration = Duration::from_secs(1);
-/// The interval between checks for new accounts and due restore drills, and the pause after a failed backup.
+/// The interval between checks for new accounts and due restore drills.
 pub const DUE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
+/// The longest pause before a backup is retried. The control plane always waits this long after a failed backup.
+pub const BACKUP_RETRY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The number of objects that a restore stores concurrently, and the number of distinct keys that it tracks in memory.
 pub const CONCURRENT_OBJECT_RESTORES: usize = 8;

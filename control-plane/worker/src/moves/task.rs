@@ -7,7 +7,7 @@ use crate::{
 };
 use bulkhead_transfer::{
     copier::{CopyAccountJob, CopyProgress},
-    import_session::{ImportSession, RoundError},
+    import_session::{CopyRoundError, ImportSession},
     kept_copy,
 };
 use futures::future::BoxFuture;
@@ -60,12 +60,12 @@ impl Task for UpdateKeptCopy {
                             tokio::time::sleep(KEPT_COPY_POLL_INTERVAL).await;
                         }
                     }
-                    Err(RoundError::Retry(reason)) => {
+                    Err(CopyRoundError::Retry(reason)) => {
                         has_reported_success = false;
                         (task_context.report_progress)(Err(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
-                    Err(RoundError::Stop(failure)) => return Err(failure.into()),
+                    Err(CopyRoundError::Stop(failure)) => return Err(failure.into()),
                 }
             }
         })

@@ -16,7 +16,7 @@ use bulkhead_transfer::{
     CellClient,
     call::{Call, TransferFailure},
     replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
-    response::CodedFailure,
+    response::FailureWithCode,
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream, stream::FuturesUnordered};
@@ -185,7 +185,7 @@ impl Replicator {
                 }
                 Some(listing) = listings.next() => {
                     self.report_listing(&listing, std::mem::take(&mut is_first_listing));
-                    let Ok(mut listing): Result<Vec<ReplicationQueue>, CodedFailure> = listing else {
+                    let Ok(mut listing): Result<Vec<ReplicationQueue>, FailureWithCode> = listing else {
                         waiting_passes.clear();
                         continue;
                     };
@@ -205,8 +205,8 @@ impl Replicator {
 
     /// Reports a change in the result of listing the queues. Also reports the first success, which shows the control
     /// plane that an idle job is healthy.
-    fn report_listing(&self, listing: &Result<Vec<ReplicationQueue>, CodedFailure>, is_first_listing: bool) {
-        let last_error = listing.as_ref().err().map(CodedFailure::to_string);
+    fn report_listing(&self, listing: &Result<Vec<ReplicationQueue>, FailureWithCode>, is_first_listing: bool) {
+        let last_error = listing.as_ref().err().map(FailureWithCode::to_string);
         let mut report = self.report.lock();
         if is_first_listing || report.last_error != last_error {
             report.last_error = last_error;

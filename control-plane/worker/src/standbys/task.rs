@@ -12,7 +12,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_transfer::{
     CellClient,
     call::{AccountStatus, Chunk, TransferFailure},
-    import_session::{ImportSession, RoundError},
+    import_session::{CopyRoundError, ImportSession},
     standby::{self, StandbyDigests},
     unsent_writes::{CopyFailures, SearchCursor, UnsentWriteSearch},
 };
@@ -70,11 +70,11 @@ impl Task for UpdateStandby {
                 match updater.run_round().await {
                     Ok(None) => {}
                     Ok(Some(mismatch)) => return Ok(mismatch),
-                    Err(RoundError::Retry(reason)) => {
+                    Err(CopyRoundError::Retry(reason)) => {
                         (task_context.report_progress)(StandbyReport::Stalled(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
-                    Err(RoundError::Stop(failure)) => return Err(failure.into()),
+                    Err(CopyRoundError::Stop(failure)) => return Err(failure.into()),
                 }
             }
         })
@@ -97,14 +97,14 @@ struct StandbyUpdater<'a> {
 impl StandbyUpdater<'_> {
     /// Transfers some pages of changes, and compares the digests if a comparison is due. Returns the task's final
     /// report if they differ.
-    async fn run_round(&mut self) -> Result<Option<StandbyReport>, RoundError> {
+    async fn run_round(&mut self) -> Result<Option<StandbyReport>, CopyRoundError> {
         let TaskContext { env, throttle, report_progress, .. } = self.task_context;
         let is_first_round = self.status.is_none();
         let status = match self.import_session.copy_status_if_current(self.copy_client, self.status.take()).await {
             // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, whereas only
             // this job needs to stop.
-            Err(RoundError::Stop(reason)) => {
-                return Err(RoundError::Stop(TransferFailure::Transient(reason.to_string())));
+            Err(CopyRoundError::Stop(reason)) => {
+                return Err(CopyRoundError::Stop(TransferFailure::Transient(reason.to_string())));
             }
             status => status?,
         };
@@ -134,7 +134,7 @@ impl StandbyUpdater<'_> {
             let mut bytes = vec![0; CANARY_BYTES];
             env.rng.fill(&mut bytes);
             let canary_result = standby::check_canary_write(self.copy_client, Chunk::new(bytes.into())).await;
-            canary_result.map_err(|reason| RoundError::Retry(reason.to_string()))?;
+            canary_result.map_err(|reason| CopyRoundError::Retry(reason.to_string()))?;
             self.digests_matched_at = Some(env.clock.now());
             report_progress(digest_report);
         } else {

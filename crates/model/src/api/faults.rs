@@ -68,7 +68,7 @@ pub struct FaultStatus {
     /// The disks that are throttled, hung or failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "drives")]
-    pub faulty_disks: Vec<FaultyDiskStats>,
+    pub disks_with_injected_faults: Vec<FaultyDiskStats>,
 }
 
 /// The work that a disk has done while it was throttled, since the node started.

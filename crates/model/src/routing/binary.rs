@@ -253,7 +253,8 @@ mod tests {
             s3_address: "127.0.0.1:9000".parse().expect("an address"),
         };
 
-        let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a valid name"), epoch: Epoch(n) };
+        let account_route =
+            |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a valid name"), epoch: Epoch(n) };
         RoutingTable {
             version: 42,
             cells: [("c1".parse().expect("a valid name"), vec![node_route])].into(),

@@ -36,13 +36,13 @@ pub trait Dialer: Send + Sync {
     ///
     /// # Errors
     /// Fails if no connection can be opened. In that case nothing was sent.
-    fn dial(&self, uri: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>>;
+    fn dial(&self, uri: &Uri) -> BoxFuture<'static, io::Result<Box<dyn AsyncStream>>>;
 }
 
-/// A connection that a [`Dialer`] opened.
-pub trait DialedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+/// A bidirectional byte stream, such as a connection that a [`Dialer`] opened or that a server accepted.
+pub trait AsyncStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> DialedStream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> AsyncStream for T {}
 
 /// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dialer`].
 #[derive(Clone)]
@@ -150,7 +150,7 @@ impl tower::Service<Uri> for Connector {
 pub enum Stream {
     /// Boxed, because a TLS stream is large and a pool holds many streams of either kind.
     Network(Box<MaybeHttpsStream<TokioIo<TcpStream>>>),
-    Custom(TokioIo<Box<dyn DialedStream>>),
+    Custom(TokioIo<Box<dyn AsyncStream>>),
 }
 
 impl Connection for Stream {

@@ -13,7 +13,7 @@ mod proxy;
 mod resolver;
 mod transport;
 
-pub use connector::{Connector, DialedStream, Dialer, Stream};
+pub use connector::{AsyncStream, Connector, Dialer, Stream};
 pub use error::ClientError;
 pub use external::ExternalClient;
 pub use failover::{FailoverClient, may_try_next_address};

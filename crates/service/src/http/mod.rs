@@ -21,7 +21,7 @@ pub use body::{BodyError, RequestBody};
 pub use header_case::HeaderCase;
 pub use http2::ALPN as HTTP2_ALPN;
 
-use crate::{Env, buffers::BufferSizePolicy, client::DialedStream, limits, simulated_machine, tls::TransportSecurity};
+use crate::{Env, buffers::BufferSizePolicy, client::AsyncStream, limits, simulated_machine, tls::TransportSecurity};
 use bulkhead_model::IpNetwork;
 use bytes::Bytes;
 use erased_handler::ErasedHandler;
@@ -255,7 +255,7 @@ fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> s
 /// no TLS and applies no connection limit.
 pub async fn serve_connection<IO, S, B>(env: &Env, io: IO, peer: SocketAddr, options: &ListenerOptions, handler: S)
 where
-    IO: DialedStream + 'static,
+    IO: AsyncStream + 'static,
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {

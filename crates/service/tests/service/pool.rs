@@ -3,7 +3,7 @@
 use axum::{Extension, Router, routing::get};
 use bulkhead_service::{
     Env,
-    client::{Connector, DialedStream, Dialer, Pool},
+    client::{AsyncStream, Connector, Dialer, Pool},
     http::{ClientAddress, ListenerOptions, ServerHandle, serve},
     limits::POOL_IDLE_TIMEOUT,
 };
@@ -77,13 +77,13 @@ impl CountingDialer {
 }
 
 impl Dialer for CountingDialer {
-    fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
+    fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn AsyncStream>>> {
         if self.connection_attempts.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
             return Box::pin(std::future::pending());
         }
         let (client, mut server) = duplex(1024);
         self.env.tasks.spawn("server", async move { while respond(&mut server).await.is_ok() {} });
-        Box::pin(async move { Ok(Box::new(client) as Box<dyn DialedStream>) })
+        Box::pin(async move { Ok(Box::new(client) as Box<dyn AsyncStream>) })
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::{
     CellClient, Throttle,
     call::{AccountStatus, Blob, Call, Chunk, ImportReceipt, TransferFailure},
-    response::CodedFailure,
+    response::FailureWithCode,
 };
 use bulkhead_model::CellId;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -30,7 +30,7 @@ pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, Transf
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,
     read_chunk: impl Fn(Blob, (u32, u32)) -> F,
-) -> Result<AccountStatus, CodedFailure> {
+) -> Result<AccountStatus, FailureWithCode> {
     let (import_id, blobs) = match receipt {
         ImportReceipt::Imported(status) => return Ok(status),
         ImportReceipt::NeedsChunks { import_id, blobs } => (import_id, blobs),

@@ -8,7 +8,7 @@ use crate::{
     call::{AccountStatus, Blob, Call, Chunk, ExportedPage, TransferFailure},
     limits::{BATCH_PAGES_MAX, BATCHES_PER_PASS_MAX, CALL_DURATION_GOAL, NODE_POLL_INTERVAL, PASS_TIME_LIMIT},
     page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
-    response::CodedFailure,
+    response::FailureWithCode,
 };
 use bulkhead_model::{Epoch, error_text::TransferErrorCode};
 use bytes::Bytes;
@@ -284,7 +284,7 @@ impl<'r> CopyPass<'r> {
                 match chunks::complete_import_from(receipt, (Some(&self.source.cell), node), self.throttle, read_chunk)
                     .await
                 {
-                    Err(CodedFailure { code: TransferErrorCode::CopyChanged, .. }) => (0, node.status().await?),
+                    Err(FailureWithCode { code: TransferErrorCode::CopyChanged, .. }) => (0, node.status().await?),
                     status => (count, status?),
                 };
 

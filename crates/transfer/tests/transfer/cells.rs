@@ -11,7 +11,7 @@ use bulkhead_transfer::{
     AccountPresence, CellClient, Throttle,
     call::{self, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
     page_batch::{ImportedPages, PageBatch, StagedBlobs},
-    response::{self, CodedFailure},
+    response::{self, FailureWithCode},
     transfer::{self, CopyPagesOutcome},
 };
 use bytes::Bytes;
@@ -104,7 +104,7 @@ impl State {
             Call::ExportPages(_) | Call::StageBlobs(_) | Call::ImportPages(_)
                 if self.old_build_nodes.contains(&node) =>
             {
-                response::encode::<()>(Err(CodedFailure::unknown_call()))
+                response::encode::<()>(Err(FailureWithCode::unknown_call()))
             }
             Call::Status => ok_response(self.status()),
             Call::Export { position, .. } => {

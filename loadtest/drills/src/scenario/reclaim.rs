@@ -1,6 +1,6 @@
 //! `reclaim`: deletes most of the written objects. The space must be freed, and the remaining objects must be intact.
-//! Each chunk is a *record* in an extent, which is *dead* once the chunk is freed. The count of freed chunks must agree
-//! with the count of dead records that compaction removed.
+//! A chunk is stored as a record in an extent. Freeing the chunk leaves a dead record, which uses disk space until
+//! compaction removes it. The drill checks that the dead records, removed or not, account for all freed chunks.
 
 use super::{
     fixture::{RequiredScans, ScenarioFixture, node_reports},

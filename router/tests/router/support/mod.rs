@@ -75,8 +75,11 @@ pub fn add_cell_with_other_account(table: &mut RoutingTable, cell: &str, nodes: 
 }
 
 fn node_routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
-    let route =
-        |(s3_address, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a valid name"), s3_address };
+    let route = |(s3_address, id)| NodeRoute {
+        node: NodeId(id),
+        az: format!("az-{id}").parse().expect("a valid name"),
+        s3_address,
+    };
     addresses.zip(1..).map(route).collect()
 }
 

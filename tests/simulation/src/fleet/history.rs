@@ -49,7 +49,7 @@ impl Event {
     }
 
     /// The latest time at which the event may take effect.
-    pub fn latest_effect_at(&self) -> u64 {
+    pub fn latest_possible_effect_at(&self) -> u64 {
         if self.is_success() { self.ended_at } else { u64::MAX / 2 }
     }
 }
@@ -108,7 +108,7 @@ pub struct History {
     pub writes: Vec<ObjectWrite>,
     pub rollbacks: Vec<AccountRollback>,
     /// For an account and a cell, the time up to which the copy in that cell was reported to be complete.
-    pub copies_complete_until: BTreeMap<(usize, CellNumber), u64>,
+    pub copy_sync_times: BTreeMap<(usize, CellNumber), u64>,
     /// The cells that were destroyed or written off, and when.
     pub lost_cells: BTreeMap<CellNumber, u64>,
     pub cell_losses: CellLosses,
@@ -132,7 +132,7 @@ impl History {
 
     /// Whether an event of these kinds may have had its effect on the account at or after `time`.
     pub fn has_event_since(&self, time: u64, account: usize, kinds: &[&str]) -> bool {
-        self.events_of_kinds(account, kinds).any(|event| event.latest_effect_at() >= time)
+        self.events_of_kinds(account, kinds).any(|event| event.latest_possible_effect_at() >= time)
     }
 
     pub fn acknowledged_writes(&self, account: usize) -> Vec<ObjectWrite> {
@@ -155,8 +155,9 @@ impl History {
     /// Returns the last of these changes, if it certainly took effect before `time` and after all the others.
     pub fn last_change_if_certain<'a>(&self, changes: impl Iterator<Item = &'a Event>, time: u64) -> Option<&'a Event> {
         let mut changes: Vec<_> = changes.collect();
-        let last = changes.pop().filter(|last| last.latest_effect_at() < time && !self.may_be_rolled_back(last))?;
-        changes.iter().all(|other| other.latest_effect_at() < last.started_at).then_some(last)
+        let last =
+            changes.pop().filter(|last| last.latest_possible_effect_at() < time && !self.may_be_rolled_back(last))?;
+        changes.iter().all(|other| other.latest_possible_effect_at() < last.started_at).then_some(last)
     }
 
     /// Returns the value that a key had during the whole period: `Some(Some(write))` if it held that object,
@@ -175,7 +176,7 @@ impl History {
 
         let may_have_changed = self
             .events_of_kinds(account, &self.version_changing_event_kinds)
-            .any(|event| event.started_at <= to && event.latest_effect_at() >= last.started_at);
+            .any(|event| event.started_at <= to && event.latest_possible_effect_at() >= last.started_at);
         let write = self.writes.iter().find(|write| write.label() == last.subject);
         (!may_have_changed && last.kind != "delete-version").then(|| write.cloned())
     }

@@ -82,7 +82,7 @@ impl RolloutProvisioner for BuildInstaller {
         ".".into()
     }
 
-    fn is_report_grace_period_over(&self) -> bool {
+    fn has_waited_for_first_reports(&self) -> bool {
         true
     }
 

@@ -252,7 +252,7 @@ pub async fn check_objects_restored(
         let history = fleet.history();
         let version_changing_event_count = history
             .events_of_kinds(account, &history.version_changing_event_kinds)
-            .filter(|event| event.latest_effect_at() >= started_at)
+            .filter(|event| event.latest_possible_effect_at() >= started_at)
             .count();
 
         let interfering_event_kinds =

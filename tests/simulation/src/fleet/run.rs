@@ -185,7 +185,7 @@ impl Fleet {
 
     /// Returns an account that still exists if the seed modulo `modulus` is `remainder`, and `None` otherwise. This
     /// selects the runs that perform a check that is too slow for every run.
-    pub fn account_if_seed_matches(&self, remainder: u64, modulus: u64) -> Option<usize> {
+    pub fn account_for_slow_check(&self, remainder: u64, modulus: u64) -> Option<usize> {
         (0..ACCOUNT_COUNT)
             .find(|account| self.seed % modulus == remainder && !self.history().missing_accounts.contains(account))
     }

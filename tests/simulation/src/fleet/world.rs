@@ -13,7 +13,7 @@ use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::Replica;
 use bulkhead_service::{
-    client::{DialedStream, Dialer},
+    client::{AsyncStream, Dialer},
     env::{Clock, Rng},
     simulated_machine::{self, Acceptor, Machine},
 };
@@ -58,10 +58,10 @@ struct Sockets {
 }
 
 impl Dialer for Sockets {
-    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
+    fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn AsyncStream>>> {
         let port = to.port_u16().expect("every simulated address has a port");
         let connecting = connection::connect(self.network.clone(), self.host, HostId::from(port % 1_000), port);
-        Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn DialedStream>) })
+        Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn AsyncStream>) })
     }
 }
 

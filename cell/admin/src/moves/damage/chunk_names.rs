@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     bookkeeping::BlobState,
     encryption::encrypted_size,
     format,
-    keys::{self, buckets, entry_with_prefix, objects, parts, shared_family, uploads, versions},
+    keys::{self, buckets, entry_with_prefix, mixed_records, objects, parts, uploads, versions},
     manifest::SourceBlob,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
     undo::{OBJECT_KIND, PreviousValue, UndoItem},
@@ -234,7 +234,7 @@ fn find_reference(
     }
 
     let undo_prefix = keys::undo::item_prefix(account, UndoItem { bucket, kind: OBJECT_KIND, key });
-    let reference = find_reference_in_rows(view, shared_family::SHARED_FAMILY, &undo_prefix, |_, value| {
+    let reference = find_reference_in_rows(view, mixed_records::MIXED_RECORDS_FAMILY, &undo_prefix, |_, value| {
         let PreviousValue(Some(object)) = format::decode(value)? else { return Ok(None) };
         Ok(object_references(&format::decode(&object)?).into_iter().find(is_match))
     })?;
@@ -299,7 +299,7 @@ fn find_reference_in_rows(
 /// The names of the buckets in an account's undo log.
 fn buckets_in_undo_log(view: &dyn StateReader, account: AccountId) -> Result<Vec<String>, StoreError> {
     let prefix = keys::undo::account_prefix(account);
-    let mut cursor = view.cursor(shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(mixed_records::MIXED_RECORDS_FAMILY);
     let mut names = Vec::new();
     cursor.seek(&prefix)?;
     while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &prefix) {

@@ -25,7 +25,7 @@ fn discard_call(proof: DiscardProof) -> Call {
 async fn complete_copy_is_not_deleted_without_valid_proof() {
     let (source, copy_cell) = TestCell::start_pair().await;
     copy_cell.catch_up(&source).await;
-    assert!(!copy_cell.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
+    assert!(!copy_cell.call_ok::<bool>(Call::IsCopyIncompleteOrRestored).await);
 
     let step = copy_cell.status().await.import_step;
     for call in [
@@ -81,7 +81,7 @@ async fn incomplete_or_restored_copy_needs_no_external_proof() {
         ))
         .await;
     copy_cell.catch_up(&source).await;
-    assert!(copy_cell.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
+    assert!(copy_cell.call_ok::<bool>(Call::IsCopyIncompleteOrRestored).await);
     assert_eq!(copy_cell.call_ok::<AccountStatus>(discard_call(DiscardProof::IncompleteOrRestored)).await.objects, 0);
 }
 

@@ -17,12 +17,12 @@ async fn new_import_series_discards_page_in_transit() {
     let (source, target) = TestCell::start_pair().await;
     let receipt = target.import(1, target.next_page(&source).await.expect("a first page")).await.expect("accepted");
     assert_eq!(
-        target.call_ok::<AccountStatus>(Call::BeginImportSeries { start_epoch: Epoch(2) }).await.import_step,
+        target.call_ok::<AccountStatus>(Call::BeginImportSession { start_epoch: Epoch(2) }).await.import_step,
         0,
         "a series for another copy is ignored"
     );
 
-    let series_status: AccountStatus = target.call_ok(Call::BeginImportSeries { start_epoch: Epoch(1) }).await;
+    let series_status: AccountStatus = target.call_ok(Call::BeginImportSession { start_epoch: Epoch(1) }).await;
     assert_eq!(target.complete_import(&source, receipt).await, 3);
     assert_eq!(target.status().await.objects, 0);
 

@@ -81,7 +81,7 @@ pub fn export_page(
     let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest_time(now);
     let time_prefix = keys::undo::time_prefix(account);
     let mut last_key = from.as_ref().map(|from| from.last_record_key.clone()).unwrap_or_default();
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
 
     // Skip the records up to `window_start`, because no rewind can go back that far.
     let start_key = [&last_key[..], &[0]].concat().max((window_start.0 + 1).to_be_bytes().to_vec());

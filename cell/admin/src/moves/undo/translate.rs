@@ -176,7 +176,7 @@ fn reuse_candidates(
         objects.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
     }
 
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let item_prefix = keys::undo::item_prefix(account, item);
     cursor.seek(&keys::undo::previous_value(account, item, object.modified_at).key)?;
 

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     feed::RowChange,
     format,
-    keys::{accounts, queues, row_types::AccountTag},
+    keys::{accounts, queues, row_types::AccountRowType},
     queue::{Message, MessageBody, MessagePlacement, Queue, QueueId, command::QueueCommand, read},
 };
 use bulkhead_cell_limits::moves::UNSENT_WRITES_PER_CALL;
@@ -85,10 +85,10 @@ impl UnsentMessages {
         let Some(value) = row.value.as_ref().filter(|_| row.family_index == accounts::FAMILY.index) else {
             return Ok(());
         };
-        let row_type = AccountTag::of(&row.key);
-        if row_type == Some(AccountTag::Message) && !format::decode::<MessagePlacement>(value)?.is_received {
+        let row_type = AccountRowType::of(&row.key);
+        if row_type == Some(AccountRowType::Message) && !format::decode::<MessagePlacement>(value)?.is_received {
             self.message_numbers.insert(queues::parse_numbered_key(&row.key)?.1);
-        } else if row_type == Some(AccountTag::Queue) {
+        } else if row_type == Some(AccountRowType::Queue) {
             let Queue { id, .. } = format::decode(value)?;
             changed_queues.extend(queue_name(view, account, id)?.map(|_| id.0));
         }
@@ -103,9 +103,9 @@ impl UnsentMessages {
         account: AccountId,
         from: u64,
     ) -> Result<Option<SearchCursor>, TransferError> {
-        let prefix = accounts::row_type_prefix(AccountTag::Message, account);
+        let prefix = accounts::row_type_prefix(AccountRowType::Message, account);
         let from = queues::message(account, from).key;
-        for (key, _) in read::account_family_rows::<MessagePlacement>(view, &prefix, &from, UNSENT_WRITES_PER_CALL)? {
+        for (key, _) in read::scan_account_rows::<MessagePlacement>(view, &prefix, &from, UNSENT_WRITES_PER_CALL)? {
             self.message_numbers.insert(queues::parse_numbered_key(&key)?.1);
         }
         Ok(self.message_numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     encryption::NamedKeyId,
     feed::RowChange,
     format::{self, V15},
-    keys::{accounts, named_keys, row_types::AccountTag},
+    keys::{accounts, named_keys, row_types::AccountRowType},
     named_key::{KeyState, NamedKey},
     restrictions::RestrictionCommand,
     unsent,
@@ -39,7 +39,7 @@ struct KeyPayload {
 /// Returns the id of the KMS key that a row of the change feed writes, if any.
 pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, TransferError> {
     let is_kms_key_row =
-        row.family_index == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
+        row.family_index == accounts::FAMILY.index && AccountRowType::of(&row.key) == Some(AccountRowType::NamedKey);
     let Some(value) = row.value.as_ref().filter(|_| is_kms_key_row) else { return Ok(None) };
     Ok(Some(format::decode::<NamedKey>(value)?.id))
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 /// The prefix of the descriptor of an overwritten object. A descriptor identifies an unsent write without its data. The
 /// cell that now serves the account needs the object only if versioning was enabled before the object was written.
-pub(super) const TYPE_PREFIX: &[u8] = b"\0overwritten";
+pub(super) const OVERWRITTEN_OBJECT_PREFIX: &[u8] = b"\0overwritten";
 
 /// The prefix of the descriptor of a version that may have replaced other objects at a time that the undo log does not
 /// cover.
@@ -83,7 +83,7 @@ pub(super) fn find_in_undo_log(
 
     let item = UndoItem { bucket: &state.name, kind: OBJECT_KIND, key };
     let prefix = keys::undo::item_prefix(state.owner, item);
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&keys::undo::previous_value(state.owner, item, since.max(id.written_at())).key)?;
 
     let mut last_state = None;
@@ -111,7 +111,7 @@ pub(super) fn scan_undo_log(
 ) -> Result<Option<Bytes>, TransferError> {
     let Some(bucket) = keys::buckets::by_name(bucket_name).get(view)? else { return Ok(None) };
     let prefix = keys::undo::kind_prefix(account, bucket_name, OBJECT_KIND);
-    let mut cursor = view.cursor(keys::shared_family::SHARED_FAMILY);
+    let mut cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&[&prefix, from].concat())?;
 
     for _ in 0..UNSENT_WRITES_PER_CALL {

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     encryption::NamedKeyId,
     feed::{self, FeedEntry, FeedPage, RowChange},
     format,
-    keys::{self, objects, row_types::AccountTag},
+    keys::{self, objects, row_types::AccountRowType},
     move_state::{self, CopyPosition},
     record::{BucketId, Etag, Object},
     restrictions::{self, StoredRestriction, safeguards::BucketSafeguard},
@@ -49,7 +49,7 @@ pub(super) struct VersionDescriptor {
 
 impl VersionDescriptor {
     pub fn decode(bytes: &[u8]) -> Result<Self, call::TransferFailure> {
-        let without_prefix = [overwritten::TYPE_PREFIX, overwritten::UNLOGGED_OVERWRITE_PREFIX]
+        let without_prefix = [overwritten::OVERWRITTEN_OBJECT_PREFIX, overwritten::UNLOGGED_OVERWRITE_PREFIX]
             .iter()
             .find_map(|type_prefix| bytes.strip_prefix(*type_prefix));
         call::decode(without_prefix.unwrap_or(bytes))
@@ -57,7 +57,7 @@ impl VersionDescriptor {
 }
 
 /// Returns the next page of candidates: the versions, messages and KMS keys that may not have reached the standby. The
-/// account must be fenced or a copy in this cell.
+/// account's state in this cell must be [`AccountPresence::Fenced`] or [`AccountPresence::Copy`].
 ///
 /// # Errors
 /// Fails if the cell serves the account or does not have it, or if the store cannot be read.
@@ -68,7 +68,7 @@ pub fn list_candidates<R: StateReader>(
     failed_over_at: Option<Timestamp>,
 ) -> Result<CandidatePage, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
-    candidates_with_presence(view, account, presence, from, failed_over_at)
+    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at)
 }
 
 /// Like [`list_candidates`], but for the index of a node that a recovery has expelled. An account that the node served
@@ -85,10 +85,10 @@ pub(super) fn list_expelled_node_candidates(
             other
         }
     };
-    candidates_with_presence(view, account, presence, from, failed_over_at)
+    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at)
 }
 
-fn candidates_with_presence<R: StateReader>(
+fn list_fenced_or_copy_candidates<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     presence: AccountPresence,
@@ -129,7 +129,7 @@ fn candidates_with_presence<R: StateReader>(
         let Some(state) = view.bucket_state(*bucket)? else { continue };
         let (object, type_prefix) = match unsent::find_version(reader, *bucket, key, *id)? {
             Some(object) => (Some(object), &[][..]),
-            None => (overwritten::find_in_undo_log(reader, &location)?, overwritten::TYPE_PREFIX),
+            None => (overwritten::find_in_undo_log(reader, &location)?, overwritten::OVERWRITTEN_OBJECT_PREFIX),
         };
 
         // Skip a version that is in neither the bucket nor the undo log. The tenant has deleted or overwritten it, so
@@ -234,8 +234,8 @@ fn search_feed(
 }
 
 fn may_prevent_deletions(row: &RowChange) -> Result<bool, TransferError> {
-    let is_restriction =
-        row.family_index == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
+    let is_restriction = row.family_index == keys::accounts::FAMILY.index
+        && AccountRowType::of(&row.key) == Some(AccountRowType::Restriction);
     let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
     Ok(format::decode::<StoredRestriction>(value)?.may_prevent_deletions())
 }
@@ -278,10 +278,10 @@ fn search_buckets(
     let next_bucket = SearchCursor::AllVersions { bucket: format!("{name}\0"), after: None };
     let undo_log_cursor = |position| SearchCursor::AllVersions {
         bucket: name.clone(),
-        after: Some((keys::shared_family::SHARED_FAMILY.index, position)),
+        after: Some((keys::mixed_records::MIXED_RECORDS_FAMILY.index, position)),
     };
     if let Some((_, position)) =
-        after.as_ref().filter(|(family, _)| *family == keys::shared_family::SHARED_FAMILY.index)
+        after.as_ref().filter(|(family, _)| *family == keys::mixed_records::MIXED_RECORDS_FAMILY.index)
     {
         let next_position = overwritten::scan_undo_log(view, account, &name, position, &mut locations)?;
         return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_cursor))));
@@ -363,7 +363,7 @@ fn is_version_missing(
     if descriptor.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
         return Ok(was_versioned());
     }
-    if descriptor.starts_with(overwritten::TYPE_PREFIX) && !was_versioned() {
+    if descriptor.starts_with(overwritten::OVERWRITTEN_OBJECT_PREFIX) && !was_versioned() {
         return Ok(false);
     }
 

@@ -13,7 +13,7 @@ use super::{ApplyError, ApplyResult, identities, moves, transaction::Transaction
 use crate::{
     command::{CommandResponse, Rejection},
     format,
-    keys::{accounts, queues, row_types::AccountTag},
+    keys::{accounts, queues, row_types::AccountRowType},
     move_state::UNSERVED_EPOCH,
     queue::{
         Message, MessagePlacement, Queue, QueueActivity, QueueId,
@@ -110,7 +110,7 @@ pub(super) fn put_or_delete(transaction: &mut Transaction<'_>, account: AccountI
 pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     if let Some(totals) = transaction.get(&queues::totals(account))? {
         transaction.cell_state.queues.bytes = transaction.cell_state.queues.bytes.saturating_sub(totals.bytes);
-        for row_type in AccountTag::ALL.iter().filter(|row_type| row_type.is_queue_row()) {
+        for row_type in AccountRowType::ALL.iter().filter(|row_type| row_type.is_queue_row()) {
             transaction.delete_prefix(accounts::FAMILY, accounts::row_type_prefix(*row_type, account));
         }
     }

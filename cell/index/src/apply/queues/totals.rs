@@ -8,7 +8,7 @@ use crate::{
         Row, accounts,
         owner::{RowOwner, owner_from_key},
         queues,
-        row_types::AccountTag,
+        row_types::AccountRowType,
     },
     queue::{CellQueueState, MessagePlacement, MessageTotals, Queue, QueueBacklog, QueueId},
 };
@@ -44,13 +44,13 @@ impl QueueTotalsUpdate {
         // removes those rows only if it finds the totals row.
         let totals = get_or_load(self.account_totals.entry(account), transaction, || queues::totals(account))?;
 
-        if AccountTag::of(key) == Some(AccountTag::Queue) {
+        if AccountRowType::of(key) == Some(AccountRowType::Queue) {
             let Queue { id, name, .. } = format::decode(value)?;
             get_or_load(self.backlogs.entry((account, id)), transaction, || queues::backlog(account, id))?.queue_name =
                 is_added.then_some(name);
         }
 
-        if AccountTag::of(key) != Some(AccountTag::Message) {
+        if AccountRowType::of(key) != Some(AccountRowType::Message) {
             return Ok(None);
         }
 

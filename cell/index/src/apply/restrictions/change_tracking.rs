@@ -20,7 +20,7 @@ use crate::{
     identity::{Identity, UserAccessKey},
     keys::{
         self, Row, accounts, buckets, credentials,
-        row_types::{AccountTag, CredentialTag},
+        row_types::{AccountRowType, CredentialRowType},
     },
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
@@ -274,7 +274,7 @@ fn delete_if_stored<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>) -
 fn access_key_restriction_changes(transaction: &Transaction<'_>) -> Result<RestrictionChanges, StoreError> {
     let mut changes = RestrictionChanges::new();
     for ((family, key), value) in transaction.pending_writes() {
-        if *family != credentials::FAMILY || CredentialTag::of(key) != Some(CredentialTag::UserKey) {
+        if *family != credentials::FAMILY || CredentialRowType::of(key) != Some(CredentialRowType::UserKey) {
             continue;
         }
         let id = credentials::parse_access_key(&key[1..])?;
@@ -630,7 +630,8 @@ fn is_resource_deleted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Re
 
     // A webhook's queue is deleted both when it is unsubscribed and when the account is purged. Only unsubscribing also
     // writes the topic, and it counts as a withdrawal of access.
-    let is_topic = |family, key: &[u8]| family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Topic);
+    let is_topic =
+        |family, key: &[u8]| family == accounts::FAMILY && AccountRowType::of(key) == Some(AccountRowType::Topic);
     let is_unsubscribed =
         row.item.is_webhook() && transaction.pending_writes().any(|((family, key), _)| is_topic(*family, key));
     let holds_data = matches!(row.item.kind, ConfigItemKind::KmsKey | ConfigItemKind::Queue) && !is_unsubscribed;
@@ -642,7 +643,10 @@ fn is_resource_deleted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Re
 fn mark_unreported_changes(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut changed_accounts = BTreeSet::new();
     for ((family, key), value) in transaction.pending_writes() {
-        if *family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Restriction) && value.is_some() {
+        if *family == accounts::FAMILY
+            && AccountRowType::of(key) == Some(AccountRowType::Restriction)
+            && value.is_some()
+        {
             changed_accounts.insert(parse_account(key)?);
         }
     }

@@ -6,7 +6,7 @@ use crate::{
     apply::transaction::Transaction,
     keys::{
         accounts, buckets, credentials, entry_with_prefix, identities,
-        row_types::{AccountTag, BucketTag, CredentialTag},
+        row_types::{AccountRowType, BucketRowType, CredentialRowType},
     },
     restrictions::{ConfigItem, ConfigItemKind},
 };
@@ -15,24 +15,24 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// Policies and groups are listed first, because they must be processed before the users and roles that inherit from
 /// them.
-const ACCOUNT_ITEM_ROW_TYPES: [(AccountTag, ConfigItemKind); 9] = [
-    (AccountTag::Policy, ConfigItemKind::Policy),
-    (AccountTag::Group, ConfigItemKind::Group),
-    (AccountTag::User, ConfigItemKind::User),
-    (AccountTag::Role, ConfigItemKind::Role),
-    (AccountTag::Provider, ConfigItemKind::IdentityProvider),
-    (AccountTag::NamedKey, ConfigItemKind::KmsKey),
-    (AccountTag::Alias, ConfigItemKind::KeyAlias),
-    (AccountTag::Queue, ConfigItemKind::Queue),
-    (AccountTag::Topic, ConfigItemKind::Topic),
+const ACCOUNT_ITEM_ROW_TYPES: [(AccountRowType, ConfigItemKind); 9] = [
+    (AccountRowType::Policy, ConfigItemKind::Policy),
+    (AccountRowType::Group, ConfigItemKind::Group),
+    (AccountRowType::User, ConfigItemKind::User),
+    (AccountRowType::Role, ConfigItemKind::Role),
+    (AccountRowType::Provider, ConfigItemKind::IdentityProvider),
+    (AccountRowType::NamedKey, ConfigItemKind::KmsKey),
+    (AccountRowType::Alias, ConfigItemKind::KeyAlias),
+    (AccountRowType::Queue, ConfigItemKind::Queue),
+    (AccountRowType::Topic, ConfigItemKind::Topic),
 ];
-const BUCKET_ITEM_ROW_TYPES: [(BucketTag, ConfigItemKind); 6] = [
-    (BucketTag::Logging, ConfigItemKind::Logging),
-    (BucketTag::Tags, ConfigItemKind::BucketTags),
-    (BucketTag::Notifications, ConfigItemKind::Notifications),
-    (BucketTag::Access, ConfigItemKind::BucketAccess),
-    (BucketTag::Replication, ConfigItemKind::Replication),
-    (BucketTag::Lifecycle, ConfigItemKind::Lifecycle),
+const BUCKET_ITEM_ROW_TYPES: [(BucketRowType, ConfigItemKind); 6] = [
+    (BucketRowType::Logging, ConfigItemKind::Logging),
+    (BucketRowType::Tags, ConfigItemKind::BucketTags),
+    (BucketRowType::Notifications, ConfigItemKind::Notifications),
+    (BucketRowType::Access, ConfigItemKind::BucketAccess),
+    (BucketRowType::Replication, ConfigItemKind::Replication),
+    (BucketRowType::Lifecycle, ConfigItemKind::Lifecycle),
 ];
 /// The length of the one-byte row type and the account id at the start of a key.
 const ACCOUNT_PREFIX_LEN: usize = 9;
@@ -55,20 +55,20 @@ impl ConfigItemRow {
         let row = |account, item| Self { account, item, family, key: key.to_vec() };
         if family == accounts::FAMILY
             && let Some((_, kind)) =
-                ACCOUNT_ITEM_ROW_TYPES.iter().find(|(row_type, _)| AccountTag::of(key) == Some(*row_type))
+                ACCOUNT_ITEM_ROW_TYPES.iter().find(|(row_type, _)| AccountRowType::of(key) == Some(*row_type))
         {
             return Ok(Some(row(parse_account(key)?, ConfigItem::new(*kind, &key[ACCOUNT_PREFIX_LEN..]))));
         }
 
         if family == buckets::FAMILY
             && let Some((_, kind)) =
-                BUCKET_ITEM_ROW_TYPES.iter().find(|(row_type, _)| BucketTag::of(key) == Some(*row_type))
+                BUCKET_ITEM_ROW_TYPES.iter().find(|(row_type, _)| BucketRowType::of(key) == Some(*row_type))
         {
             let state = transaction.get_or_previous(&buckets::state(buckets::parse_id(&key[1..])?))?;
             return Ok(state.map(|state| row(state.owner, ConfigItem::new(*kind, state.name))));
         }
 
-        if family == credentials::FAMILY && CredentialTag::of(key) == Some(CredentialTag::UserKey) {
+        if family == credentials::FAMILY && CredentialRowType::of(key) == Some(CredentialRowType::UserKey) {
             let credential =
                 transaction.get_or_previous(&credentials::by_access_key(&credentials::parse_access_key(&key[1..])?))?;
             return Ok(credential

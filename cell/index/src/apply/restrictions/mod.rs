@@ -540,7 +540,7 @@ fn confirm_paused_items(
     for item in restrictions::paused_config_items(transaction.view_before_command(), account)? {
         let row = ConfigItemRow::for_item(transaction, account, item.clone())?;
         let is_lost_protection_item =
-            matches!(item.kind, ConfigItemKind::LostObjectProtection | ConfigItemKind::LostObjectLocks);
+            matches!(item.kind, ConfigItemKind::LostKeyOrLockChange | ConfigItemKind::LostObjectLocks);
         let is_confirmed = match &row {
             Some(row) => is_selected(row),
             None => bucket.is_none_or(|name| is_lost_protection_item && item.name == name.as_bytes()),

@@ -47,7 +47,7 @@ pub fn possibly_withdrawn_access_kinds(old: &VersionAttributes) -> impl Iterator
     (!old.acl.is_empty())
         .then_some(ConfigItemKind::ObjectAcls)
         .into_iter()
-        .chain([ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection])
+        .chain([ConfigItemKind::ObjectTags, ConfigItemKind::LostKeyOrLockChange])
 }
 
 /// Records, as restrictions of the whole bucket, that an object's ACL, tags, encryption key or lock has changed.
@@ -74,7 +74,7 @@ pub fn track_override_of_unsent_writes(
         ObjectChange::Acl(_) => ConfigItemKind::ObjectAcls,
         ObjectChange::Tags(_) => ConfigItemKind::ObjectTags,
         ObjectChange::LegalHold(true) | ObjectChange::Retention { retention: Some(_), .. } => {
-            ConfigItemKind::LostObjectProtection
+            ConfigItemKind::LostKeyOrLockChange
         }
         ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::RestoreObject => return Ok(()),
     };
@@ -115,7 +115,7 @@ pub fn track_overwrite(
     }
 
     let kinds = withdrawn_access_kinds(&old.attributes, &new.attributes)
-        .chain(has_new_encryption_key.then_some(ConfigItemKind::LostObjectProtection));
+        .chain(has_new_encryption_key.then_some(ConfigItemKind::LostKeyOrLockChange));
     record_bucket_restrictions(
         transaction,
         state,
@@ -146,7 +146,7 @@ pub(super) fn impose_bucket_restriction(
     };
     let restriction = if kind == ConfigItemKind::ObjectAcls {
         Restriction::RevokedObjectAclGrant { bucket, epoch }
-    } else if kind == ConfigItemKind::LostObjectProtection {
+    } else if kind == ConfigItemKind::LostKeyOrLockChange {
         Restriction::ObjectKeyOrLockChange { bucket, epoch }
     } else {
         Restriction::ChangedObjectTags { bucket, epoch }
@@ -229,8 +229,8 @@ pub(super) fn pause_affected_access(
 ) -> ApplyResult<()> {
     let mut items = affected_items(transaction, account, new_restrictions)?;
     for destination_item in buckets_with_outdated_tags(transaction, account, new_restrictions)? {
-        // Also record a restriction. If the bucket has been deleted, it cannot be paused now, but must be paused if it
-        // is restored.
+        // Also record a restriction. If the bucket has been deleted, tag-based access to its objects cannot be paused
+        // now, but must be paused if the bucket is restored.
         impose_bucket_restriction(
             transaction,
             account,
@@ -241,7 +241,7 @@ pub(super) fn pause_affected_access(
         items.push(destination_item);
     }
 
-    for item in items.iter().filter(|item| item.kind == ConfigItemKind::LostObjectProtection) {
+    for item in items.iter().filter(|item| item.kind == ConfigItemKind::LostKeyOrLockChange) {
         if let Some(bucket) = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(&item.name)?))?
             && bucket.owner == account
             && bucket.mode.object_lock.is_some()
@@ -295,6 +295,7 @@ fn buckets_with_outdated_tags(
     let mut destinations = BTreeSet::new();
     while let Some((source, change_epoch)) = buckets_to_visit.pop() {
         for restriction in local_restrictions.imposed() {
+            // A copy between buckets is stored as a `Denial` entry whose description is "DESTINATION EPOCH".
             if let Restriction::Denial { description: copy_entry_text, .. } = restriction
                 && let Some((destination, epoch)) = copy_entry_text.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > change_epoch)
@@ -336,11 +337,11 @@ fn affected_items(
         } else if let Restriction::ChangedObjectTags { bucket, .. } = restriction {
             items.push(ConfigItem::new(ConfigItemKind::ObjectTags, bucket));
         } else if let Restriction::ObjectKeyOrLockChange { bucket, .. } = restriction {
-            items.push(ConfigItem::new(ConfigItemKind::LostObjectProtection, bucket));
+            items.push(ConfigItem::new(ConfigItemKind::LostKeyOrLockChange, bucket));
         } else if *restriction == Restriction::EvictionMarker {
             for (bucket, _) in account_scan::buckets(transaction.view_before_command(), account)? {
                 items.extend(
-                    [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection]
+                    [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::LostKeyOrLockChange]
                         .map(|kind| ConfigItem::new(kind, &bucket)),
                 );
             }
@@ -377,7 +378,7 @@ pub(super) fn resume_object_access(
             // back the outdated ACLs or tags, and must pause the bucket again.
             let name = keys::buckets::parse_name(&item.name)?;
             if item.kind == ConfigItemKind::ObjectTags {
-                super::impose(transaction, account, [restrictions::tags_confirmation_entry(&name)])?;
+                super::impose(transaction, account, [restrictions::tag_access_resumed_marker(&name)])?;
             }
             impose_bucket_restriction(transaction, account, name, item.kind)?;
         }

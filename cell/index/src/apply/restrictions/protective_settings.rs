@@ -70,7 +70,7 @@ pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
         && (may_override_lost_kms_default
             || encryption.default_encryption.key != old_bucket.encryption.default_encryption.key)
     {
-        objects::record_bucket_restrictions(transaction, &state, [ConfigItemKind::LostObjectProtection])?;
+        objects::record_bucket_restrictions(transaction, &state, [ConfigItemKind::LostKeyOrLockChange])?;
     }
     Ok(response)
 }
@@ -170,7 +170,7 @@ pub(super) fn reapply_settings(
             objects::pause_items(
                 transaction,
                 account,
-                vec![ConfigItem::new(ConfigItemKind::LostObjectProtection, &name)],
+                vec![ConfigItem::new(ConfigItemKind::LostKeyOrLockChange, &name)],
             )?;
         }
     }
@@ -250,7 +250,7 @@ pub(super) fn report_late_safeguards(
         items.extend(
             safeguard
                 .enabled_buckets(new_restrictions)
-                .map(|(name, _)| ConfigItem::new(ConfigItemKind::LostObjectProtection, name)),
+                .map(|(name, _)| ConfigItem::new(ConfigItemKind::LostKeyOrLockChange, name)),
         );
     }
 

@@ -87,7 +87,7 @@ fn unchanged_group_members(
         if let [Some(past_value), Some(current_value)] = rewind::past_and_current_identity(
             transaction.view_before_command(),
             account,
-            (keys::row_types::AccountTag::User as u8, &name),
+            (keys::row_types::AccountRowType::User as u8, &name),
             target_time,
         )? && past_value == current_value
             && format::decode::<Identity>(&current_value)?.groups.iter().any(is_rewound_group)

@@ -83,7 +83,7 @@ pub(in crate::apply) fn change_attributes(
         restrictions::objects::record_bucket_restrictions(
             transaction,
             &state,
-            owner_takes_over_legal_hold.then_some(ConfigItemKind::LostObjectProtection),
+            owner_takes_over_legal_hold.then_some(ConfigItemKind::LostKeyOrLockChange),
         )?;
 
         let has_source_legal_hold = status.has_source_legal_hold() && !matches!(change, ObjectChange::LegalHold(_));
@@ -190,7 +190,7 @@ fn store_changed_version(
     if !VersionLocks::from_attributes(old_attributes, transaction.time())
         .covers(VersionLocks::from_attributes(&object.attributes, transaction.time()))
     {
-        restrictions::objects::record_bucket_restrictions(transaction, state, [ConfigItemKind::LostObjectProtection])?;
+        restrictions::objects::record_bucket_restrictions(transaction, state, [ConfigItemKind::LostKeyOrLockChange])?;
     }
 
     transaction.put(row, object);

@@ -14,7 +14,7 @@ use crate::{
         versions::{self, VersionRowKind},
     },
     record::{Object, Usage},
-    restrictions::{ConfigItemKind, is_paused_for_bucket},
+    restrictions::{ConfigItemKind, is_bucket_config_paused},
     version::{ClientVersionId, DeleteMarker, Version, VersionId, Versioning},
     version_lookup::{self, StoredVersion},
 };
@@ -148,7 +148,11 @@ pub(super) fn delete_version(
     // Refuse to delete any version while the bucket's object locks await an operator's review, because a recovery may
     // have lost the version's lock.
     if matches!(stored_version, Some(StoredVersion::Current(_) | StoredVersion::Noncurrent(_)))
-        && is_paused_for_bucket(transaction.view_before_command(), object_ref.bucket, ConfigItemKind::LostObjectLocks)?
+        && is_bucket_config_paused(
+            transaction.view_before_command(),
+            object_ref.bucket,
+            ConfigItemKind::LostObjectLocks,
+        )?
     {
         return Err(Rejection::ObjectLocked { until: None }.into());
     }

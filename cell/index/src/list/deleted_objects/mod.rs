@@ -47,7 +47,7 @@ pub fn list_deleted(
     let mut search = DeletedObjectSearch {
         view,
         bucket,
-        undo_record_cursor: view.cursor(keys::shared_family::SHARED_FAMILY),
+        undo_record_cursor: view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
         seek_count: 0,
     };
     let mut page = DeletedObjectsPage::default();

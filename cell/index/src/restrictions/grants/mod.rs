@@ -179,7 +179,7 @@ impl RestrictionFilter {
             ConfigItemKind::Lifecycle
             | ConfigItemKind::ObjectAcls
             | ConfigItemKind::ObjectTags
-            | ConfigItemKind::LostObjectProtection
+            | ConfigItemKind::LostKeyOrLockChange
             | ConfigItemKind::LostObjectLocks
             | ConfigItemKind::DroppedDenyStatements
             | ConfigItemKind::NewerBackup

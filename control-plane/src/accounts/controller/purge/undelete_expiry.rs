@@ -6,7 +6,7 @@ use crate::{
     cell_client::CellError,
     directory::{
         Directory, DirectoryError,
-        change_tracking::{ChangeTracker, Schedule, TableChange},
+        change_tracking::{ChangeTracker, TableChange, TimeOrderedMap},
         command::Command,
         format, keys, read,
     },
@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 /// The deleted accounts, ordered by the end of their undelete window.
 pub(super) struct UndeleteDeadlines {
     tracker: ChangeTracker,
-    schedule: Schedule<AccountId, Timestamp>,
+    schedule: TimeOrderedMap<AccountId, Timestamp>,
 }
 
 impl UndeleteDeadlines {
     pub(super) fn new() -> Self {
-        Self { tracker: ChangeTracker::new(keys::DELETIONS, ""), schedule: Schedule::default() }
+        Self { tracker: ChangeTracker::new(keys::DELETIONS, ""), schedule: TimeOrderedMap::default() }
     }
 
     pub(super) fn due_accounts(
@@ -33,7 +33,7 @@ impl UndeleteDeadlines {
     ) -> Result<BTreeSet<AccountId>, DirectoryError> {
         self.tracker.visit_changes(directory, |change| {
             match change {
-                TableChange::Reset => self.schedule = Schedule::default(),
+                TableChange::Reset => self.schedule = TimeOrderedMap::default(),
                 TableChange::Row { key, value } => {
                     let deletion = value.map(format::decode::<SoftDeletion>).transpose()?;
                     self.schedule

@@ -260,7 +260,7 @@ pub async fn find_possible_loss(
 
     // Ignore a copy that is incomplete or was restored from a backup: it cannot serve the account, whatever its feed
     // position.
-    let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsDeletableWithoutProof).await == Ok(true);
+    let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsCopyIncompleteOrRestored).await == Ok(true);
     Ok(possible_loss.filter(|_| !is_incomplete))
 }
 

@@ -7,7 +7,7 @@
 use super::jobs::{cell_access, to_unavailable_error};
 use crate::{
     context::{Context, controller::Controller},
-    directory::{read, record::disaster_recovery::WriteRecoveryState, rules::cell},
+    directory::{read, record::disaster_recovery::UnsentWritesState, rules::cell},
     limits::{
         CELL_CALL_TIMEOUT,
         lost_chunks::{INTACT_COPY_SEARCH_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX, LOST_CHUNKS_POLL_INTERVAL},
@@ -126,7 +126,7 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
             // that one damaged object does not block the recovery of an account.
             let record = read::written_off_cell(&cx.directory.local_view(), id)?;
             record
-                .filter(|record| matches!(record.write_recovery_state, WriteRecoveryState::Running(_)))
+                .filter(|record| matches!(record.unsent_writes_state, UnsentWritesState::Running(_)))
                 .map(|record| record.nodes)
         };
 
@@ -294,7 +294,7 @@ mod tests {
     use bulkhead_transfer::{
         call::{self, Chunk, TransferFailure},
         damage::PortableChunkName,
-        response::CodedFailure,
+        response::FailureWithCode,
         ticket::PublicKey,
     };
     use bytes::Bytes;
@@ -352,7 +352,7 @@ mod tests {
 
         assert!(!is_confirmed_missing(respond_truncated).await);
         let is_old_cell = public_key.is_none();
-        let respond_unknown_call = |call: &Call| respond(call, &Err(CodedFailure::unknown_call().into()));
+        let respond_unknown_call = |call: &Call| respond(call, &Err(FailureWithCode::unknown_call().into()));
         assert_eq!(is_confirmed_missing(respond_unknown_call).await, is_old_cell, "the call is unknown");
         assert!(!is_confirmed_missing(|call| respond(call, &call::decode(&[]))).await, "the call is malformed");
     }

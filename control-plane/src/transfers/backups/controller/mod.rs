@@ -24,7 +24,7 @@ use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
     backups::repository::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
-    limits::backups::{BACKUP_RETRY_PAUSE, DUE_CHECK_INTERVAL},
+    limits::backups::{BACKUP_RETRY_PAUSE_MAX, DUE_CHECK_INTERVAL},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use schedule::{BackupMaintenance, DueBackups, due_at};
@@ -202,7 +202,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     }
 
     let next_due_at =
-        if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall_time().plus(BACKUP_RETRY_PAUSE) };
+        if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall_time().plus(BACKUP_RETRY_PAUSE_MAX) };
     Ok(propose(
         cx,
         BackupCommand::RecordBackupResult { account, expected_due_at: record.backup.due_at, result, next_due_at },

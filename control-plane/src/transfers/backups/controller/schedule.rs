@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     directory::{
         Directory,
-        change_tracking::{ChangeTracker, Schedule, TableChange},
+        change_tracking::{ChangeTracker, TableChange, TimeOrderedMap},
         format, keys, read,
         record::{Account, backups::BackupConfig},
     },
@@ -39,7 +39,7 @@ pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped
 /// The backups of all accounts, by due time.
 pub(super) struct DueBackups {
     backup_tracker: ChangeTracker,
-    schedule: Schedule<AccountId, Timestamp>,
+    schedule: TimeOrderedMap<AccountId, Timestamp>,
     target_set_at: Timestamp,
     /// The accounts whose backups have already been started in this scheduling round. They are skipped, so that an
     /// account that stays due does not keep the others waiting.
@@ -51,7 +51,7 @@ impl Default for DueBackups {
         let backup_tracker = ChangeTracker::new(keys::META, keys::BACKUP_PREFIX);
         Self {
             backup_tracker,
-            schedule: Schedule::default(),
+            schedule: TimeOrderedMap::default(),
             target_set_at: Timestamp(0),
             started_this_round: BTreeSet::new(),
         }
@@ -66,7 +66,7 @@ impl DueBackups {
 
         self.backup_tracker.visit_changes(directory, |change| {
             match change {
-                TableChange::Reset => self.schedule = Schedule::default(),
+                TableChange::Reset => self.schedule = TimeOrderedMap::default(),
                 TableChange::Row { key, value } => {
                     let record: Option<BackupRecord> = value.map(format::decode).transpose()?;
                     self.schedule.set(

@@ -76,14 +76,14 @@ pub fn predates_account_loss_error(
 }
 
 /// Obtains the proof that one copy is safe to delete.
-pub struct DiscardProver<'a> {
+pub struct DeletionSafetyCheck<'a> {
     cx: &'a Context,
     /// Limits the number of accounts whose data is verified at the same time.
     verification_permits: &'a Semaphore,
     verification: ReadabilityCheck,
 }
 
-impl<'a> DiscardProver<'a> {
+impl<'a> DeletionSafetyCheck<'a> {
     pub fn new(cx: &'a Context, verification_permits: &'a Semaphore) -> Self {
         Self { cx, verification_permits, verification: ReadabilityCheck::default() }
     }

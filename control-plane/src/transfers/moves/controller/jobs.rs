@@ -121,7 +121,7 @@ impl Default for DueCopies {
 
 impl DueCopies {
     /// Removes and returns the due copies for which `is_running` returns false.
-    pub fn take_idle(
+    pub fn take_not_running(
         &mut self,
         cx: &Context,
         is_running: impl Fn(CopyId) -> bool,

@@ -2,7 +2,7 @@
 //!
 //! A copy is deleted only after [`super::discard_proofs`] has proved that this loses no data.
 
-use super::{discard_proofs::DiscardProver, jobs};
+use super::{discard_proofs::DeletionSafetyCheck, jobs};
 use crate::{
     accounts::plan::lost_changes,
     cell_client::CellError,
@@ -120,8 +120,13 @@ pub(super) async fn maintain_copy(
     (account, cell): (AccountId, &CellId),
     verification_permits: &Semaphore,
 ) -> Result<(), CellError> {
-    let mut maintainer =
-        CopyMaintainer { cx, account, cell, prover: DiscardProver::new(cx, verification_permits), job: None };
+    let mut maintainer = CopyMaintainer {
+        cx,
+        account,
+        cell,
+        safety_check: DeletionSafetyCheck::new(cx, verification_permits),
+        job: None,
+    };
     let mut failure_streak = FailureStreak::default();
     while let Some(observed) = observe_copy(cx, account, cell)? {
         let copy_epoch = observed.record.start_epoch;
@@ -162,7 +167,7 @@ struct CopyMaintainer<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
-    prover: DiscardProver<'a>,
+    safety_check: DeletionSafetyCheck<'a>,
     /// The job that updates the copy, and the copy's starting epoch. `None` after a failure.
     job: Option<(Epoch, Job<UpdateKeptCopy>)>,
 }
@@ -205,7 +210,7 @@ impl CopyMaintainer<'_> {
 
                 let proof_result = tokio::select! {
                     biased;
-                    proof_result = self.prover.advance(copy_client).boxed() => proof_result?,
+                    proof_result = self.safety_check.advance(copy_client).boxed() => proof_result?,
                     never = update_future.boxed() => never,
                 };
 

@@ -72,7 +72,7 @@ impl TaskPool for MoveController {
         let moves = moves.map(|(account, _)| Work::Move(account));
         let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
         let copy_work = |(account, cell)| Work::MaintainKeptCopy(account, cell);
-        let due_copies = self.due_copies.take_idle(cx, |id| running.contains(&copy_work(id)))?;
+        let due_copies = self.due_copies.take_not_running(cx, |id| running.contains(&copy_work(id)))?;
         let due_copies = due_copies.into_iter().filter(|(_, copy)| copy.standby.is_none()).map(|(id, _)| copy_work(id));
         Ok(moves.chain(due_copies).chain(drains).chain([Work::Maintenance]).collect())
     }

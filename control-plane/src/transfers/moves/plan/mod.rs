@@ -279,7 +279,7 @@ pub async fn copy_feed_position(
 ) -> Result<Option<u64>, call::TransferFailure> {
     let status = cell_client.status().await?;
     let is_expected_copy = matches!(status.presence, AccountPresence::Copy { start_epoch: copy_epoch } if start_epochs.contains(&Some(copy_epoch)));
-    let is_comparable = is_expected_copy && !cell_client.call::<bool>(&Call::IsDeletableWithoutProof).await?;
+    let is_comparable = is_expected_copy && !cell_client.call::<bool>(&Call::IsCopyIncompleteOrRestored).await?;
     Ok(status.next_feed_entry.filter(|_| is_comparable))
 }
 

@@ -95,7 +95,7 @@ async fn is_copy_complete(cell_client: &CellClient, is_stale: bool) -> Result<bo
     if !matches!(status.presence, AccountPresence::Copy { .. }) || status.next_feed_entry.is_none() {
         return Ok(false);
     }
-    Ok(!is_stale || !cell_client.call::<bool>(&Call::IsDeletableWithoutProof).await?)
+    Ok(!is_stale || !cell_client.call::<bool>(&Call::IsCopyIncompleteOrRestored).await?)
 }
 
 /// Switches an account to a copy. Either the caller has found that `current_cell` is down, or the failover is forced.

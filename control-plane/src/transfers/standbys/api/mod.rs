@@ -85,6 +85,14 @@ async fn set_regions(
         return Err(HttpError::bad_request(format!("an account can have at most {REGIONS_MAX} regions")));
     }
 
+    // An account that was written off has no record, but its last copy may be in a forbidden region.
+    if read::account(&view, account)?.is_none() && read::written_off_account(&view, account)?.is_some() {
+        drop(view);
+        let allowed = request.regions.iter().cloned().map(Restriction::ForbiddenRegion).collect();
+        restrictions::lift(&cx.directory, account, allowed).await?;
+        return Ok(Json(request));
+    }
+
     let cells = read::cells(&view)?;
     let has_cells =
         |region: &&String| cells.iter().any(|(_, cell)| cell.region_or(cx.provisioner.default_region()) == *region);

@@ -16,7 +16,7 @@ use crate::{
         extract::{JsonBody, PathId},
     },
     limits::standbys::ABANDONED_VERSIONS_LISTED_MAX,
-    transfers::standbys::plan::LastFailover,
+    transfers::standbys::{controller::copy_unsent_writes, plan::LastFailover},
 };
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -155,6 +155,14 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
     };
     let started_at = cx.env.clock.wall_time();
     let last_failover = LastFailover::read(&cx.directory.linearizable_view().await?, account, &cell, epoch)?;
+
+    // Try once more, because the cell's report may be older than a recovery of the account's current cell.
+    let failures = copy_unsent_writes(&cx, last_failover.unsent_write_search(&deposed_client, &serving_client)).await;
+    let failures = failures.map_err(|error| transfer_failure_to_http(error.failure))?;
+    if let Some(failures) = failures.filter(|failures| !failures.is_permanent) {
+        return Err(HttpError::unavailable(format!("nothing was abandoned: {}", failures.describe("unsent write"))));
+    }
+
     let mut search = last_failover.unsent_write_search(&deposed_client, &serving_client);
     let mut unlisted_count = 0;
 

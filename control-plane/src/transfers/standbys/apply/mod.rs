@@ -14,7 +14,7 @@ use crate::{
         keys, read,
         record::{
             Account,
-            disaster_recovery::{ReservedBucketName, WriteRecoveryState, WrittenOffCell},
+            disaster_recovery::{ReservedBucketName, UnsentWritesState, WrittenOffCell},
             moves::{CopyRecord, CopyState, FailoverRecord, MovePurpose, MoveRecord, Standby, StandbyPhase},
         },
         rules::cell,
@@ -50,15 +50,15 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
         }
         StandbyCommand::RecordWriteRecovery { cell, write_recovery } => {
             if let Some(existing) = read::written_off_cell(changes.view, &cell)?
-                .filter(|existing| existing.write_recovery_state != WriteRecoveryState::Discarded)
+                .filter(|existing| existing.unsent_writes_state != UnsentWritesState::Discarded)
             {
-                if matches!(write_recovery, WriteRecoveryState::Saved | WriteRecoveryState::Discarded) {
+                if matches!(write_recovery, UnsentWritesState::Saved | UnsentWritesState::Discarded) {
                     changes.audit_command(format!("unsent writes of cell {cell}"));
                 }
                 changes.put(
                     keys::META,
                     keys::written_off_cell(&cell),
-                    &WrittenOffCell { write_recovery_state: write_recovery, ..existing },
+                    &WrittenOffCell { unsent_writes_state: write_recovery, ..existing },
                 );
             }
         }

@@ -28,7 +28,7 @@ use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceCommand,
     call::{Call, PresenceCommandParams, TransferFailure, UnsentChanges},
-    response::CodedFailure,
+    response::FailureWithCode,
     ticket::TicketGrant,
     unsent_writes::{CopyFailures, UnsentCandidate, UnsentWriteSearch},
 };
@@ -261,11 +261,11 @@ pub(super) async fn save_unsent_writes(cx: &Context, search: UnsentWriteSearch<'
     let reason = match copy_unsent_writes(cx, search).await {
         Ok(None) => return Ok(()),
         Ok(Some(failures)) => failures.describe("unsent write"),
-        Err(CodedFailure { failure: TransferFailure::Permanent(reason), .. }) => {
+        Err(FailureWithCode { failure: TransferFailure::Permanent(reason), .. }) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {reason}")
         }
-        Err(CodedFailure { code: TransferErrorCode::NoWorker, failure }) => failure.to_string(),
-        Err(CodedFailure { failure, .. }) => return Err(failure),
+        Err(FailureWithCode { code: TransferErrorCode::NoWorker, failure }) => failure.to_string(),
+        Err(FailureWithCode { failure, .. }) => return Err(failure),
     };
 
     // Replace the error that was recorded while the cell was down.
@@ -291,7 +291,7 @@ pub(super) async fn save_unsent_writes(cx: &Context, search: UnsentWriteSearch<'
 pub async fn copy_unsent_writes(
     cx: &Context,
     mut search: UnsentWriteSearch<'_>,
-) -> Result<Option<CopyFailures>, CodedFailure> {
+) -> Result<Option<CopyFailures>, FailureWithCode> {
     let mut failures = None;
     loop {
         let task = CopyUnsentWrites { cursor: search.cursor.clone(), failed_over_at: search.failed_over_at };
@@ -307,7 +307,7 @@ async fn copy_page(
     search: &UnsentWriteSearch<'_>,
     task: CopyUnsentWrites,
     mut missing_writes: Vec<UnsentCandidate>,
-) -> Result<Option<CopyFailures>, CodedFailure> {
+) -> Result<Option<CopyFailures>, FailureWithCode> {
     let account = search.serving_cell.account;
     let serving_cell = &search.serving_cell.cell;
     for _ in 0..UNSENT_PAGE_COPY_ATTEMPTS {

@@ -11,7 +11,7 @@ mod tests;
 mod update_job;
 pub mod written_off;
 
-pub use deposed_cells::copy_unsent_writes as copy_unsent;
+pub use deposed_cells::copy_unsent_writes;
 
 use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     transfers::moves::{
         self,
         command::MoveCommand,
-        controller::discard_proofs::{self, DiscardProver},
+        controller::discard_proofs::{self, DeletionSafetyCheck},
     },
 };
 use bulkhead_api::SyncPoint;
@@ -115,12 +115,12 @@ async fn maintain_standby(
     verification_permits: &Semaphore,
     pending_sync_points: &PendingSyncPoints,
 ) -> Result<(), CellError> {
-    let discard_prover = DiscardProver::new(cx, verification_permits);
+    let safety_check = DeletionSafetyCheck::new(cx, verification_permits);
     let mut maintainer = StandbyMaintainer {
         cx,
         account,
         cell,
-        discard_prover,
+        safety_check,
         pending_sync_points,
         update_job: None,
         is_feed_retained: false,
@@ -217,7 +217,7 @@ struct StandbyMaintainer<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
-    discard_prover: DiscardProver<'a>,
+    safety_check: DeletionSafetyCheck<'a>,
     pending_sync_points: &'a PendingSyncPoints,
     /// The job that updates the standby. `None` after a failure.
     update_job: Option<UpdateJob>,
@@ -435,7 +435,7 @@ impl StandbyMaintainer<'_> {
         copy_client: Option<&CellClient>,
     ) -> Result<Result<bool, TransferFailure>, CellError> {
         let copy_and_proof = match copy_client {
-            Some(copy_client) => match self.discard_prover.advance(copy_client).boxed().await? {
+            Some(copy_client) => match self.safety_check.advance(copy_client).boxed().await? {
                 Ok(Some(proof)) => Some((copy_client, proof)),
                 other_result => return Ok(other_result.map(|_| false)),
             },

@@ -68,7 +68,7 @@ async fn change_source_of_standby(
     let AccountPresence::Fenced { epoch } = source.status().await?.presence else { return Ok(()) };
     if record.predates_account_loss(epoch)
         || cx.cell_admin.source_of_copy(&cell, account).await?.as_ref() != Some(&source.cell)
-        || copy_client.call::<bool>(&Call::IsDeletableWithoutProof).await?
+        || copy_client.call::<bool>(&Call::IsCopyIncompleteOrRestored).await?
     {
         return Ok(());
     }

@@ -65,7 +65,7 @@ impl TaskPool for StandbyController {
         due.extend((!self.pending_sync_points.lock().is_empty()).then_some(Work::RecordSyncPoints));
 
         let copies =
-            self.due_copies.take_idle(cx, |(account, cell)| running.contains(&Work::Standby(account, cell)))?;
+            self.due_copies.take_not_running(cx, |(account, cell)| running.contains(&Work::Standby(account, cell)))?;
         if is_on_hold {
             // Mark all copies as due again, so that the standbys that are skipped below are picked up when the hold
             // ends.

@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
-    DiscardProver, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase, deposed_cells, failovers,
+    DeletionSafetyCheck, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase, deposed_cells, failovers,
     observe_standby, read, update_job,
 };
 use crate::{
@@ -90,7 +90,7 @@ fn respond_in_sync(call: &Call) -> Bytes {
         ok_response(true)
     } else if *call == Call::GetDigests {
         ok_response(digests(1))
-    } else if matches!(call, Call::Status | Call::ChangePresence(..) | Call::BeginImportSeries { .. }) {
+    } else if matches!(call, Call::Status | Call::ChangePresence(..) | Call::BeginImportSession { .. }) {
         ok_response(status(COPY_PRESENCE, 0))
     } else {
         permanent_failure_response("unexpected call")
@@ -137,12 +137,12 @@ async fn run_one_step(script: fn(&Call) -> Bytes) -> Result<bool, TransferFailur
     let cx = &fixture.cx;
     let verification_permits = Semaphore::new(1);
     let pending_sync_points = &PendingSyncPoints::default();
-    let discard_prover = DiscardProver::new(cx, &verification_permits);
+    let safety_check = DeletionSafetyCheck::new(cx, &verification_permits);
     let mut maintainer = StandbyMaintainer {
         cx,
         account,
         cell: &cell,
-        discard_prover,
+        safety_check,
         pending_sync_points,
         update_job: None,
         is_feed_retained: false,
@@ -232,7 +232,7 @@ async fn sync_point_has_time_of_comparison_not_of_late_report() {
 #[tokio::test]
 async fn failover_stops_imports_before_listing_buckets_and_keys() {
     let script = |call: &Call| {
-        HAS_SEEN.set(HAS_SEEN.get() || *call == Call::BeginImportSeries { start_epoch: Epoch(1) });
+        HAS_SEEN.set(HAS_SEEN.get() || *call == Call::BeginImportSession { start_epoch: Epoch(1) });
         if *call == Call::GetInventory && HAS_SEEN.get() {
             permanent_failure_response("listed after the stop")
         } else {
@@ -252,8 +252,9 @@ async fn failover_stops_imports_before_listing_buckets_and_keys() {
 #[tokio::test]
 async fn copy_is_due_only_when_record_changes_or_its_work_finishes() {
     let (fixture, account, cell) = fixture_with_standby(respond_in_sync).await;
-    let due_count =
-        |copies: &mut DueCopies, is_running| copies.take_idle(&fixture.cx, |_| is_running).expect("readable").len();
+    let due_count = |copies: &mut DueCopies, is_running| {
+        copies.take_not_running(&fixture.cx, |_| is_running).expect("readable").len()
+    };
     let copies = &mut DueCopies::default();
     assert_eq!([due_count(copies, false), due_count(copies, false)], [1, 0]);
     copies.requeue_when_done((account, cell.clone()), async {}).await;
@@ -313,7 +314,8 @@ async fn convert_deposed_cell(script: fn(&Call) -> Bytes, region: &str) -> Resul
         .await;
 
     let deposed_client = cx.cell_admin.transfer_client(&cell, account).await.expect("known").expect("running");
-    let serving_client = cx.cell_admin.transfer_client(&"c1".parse().expect("a valid name"), account).await.expect("known");
+    let serving_client =
+        cx.cell_admin.transfer_client(&"c1".parse().expect("a valid name"), account).await.expect("known");
     let mut watch = cx.directory.watch_account(account);
     let mut conversion = deposed_cells::convert_to_standby(cx, &deposed_client, serving_client.as_ref()).boxed();
     loop {

@@ -16,7 +16,7 @@ use crate::{
     },
     directory::{
         DirectoryError, read,
-        record::disaster_recovery::{WriteRecoveryState, WrittenOffCell},
+        record::disaster_recovery::{UnsentWritesState, WrittenOffCell},
     },
     limits::standbys::WRITTEN_OFF_CELL_POLL_INTERVAL,
     transfers::standbys::command::StandbyCommand,
@@ -47,7 +47,7 @@ impl PerCellController for WrittenOffCellController {
         let mut due_cells = read::written_off_cells(&self.0.directory.local_view())?;
         // Skip cells in the `Lost` state, because the directory still assigns accounts to them.
         due_cells.retain(|(id, record)| {
-            record.write_recovery_state != WriteRecoveryState::Discarded
+            record.unsent_writes_state != UnsentWritesState::Discarded
                 && cells.get(id).is_some_and(|cell| cell.state != CellState::Lost)
         });
         Ok(due_cells
@@ -61,29 +61,29 @@ async fn recover_writes_step(cx: Context, cell: CellId, record: WrittenOffCell) 
     let responses = join_all(record.nodes.iter().map(|node| query_returned_node(&cx, &cell, node))).await;
     let returned_nodes: Vec<_> = responses.into_iter().flatten().collect();
     let new_state = if returned_nodes.is_empty() {
-        if record.write_recovery_state == WriteRecoveryState::Saved {
-            WriteRecoveryState::Saved
+        if record.unsent_writes_state == UnsentWritesState::Saved {
+            UnsentWritesState::Saved
         } else {
-            WriteRecoveryState::Waiting
+            UnsentWritesState::Waiting
         }
-    } else if record.write_recovery_state == WriteRecoveryState::Waiting {
-        WriteRecoveryState::Running("keep its nodes running while their writes are saved".into())
+    } else if record.unsent_writes_state == UnsentWritesState::Waiting {
+        UnsentWritesState::Running("keep its nodes running while their writes are saved".into())
     } else {
         match save_writes_of_nodes(&cx, &cell, &returned_nodes).boxed().await {
             Ok(new_state) => new_state,
             // Keep the `Saved` state if the cell no longer responds, because its nodes may have been removed during
             // this pass.
             Err(_)
-                if record.write_recovery_state == WriteRecoveryState::Saved
+                if record.unsent_writes_state == UnsentWritesState::Saved
                     && cx.cell_admin.stored_copies(&cell).await.is_err() =>
             {
-                WriteRecoveryState::Saved
+                UnsentWritesState::Saved
             }
-            Err(reason) => WriteRecoveryState::Running(format!("its writes cannot be saved yet: {reason:#}")),
+            Err(reason) => UnsentWritesState::Running(format!("its writes cannot be saved yet: {reason:#}")),
         }
     };
 
-    if new_state != record.write_recovery_state {
+    if new_state != record.unsent_writes_state {
         propose(&cx, StandbyCommand::RecordWriteRecovery { cell, write_recovery: new_state }).await?;
     }
     cx.env.clock.sleep_coarse(WRITTEN_OFF_CELL_POLL_INTERVAL).await;
@@ -113,7 +113,7 @@ async fn save_writes_of_nodes(
     cx: &Context,
     cell: &CellId,
     returned_nodes: &[ReturnedNode],
-) -> anyhow::Result<WriteRecoveryState> {
+) -> anyhow::Result<UnsentWritesState> {
     // Discard the cached public key of the cell, because the expelled and the surviving nodes may have created
     // different key pairs.
     cx.cell_admin.evict_cached_keys(cell);
@@ -140,11 +140,11 @@ async fn save_writes_of_nodes(
     save_accounts_and_copies(cx, cell).await?;
 
     Ok(match import_result {
-        Ok(()) if are_all_expelled => WriteRecoveryState::Running(
+        Ok(()) if are_all_expelled => UnsentWritesState::Running(
             "only the data of its expelled nodes has been saved; start the other nodes if you can".into(),
         ),
-        Ok(()) => WriteRecoveryState::Saved,
-        Err(reason) => WriteRecoveryState::Running(format!(
+        Ok(()) => UnsentWritesState::Saved,
+        Err(reason) => UnsentWritesState::Running(format!(
             "the writes on its running nodes have been saved, but its list of revoked tokens cannot be read: \
              {reason:#}; check `bulkhead token list` for tokens that you had revoked"
         )),
@@ -196,7 +196,7 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
 /// Saves the writes of a standby or a kept copy, which may have changes that the account has since lost.
 async fn save_writes_of_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: Epoch) -> anyhow::Result<()> {
     let copy_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
-    if copy_client.call(&Call::IsDeletableWithoutProof).await? {
+    if copy_client.call(&Call::IsCopyIncompleteOrRestored).await? {
         return Ok(());
     }
 

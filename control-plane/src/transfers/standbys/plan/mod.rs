@@ -82,7 +82,7 @@ pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Resul
     drop(view);
 
     cells.retain(|(_, cell_record)| {
-        matches!(cell_record.write_recovery_state, disaster_recovery::WriteRecoveryState::Running(_))
+        matches!(cell_record.unsent_writes_state, disaster_recovery::UnsentWritesState::Running(_))
     });
 
     cells.sort_by_key(|(cell, _)| Some(cell) != last_cell.as_ref());

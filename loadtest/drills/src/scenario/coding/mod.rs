@@ -128,7 +128,7 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
 
     let coded_cell = &coded.tested_cell;
     let replicated = PopulatedCell::start(options, None).await?;
-    let (nodes_to_kill, remaining_nodes) = coded_cell.split_nodes_by_follower_az().await?;
+    let (nodes_to_kill, remaining_nodes) = coded_cell.split_off_one_non_leader_az().await?;
     let mut compare = async |name: &str, nodes: &[Node], ratio_min: f64| {
         let RateRatio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
         let message =

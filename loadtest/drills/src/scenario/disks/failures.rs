@@ -3,7 +3,8 @@
 use super::{
     PerformanceTargets,
     throttled_cell::{
-        DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, bytes_to_mib, measure_busy_disks,
+        DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, bytes_to_mib,
+        measure_total_disk_utilisation,
     },
 };
 use anyhow::Context as _;
@@ -37,7 +38,7 @@ pub(super) async fn measure(
 
     cell.reset_faults_and_throttle().await?;
     check_latency("declared load", &run_load(1.0).await?, performance_targets)?;
-    let (baseline_report, baseline_busy_disks) = measure_busy_disks(node, run_load(HALF_LOAD)).await?;
+    let (baseline_report, baseline_busy_disks) = measure_total_disk_utilisation(node, run_load(HALF_LOAD)).await?;
     let baseline_p50_ms = check_latency("half load", &baseline_report?, performance_targets)?.p50_ms;
 
     tested_cell.inject_fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
@@ -46,9 +47,11 @@ pub(super) async fn measure(
     performance_targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_DISK_P50_RATIO_MAX, message);
 
     cell.reset_faults_and_throttle().await?;
-    let (repair, repair_busy_disks) =
-        measure_busy_disks(node, tested_cell.fail_disk_and_measure_repair(node, &disk.path, &engine, HALF_LOAD))
-            .await?;
+    let (repair, repair_busy_disks) = measure_total_disk_utilisation(
+        node,
+        tested_cell.fail_disk_and_measure_repair(node, &disk.path, &engine, HALF_LOAD),
+    )
+    .await?;
     let repair = repair?;
     check_latency("repair", &repair.load_report, performance_targets)?;
 

@@ -61,7 +61,7 @@ impl ThrottledCell {
         let throttle_fault = Fault::ThrottleDisks { bytes_per_second: DISK_BYTES_PER_SECOND, seek_ms: SEEK_MS };
         for node in &self.tested_cell.nodes {
             self.tested_cell.inject_fault(node, &throttle_fault).await?;
-            let disk_count = node.admin_client.fault_status().await?.faulty_disks.len();
+            let disk_count = node.admin_client.fault_status().await?.disks_with_injected_faults.len();
             anyhow::ensure!(
                 disk_count == self.disks_per_node as usize,
                 "node {} has {disk_count} disks, not {}",
@@ -74,10 +74,14 @@ impl ThrottledCell {
     }
 }
 
-/// Runs `work`, and returns how many of the node's disks were busy on average in the meantime.
-pub(super) async fn measure_busy_disks<T>(node: &Node, work: impl Future<Output = T>) -> anyhow::Result<(T, f64)> {
+/// Runs `work`, and also returns the sum of the utilisations of the node's disks in that time. One fully busy disk
+/// counts as 1.0.
+pub(super) async fn measure_total_disk_utilisation<T>(
+    node: &Node,
+    work: impl Future<Output = T>,
+) -> anyhow::Result<(T, f64)> {
     let busy_ms = async || {
-        let disks = node.admin_client.fault_status().await?.faulty_disks;
+        let disks = node.admin_client.fault_status().await?.disks_with_injected_faults;
         anyhow::Ok(disks.iter().map(|disk| disk.busy_ms).sum::<u64>())
     };
 

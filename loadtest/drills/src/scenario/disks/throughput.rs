@@ -3,7 +3,9 @@
 
 use super::{
     PerformanceTargets,
-    throttled_cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, bytes_to_mib, measure_busy_disks},
+    throttled_cell::{
+        DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, bytes_to_mib, measure_total_disk_utilisation,
+    },
 };
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, Session},
@@ -120,7 +122,7 @@ async fn measure_max_throughput(
 
     let load =
         run_closed_loop(clients.collect(), RunTiming { ramp_up: RAMP_UP, measuring_window: window_duration }, || ());
-    let (window_stats, busy_disk_count) = measure_busy_disks(&nodes[0], load).await?;
+    let (window_stats, busy_disk_count) = measure_total_disk_utilisation(&nodes[0], load).await?;
     let rate = bytes_to_mib(window_stats.bytes as f64) / window_stats.seconds;
     println!(
         "       {operation:?}: {rate:.2} MiB/s, with {busy_disk_count:.1} of a node's {} disks busy",

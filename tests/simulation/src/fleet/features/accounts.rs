@@ -96,7 +96,7 @@ impl Feature for Accounts {
             let exists_despite_purge = purge.is_some_and(|purge| {
                 let was_restore_requested = history().events_of_kinds(account, &["restore", "failover"]).any(|event| {
                     (event.kind == "restore" && event.account.is_some() || event.subject.contains("--to"))
-                        && event.latest_effect_at() >= purge.started_at
+                        && event.latest_possible_effect_at() >= purge.started_at
                 });
                 !was_restore_requested && !may_have_lost_tombstone(purge.started_at)
             });
@@ -143,7 +143,7 @@ impl Feature for Accounts {
     }
 
     fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
-        VersionExpectation::MayBeRemoved.only_if(may_be_purged(history, write.account, now))
+        VersionExpectation::MayBeRemoved.if_true_else_must_exist(may_be_purged(history, write.account, now))
     }
 }
 

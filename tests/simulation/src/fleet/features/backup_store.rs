@@ -157,7 +157,7 @@ impl Feature for BackupStore {
 
     /// Injects the backup store faults whose result is predictable only in a fleet that is otherwise healthy.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
-        let Some(account) = fleet.account_if_seed_matches(3, 8) else { return };
+        let Some(account) = fleet.account_for_slow_check(3, 8) else { return };
         // Skip accounts with a damaged chunk, because `backup start` then fails regardless of the store's behaviour.
         if !back_up(fleet, account).await || fleet.history().has_event_since(0, account, &["damage-chunk"]) {
             return;

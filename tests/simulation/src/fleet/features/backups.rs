@@ -109,7 +109,7 @@ impl Feature for Backups {
         let started_at = history.events[write.event_index].started_at;
         let has_other_write =
             history.writes.iter().any(|other| other.path() == write.path() && other.size != write.size);
-        VersionExpectation::MayBeRemoved.only_if(
+        VersionExpectation::MayBeRemoved.if_true_else_must_exist(
             write.version_id.is_none()
                 && has_other_write
                 && history.has_event_since(started_at, write.account, &["restore-objects"]),

@@ -64,13 +64,13 @@ fn has_copy_in_other_cell(history: &History, write: &ObjectWrite, damage_time: u
     let is_copy_still_kept = |copied_at: u64| {
         history
             .events_of_kinds(account, &copy_changing_event_kinds)
-            .filter(|event| event.started_at <= damage_time && event.latest_effect_at() >= copied_at)
+            .filter(|event| event.started_at <= damage_time && event.latest_possible_effect_at() >= copied_at)
             .all(|event| {
-                event.kind == "move" && event.started_at <= copied_at && event.latest_effect_at() < damage_time
+                event.kind == "move" && event.started_at <= copied_at && event.latest_possible_effect_at() < damage_time
             })
     };
 
-    history.copies_complete_until.iter().any(|(&(copied_account, _), &copied_at)| {
+    history.copy_sync_times.iter().any(|(&(copied_account, _), &copied_at)| {
         copied_account == account && (written_at..damage_time).contains(&copied_at) && is_copy_still_kept(copied_at)
     }) && damage_times(history, write).len() == 1
         && history.lost_cells.is_empty()
@@ -132,7 +132,7 @@ impl Feature for ChunkDamage {
     }
 
     fn version_expectation(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionExpectation {
-        VersionExpectation::MayBeDestroyed.only_if(!damage_times(history, write).is_empty())
+        VersionExpectation::MayBeDestroyed.if_true_else_must_exist(!damage_times(history, write).is_empty())
     }
 
     async fn check_invariants(&self, fleet: &Fleet) {
@@ -144,7 +144,7 @@ impl Feature for ChunkDamage {
                 let put = &history.events[write.event_index];
                 history
                     .events_of_kinds(write.account, &["backup"])
-                    .any(|backup| backup.started_at > put.ended_at && backup.latest_effect_at() < damage_time)
+                    .any(|backup| backup.started_at > put.ended_at && backup.latest_possible_effect_at() < damage_time)
                     && !history.has_event_since(0, write.account, &["damage-backup", "remove-backups"])
                     && !history.may_be_rolled_back(put)
             };

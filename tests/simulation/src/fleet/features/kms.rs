@@ -103,7 +103,7 @@ impl Feature for Kms {
             now >= scheduled_at + KEY_DELETION_WAITING_PERIOD_MS
                 && !cancels.any(|event| {
                     event.started_at > acknowledged_at
-                        && event.latest_effect_at() < scheduled_at + KEY_DELETION_WAITING_PERIOD_MS
+                        && event.latest_possible_effect_at() < scheduled_at + KEY_DELETION_WAITING_PERIOD_MS
                 })
         };
 
@@ -117,6 +117,6 @@ impl Feature for Kms {
                 })
         });
 
-        VersionExpectation::MayBeDestroyed.only_if(write.kms_key.is_some() && is_destroyed)
+        VersionExpectation::MayBeDestroyed.if_true_else_must_exist(write.kms_key.is_some() && is_destroyed)
     }
 }

@@ -63,8 +63,8 @@ impl Feature for Lifecycle {
             history.events_of_kinds(write.account, &["remove-rule"]).any(|removal| {
                 let is_removal_effective = removal.cell == set_event.cell || !history.may_be_rolled_back(removal);
                 removal.subject == write.bucket
-                    && removal.started_at > set_event.latest_effect_at()
-                    && removal.latest_effect_at() < expires_at
+                    && removal.started_at > set_event.latest_possible_effect_at()
+                    && removal.latest_possible_effect_at() < expires_at
                     && is_removal_effective
             })
         };
@@ -75,6 +75,7 @@ impl Feature for Lifecycle {
             !is_rule_removed_in_time(set_event)
                 || history.has_event_since(set_event.started_at, write.account, &["confirm-rules"])
         });
-        VersionExpectation::MayBeRemoved.only_if(write.key == "temporary" && now >= expires_at && is_rule_in_force)
+        VersionExpectation::MayBeRemoved
+            .if_true_else_must_exist(write.key == "temporary" && now >= expires_at && is_rule_in_force)
     }
 }

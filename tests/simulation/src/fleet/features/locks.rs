@@ -73,7 +73,8 @@ impl Feature for Locks {
     }
 
     fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
-        VersionExpectation::Locked.only_if(self.is_retained(write, now) || has_legal_hold(history, write, now))
+        VersionExpectation::Locked
+            .if_true_else_must_exist(self.is_retained(write, now) || has_legal_hold(history, write, now))
     }
 
     async fn check_invariants(&self, fleet: &Fleet) {

@@ -176,7 +176,8 @@ pub enum VersionExpectation {
 }
 
 impl VersionExpectation {
-    pub fn only_if(self, condition: bool) -> Self {
+    /// Returns this expectation if `condition` is true, and otherwise [`Self::MustExist`].
+    pub fn if_true_else_must_exist(self, condition: bool) -> Self {
         if condition { self } else { Self::MustExist }
     }
 }

@@ -74,7 +74,7 @@ impl Feature for Moves {
         if !account_move.is_forced_failover {
             fleet
                 .history_mut()
-                .copies_complete_until
+                .copy_sync_times
                 .insert((account, cell_number(account_move.from.as_str())), account_move.started_at.0);
         }
 
@@ -82,7 +82,7 @@ impl Feature for Moves {
         let history = fleet.history();
         let other_cell_change_count = history
             .events_of_kinds(account, &CELL_CHANGING_COMMANDS)
-            .filter(|event| event.latest_effect_at() >= command_result.started_at)
+            .filter(|event| event.latest_possible_effect_at() >= command_result.started_at)
             .count()
             - 1;
 

@@ -16,7 +16,7 @@ pub struct NodeReplacements;
 #[async_trait(?Send)]
 impl Feature for NodeReplacements {
     async fn run_destructive_checks(&self, fleet: &Fleet) {
-        let Some(account) = fleet.account_if_seed_matches(16, 64) else { return };
+        let Some(account) = fleet.account_for_slow_check(16, 64) else { return };
         let cell = fleet.provisioner.next_cell();
         let id = fleet.account_id(account);
         *fleet.provisioner.large_cell.lock() = Some(cell);

@@ -133,14 +133,14 @@ impl Feature for Objects {
         let write_label = write.label();
         let path = write.path();
         let started_at = history.events[write.event_index].started_at;
-        VersionExpectation::MayBeRemoved.only_if(match write.version_id {
+        VersionExpectation::MayBeRemoved.if_true_else_must_exist(match write.version_id {
             Some(_) => {
                 history.events_of_kinds(write.account, &["delete-version"]).any(|event| event.subject == write_label)
             }
             None => history.events_of_kinds(write.account, &["put", "delete"]).any(|event| {
                 event.subject != write_label
                     && event.subject.starts_with(&path)
-                    && event.latest_effect_at() >= started_at
+                    && event.latest_possible_effect_at() >= started_at
             }),
         })
     }

@@ -69,11 +69,11 @@ impl Feature for Rewinds {
             rewind.account == put.account
                 && rewind.outcome != Outcome::Rejected
                 && is_write_after_target
-                && put.started_at <= rewind.latest_effect_at()
+                && put.started_at <= rewind.latest_possible_effect_at()
         };
 
         VersionExpectation::MayBeRemoved
-            .only_if(write.version_id.is_none() && self.rewinds.borrow().iter().any(undoes_write))
+            .if_true_else_must_exist(write.version_id.is_none() && self.rewinds.borrow().iter().any(undoes_write))
     }
 
     /// Checks that the undo logs are complete. Only a forced failover or a restore may shorten one.

@@ -162,7 +162,7 @@ async fn add_standby(fleet: &Fleet, step: Step) {
         let cell = cell_number(standby.cell.as_str());
         fleet
             .history_mut()
-            .copies_complete_until
+            .copy_sync_times
             .extend(standby.last_sync_point.map(|sync_point| ((account, cell), sync_point.at.0)));
         is_in_sync |= cell == standby_cell;
     }
@@ -183,7 +183,7 @@ async fn allow_all_regions(fleet: &Fleet, account: usize) {
 /// Fails an account over, and records a forced failover in the history. Returns whether the command succeeded.
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     let event_index = fleet.history().events.len();
-    let copies_complete_until = fleet.history().copies_complete_until.clone();
+    let copy_sync_times = fleet.history().copy_sync_times.clone();
     fleet.history_mut().rollbacks.push(AccountRollback {
         event_index,
         account,
@@ -215,7 +215,7 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     rollbacks.retain(|rollback| rollback.event_index != event_index);
     if failover_json["is_forced"] == true {
         let target_cell = failover_json["to"].as_str().map(cell_number);
-        let complete_until = target_cell.and_then(|to| copies_complete_until.get(&(account, to))).copied().unwrap_or(0);
+        let complete_until = target_cell.and_then(|to| copy_sync_times.get(&(account, to))).copied().unwrap_or(0);
         rollbacks.push(AccountRollback { event_index, account, target_cell, copy_complete_until: complete_until });
         fleet.increment_counter("forced failovers".into());
     }

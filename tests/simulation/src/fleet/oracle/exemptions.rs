@@ -19,10 +19,10 @@ impl History {
     /// could destroy newer work.
     pub fn may_be_rolled_back(&self, change: &Event) -> bool {
         self.rollbacks(change.account.expect("a change of one account")).any(|(rollback, event)| {
-            let is_in_new_cell = change.started_at > event.latest_effect_at()
+            let is_in_new_cell = change.started_at > event.latest_possible_effect_at()
                 && change.cell == rollback.target_cell
                 && !self.has_cell_loss_affecting(change);
-            !is_in_new_cell && change.latest_effect_at() + CLOCK_SKEW_MS >= rollback.copy_complete_until
+            !is_in_new_cell && change.latest_possible_effect_at() + CLOCK_SKEW_MS >= rollback.copy_complete_until
         })
     }
 }
@@ -48,7 +48,7 @@ pub fn may_be_redelivered(history: &History, send_event: Option<&Event>, deletio
     rollbacks.any(|(_, rollback)| {
         rollback.started_at <= deletion.ended_at
             && send_event.is_none_or(|send_event| {
-                send_event.started_at <= rollback.latest_effect_at() || history.may_be_rolled_back(send_event)
+                send_event.started_at <= rollback.latest_possible_effect_at() || history.may_be_rolled_back(send_event)
             })
     })
 }

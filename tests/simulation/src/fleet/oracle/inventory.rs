@@ -6,9 +6,9 @@ use crate::fleet::{
 };
 use bulkhead_cell_index::{
     account_scan, format,
-    keys::{self, accounts, row_types::AccountTag},
+    keys::{self, accounts, row_types::AccountRowType},
     move_state,
-    queue::{Message, MessageBody, read::account_family_rows},
+    queue::{Message, MessageBody, read::scan_account_rows},
     record::Object,
     restrictions,
     unsent::{self, UnsentVersion},
@@ -46,9 +46,13 @@ impl Inventory {
 
     fn add_index(&mut self, index: &dyn StateReader) -> Result<(), StoreError> {
         self.0.extend(keys::meta::fleet_recovery_notes().get(index)?.map(|recovery_notes| recovery_notes.0));
-        for account in
-            restrictions::accounts_with_row_type(index, accounts::FAMILY, AccountTag::Record as u8, None, usize::MAX)?
-        {
+        for account in restrictions::accounts_with_row_type(
+            index,
+            accounts::FAMILY,
+            AccountRowType::Record as u8,
+            None,
+            usize::MAX,
+        )? {
             let state = move_state::load(index, account)?;
             let feed = keys::feeds::feed(account).get(index)?;
             if !matches!(state.presence, AccountPresence::Copy { .. })
@@ -88,9 +92,9 @@ impl Inventory {
     }
 
     fn add_messages(&mut self, index: &dyn StateReader, account: AccountId) -> Result<(), StoreError> {
-        for (_, message) in account_family_rows::<Message>(
+        for (_, message) in scan_account_rows::<Message>(
             index,
-            &accounts::row_type_prefix(AccountTag::Message, account),
+            &accounts::row_type_prefix(AccountRowType::Message, account),
             &[],
             usize::MAX,
         )? {

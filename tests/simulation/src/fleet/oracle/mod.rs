@@ -105,7 +105,7 @@ pub fn check_loss_reported(fleet: &Fleet, write: &Event) {
     let [(_, failover)] = history.rollbacks(account).collect::<Vec<_>>()[..] else { return };
     let is_backed_up = history
         .events_of_kinds(account, &["backup"])
-        .any(|backup| backup.started_at > write.ended_at && backup.latest_effect_at() < failover.started_at)
+        .any(|backup| backup.started_at > write.ended_at && backup.latest_possible_effect_at() < failover.started_at)
         && !history.has_event_since(0, account, &["damage-backup", "remove-backups"]);
 
     let is_unreported =

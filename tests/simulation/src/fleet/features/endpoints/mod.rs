@@ -122,7 +122,7 @@ pub fn check_relayed_if_standby_exists(fleet: &Fleet, account: usize, started_at
 
     let standby_removal_event_kinds = ["remove-standby", "give-up", "advice", "write-off", "delete-account", "purge"];
     let has_standby = history.events_of_kinds(account, &["add-standby"]).any(|add_event| {
-        add_event.latest_effect_at() < started_at
+        add_event.latest_possible_effect_at() < started_at
             && !history.has_event_since(add_event.started_at, account, &standby_removal_event_kinds)
             && !history.has_event_since(add_event.started_at, account, &CELL_CHANGING_COMMANDS)
     });

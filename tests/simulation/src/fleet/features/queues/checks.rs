@@ -139,7 +139,7 @@ fn retention_start(history: &History, account: usize, request: &Event) -> u64 {
     let resumption = suspension.and_then(|suspend_event| {
         history
             .events_of_kinds(account, &["resume", "recover"])
-            .find(|resumption| resumption.latest_effect_at() >= suspend_event.started_at)
+            .find(|resumption| resumption.latest_possible_effect_at() >= suspend_event.started_at)
     });
 
     resumption.map_or(request.started_at, |resumption| resumption.started_at.max(request.started_at))
@@ -236,7 +236,9 @@ pub fn check_sequencers(fleet: &Fleet, deliveries: &[Delivery]) {
         for (_, second, second_sequencer) in changes.iter().filter(|(other, ..)| other == path) {
             let first = &history.events[*first];
             let second = &history.events[*second];
-            if first.latest_effect_at() + exemptions::sequencer_margin_ms(&history, first, second) < second.started_at {
+            if first.latest_possible_effect_at() + exemptions::sequencer_margin_ms(&history, first, second)
+                < second.started_at
+            {
                 fleet.increment_counter(SEQUENCERS_COMPARED.into());
                 fleet.require(first_sequencer < second_sequencer, Invariant::MessagesMatchRequests, || {
                     format!(

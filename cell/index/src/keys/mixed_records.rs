@@ -12,9 +12,10 @@ use crate::bookkeeping::RecordedOutcome;
 use bulkhead_model::RequestId;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
-/// The shared column family, which is stored under the name `replays`. It holds recorded outcomes and, under other
+/// A column family for mixed records, stored under the name `replays`. It holds recorded outcomes and, under other
 /// prefixes, the rows of change feeds, undo logs and other features.
-pub const SHARED_FAMILY: StateColumnFamily = StateColumnFamily { index: 9, name: "replays", has_large_values: false };
+pub const MIXED_RECORDS_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 9, name: "replays", has_large_values: false };
 
 const OUTCOME_BY_REQUEST: u8 = 1;
 const OUTCOME_BY_AGE: u8 = 2;
@@ -23,7 +24,7 @@ const OUTCOME_BY_AGE: u8 = 2;
 pub fn outcome_by_request(request_id: RequestId) -> Row<RecordedOutcome> {
     let mut bytes = vec![OUTCOME_BY_REQUEST];
     bytes.extend_from_slice(&request_id.0.to_be_bytes());
-    Row::new(SHARED_FAMILY, bytes)
+    Row::new(MIXED_RECORDS_FAMILY, bytes)
 }
 
 /// An empty row that records the tick in which this request was applied, so that old outcomes can be found and deleted.
@@ -31,7 +32,7 @@ pub fn outcome_by_age(applied_tick: u64, request_id: RequestId) -> Row<()> {
     let mut bytes = vec![OUTCOME_BY_AGE];
     bytes.extend_from_slice(&applied_tick.to_be_bytes());
     bytes.extend_from_slice(&request_id.0.to_be_bytes());
-    Row::new(SHARED_FAMILY, bytes)
+    Row::new(MIXED_RECORDS_FAMILY, bytes)
 }
 
 /// Prefix of the keys of [`outcome_by_age`].
@@ -41,7 +42,7 @@ pub const OUTCOME_AGE_PREFIX: [u8; 1] = [OUTCOME_BY_AGE];
 ///
 /// # Errors
 /// Fails if the key has the wrong length.
-pub fn parse_outcome_age_key(rest: &[u8]) -> Result<(u64, RequestId), StoreError> {
+pub fn parse_outcome_by_age_key(rest: &[u8]) -> Result<(u64, RequestId), StoreError> {
     const NAME_IN_ERRORS: &str = "the age of an outcome";
     let (applied_tick, rest) = take_u64(NAME_IN_ERRORS, rest)?;
     let request_id: [u8; 16] = rest.try_into().map_err(|_| key_too_short(NAME_IN_ERRORS))?;
