@@ -113,7 +113,7 @@ pub enum ReplicaReadError {
     Stopping,
     /// The copy may be intact but cannot be read now, for example because the peer did not answer, a disk is out of
     /// service, or the kernel is out of memory.
-    #[error("the peer did not answer: {0}")]
+    #[error("the copy cannot be read now: {0}")]
     Unavailable(String),
     /// The peer sent an invalid response or rejected this node's authentication token.
     #[error("the peer returned {0}")]

@@ -34,7 +34,8 @@ pub struct FeedConsumer {
     /// The number of the next entry that the consumer will read.
     pub next_entry: u64,
     /// When the consumer last reported its position. A consumer that does not report for
-    /// [`bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT`] is removed, unless this is [`CONSUMER_NEVER_EXPIRES`].
+    /// [`bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT`] is removed, unless this is
+    /// [`CONSUMER_NEVER_EXPIRES`].
     pub last_reported_at: Timestamp,
 }
 

@@ -31,7 +31,7 @@ struct State {
     waiting_for: Vec<String>,
     /// The cells that have not responded to the directory's recovery yet, and that already have an entry in
     /// `waiting_for`.
-    cells_with_wait_reason: BTreeSet<CellId>,
+    cells_with_explanation: BTreeSet<CellId>,
     conflicts: Vec<String>,
     /// Cell nodes whose addresses an operator has supplied, so that the recovery can query them.
     operator_supplied_nodes: Vec<CellNodeAddress>,
@@ -100,7 +100,7 @@ impl DirectoryVerification {
     /// node knows a specific reason only for the cells that it queried itself.
     pub fn wait_reasons_with_pending_cells<'a>(&self, pending_cells: impl Iterator<Item = &'a CellId>) -> Vec<String> {
         let state = self.state.lock();
-        let generic_entries = pending_cells.filter(|cell| !state.cells_with_wait_reason.contains(*cell)).map(|cell| {
+        let generic_entries = pending_cells.filter(|cell| !state.cells_with_explanation.contains(*cell)).map(|cell| {
             format!(
                 "cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run `bulkhead cell \
                  write-off {cell}`"
@@ -136,7 +136,7 @@ impl DirectoryVerification {
     pub fn set_waiting_for(&self, waiting_for: Vec<String>) {
         let mut state = self.state.lock();
         state.waiting_for = waiting_for;
-        state.cells_with_wait_reason.clear();
+        state.cells_with_explanation.clear();
     }
 
     /// Records a comparison that is complete except for `pending_cells`, each given with the reason for the wait, and
@@ -149,7 +149,7 @@ impl DirectoryVerification {
     ) {
         let mut state = self.state.lock();
         state.is_compared = true;
-        state.cells_with_wait_reason = pending_cells.keys().cloned().collect();
+        state.cells_with_explanation = pending_cells.keys().cloned().collect();
         state.waiting_for = pending_cells.into_values().chain(other_wait_reasons).collect();
         state.conflicts = conflicts;
     }
@@ -204,7 +204,7 @@ impl DirectoryVerification {
         let mut state = self.state.lock();
         state.is_compared = true;
         state.waiting_for.clear();
-        state.cells_with_wait_reason.clear();
+        state.cells_with_explanation.clear();
         state.operator_supplied_nodes.clear();
         state.tombstones_read_from.clear();
         state.has_imported_from_backups = false;

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! shard = body │ chunk length │ CRC32C of the chunk │ trailer CRC     (4 bytes each, little-endian)
-//! trailer CRC = CRC32C of: blob id (16 bytes) │ `index` of the shard's id │ chunk length │ CRC32C of the chunk │ CRC32C of body
+//! trailer CRC = CRC32C of: blob id (16 bytes) │ `index` of the shard's id │ chunk length
+//!                          │ CRC32C of the chunk │ CRC32C of body
 //! ```
 //! The chunk is padded with zeros and cut into `k` consecutive bodies of equal length, where `k` is the number of data
 //! shards. Parity bodies are a Reed-Solomon code over GF(2^8) with the polynomial 0x11d. The encoding matrix is the

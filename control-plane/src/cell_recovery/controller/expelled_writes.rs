@@ -18,7 +18,7 @@ use crate::{
         rules::cell,
     },
     limits::standbys::{ACCOUNTS_WITH_UNSAVED_WRITES_MAX, STORED_ERROR_CHARS_MAX, UNSENT_WRITES_RETRY_PAUSE},
-    transfers::standbys::controller::copy_unsent_writes,
+    transfers::standbys::plan::unsent_writes::copy_unsent_writes,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_api::CellNode;

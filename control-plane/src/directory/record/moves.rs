@@ -66,7 +66,7 @@ pub struct Standby {
 ///
 /// ```text
 ///  Deposed ─► Clearing ─► Copying ─► Following
-///     │          ▲           ▲           │       the contents differ, the change feed is lost, or the account has moved
+///     │          ▲           ▲           │     the contents differ, the change feed is lost, or the account has moved
 ///     │          └───────────┼───────────┘
 ///     └──────────────────────┘  no unsent writes
 /// ```

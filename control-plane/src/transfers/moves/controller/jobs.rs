@@ -1,7 +1,6 @@
 //! Starts the jobs of moves, kept copies and standbys, and finds the copies that no controller is working on.
 
 use crate::{
-    cell_client::tickets::TransferAccess,
     context::Context,
     directory::{
         change_tracking::{ChangeTracker, TableChange},
@@ -10,6 +9,7 @@ use crate::{
         record::moves::CopyRecord,
     },
     dispatch::{Job, JobUpdate},
+    transfers::moves::plan::jobs::create_job_between_cells,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_raft_store::StoreError;
@@ -23,19 +23,6 @@ use bulkhead_worker::task::Task;
 use futures::{StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
-
-/// Creates a job that transfers data between two cells. Each cell is told which the other cell is, so that it can
-/// encrypt secrets for that cell.
-pub fn create_job_between_cells<T: Task>(
-    cx: &Context,
-    account: AccountId,
-    [from, to]: [(&CellId, TicketGrant); 2],
-    task: T,
-) -> Job<T> {
-    let source = TransferAccess { cell: from.0.clone(), account, grant: from.1, peer_cell: Some(to.0.clone()) };
-    let target = TransferAccess { cell: to.0.clone(), account, grant: to.1, peer_cell: Some(from.0.clone()) };
-    cx.transfer_dispatcher.create_job(account, vec![source, target], task)
-}
 
 /// Creates a job that sends pages of the account's data to the copy that started at `copy_epoch`.
 ///

@@ -1,5 +1,6 @@
 //! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
+pub mod jobs;
 pub mod release;
 pub mod residency;
 

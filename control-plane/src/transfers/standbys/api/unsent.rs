@@ -16,7 +16,7 @@ use crate::{
         extract::{JsonBody, PathId},
     },
     limits::standbys::ABANDONED_VERSIONS_LISTED_MAX,
-    transfers::standbys::{controller::copy_unsent_writes, plan::LastFailover},
+    transfers::standbys::plan::{LastFailover, unsent_writes::copy_unsent_writes},
 };
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -11,8 +11,6 @@ mod tests;
 mod update_job;
 pub mod written_off;
 
-pub use deposed_cells::copy_unsent_writes;
-
 use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
     cell_client::CellError,

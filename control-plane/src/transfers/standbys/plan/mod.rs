@@ -3,6 +3,7 @@
 
 pub mod activation;
 pub(crate) mod buckets_and_keys;
+pub mod unsent_writes;
 
 use crate::{
     accounts::plan::lost_changes,
