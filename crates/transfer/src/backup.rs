@@ -134,6 +134,19 @@ pub struct RestoreObject {
     pub sealed_backup_key: Option<SealedBackupKey>,
 }
 
+impl RestoreObject {
+    /// Converts the fields of [`Call::LegacyRestoreObject`](crate::call::Call::LegacyRestoreObject).
+    pub fn from_legacy_call(
+        bucket: String,
+        key: String,
+        object: CatalogueObject,
+        inline_body: Option<Bytes>,
+        started_at: Timestamp,
+    ) -> Self {
+        Self { bucket, key, object, inline_body, started_at, verify_cursor: 0, sealed_backup_key: None }
+    }
+}
+
 /// Calls that restore objects with their Object Lock settings (retention periods and legal holds). They are separate
 /// calls because an older build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -64,7 +64,7 @@ use bulkhead_cell_limits::{
     },
 };
 use bulkhead_cell_ops::{NodeContext, streamed_uploads::EntryPoint};
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Epoch};
 use bulkhead_service::auth::Token;
 use bulkhead_transfer::{
     backup::RestoreObject,
@@ -75,7 +75,7 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 use error::TransferError;
-use futures::{FutureExt as _, future::join};
+use futures::future::join;
 use parking_lot::Mutex;
 use pending_imports::PendingImports;
 use secrets::{MessageKind, TransferKey};
@@ -177,13 +177,10 @@ impl TransferService {
     }
 
     async fn dispatch(&self, account: AccountId, call: Call) -> Bytes {
-        let block_and_drain_uploads = |epoch, entry_points| {
-            self.node.streamed_uploads.block_and_wait_for_running((account, epoch), entry_points, &self.node.env.clock)
-        };
         match call {
             Call::Status => encode_response(self.status(account).await),
-            Call::ChangePresence(order, parameters) => {
-                encode_response(self.change_presence(account, (order, parameters), None).await)
+            Call::ChangePresence(command, params) => {
+                encode_response(self.change_presence(account, (command, params), None).await)
             }
             Call::AddFeedConsumer { feed_consumer } => {
                 encode_response(self.add_feed_consumer(account, feed_consumer).await)
@@ -208,34 +205,27 @@ impl TransferService {
             Call::ImportPages(request) => encode_response(self.import_pages(account, request).await),
             Call::ExportSample => encode_response(self.export_sample_page(account).await),
             Call::VerifySample { page } => encode_response(self.verify_sample_page(account, &page).await),
-            Call::AwaitUploads { epoch } => encode_response(
-                block_and_drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::CellEndpoint]).map(|_| Ok(())).await,
-            ),
-            Call::AwaitEndpointUploads { epoch } => encode_response(Ok(join(
-                block_and_drain_uploads(epoch, &[EntryPoint::CellEndpoint]),
-                self.report_traffic(),
-            )
-            .await
-            .0)),
+            Call::AwaitUploads { epoch } => self.await_uploads(account, epoch).await,
+            Call::AwaitEndpointUploads { epoch } => self.await_endpoint_uploads(account, epoch).await,
             Call::GetDigests => encode_response(self.compute_digests(account).await),
-            Call::CheckReadable { from } => encode_response(
-                self.check_readable(account, from).await.map(|check_result| (check_result.next, check_result.bytes)),
-            ),
+            Call::CheckReadable { from } => {
+                encode_response(self.check_readable(account, from).await.map(|result| (result.next, result.bytes)))
+            }
             Call::AddPermanentFeedConsumer { feed_consumer } => {
                 encode_response(self.add_permanent_feed_consumer(account, feed_consumer).await)
             }
             Call::DeleteCopy { step } => encode_response(self.delete_copy(account, step, None).await),
-            Call::ChangePresenceWithProof { presence_command: order, params: parameters, proof } => {
-                encode_response(self.change_presence(account, (order, parameters), Some(proof)).await)
+            Call::ChangePresenceWithProof { presence_command, params, proof } => {
+                encode_response(self.change_presence(account, (presence_command, params), Some(proof)).await)
             }
             Call::DeleteCopyWithProof { step, proof } => {
                 encode_response(self.delete_copy(account, step, Some(proof)).await)
             }
             Call::BeginImportSession { start_epoch } => {
-                encode_response(self.start_import_series(account, start_epoch).await)
+                encode_response(self.start_import_session(account, start_epoch).await)
             }
-            Call::ChangeSource { step, params: parameters } => {
-                encode_response(self.change_standby_source(account, step, parameters).await)
+            Call::ChangeSource { step, params } => {
+                encode_response(self.change_standby_source(account, step, params).await)
             }
             Call::IsCopyIncompleteOrRestored => encode_response(self.is_copy_incomplete_or_restored(account).await),
             Call::ExportWithDigests { feed_consumer, position } => {
@@ -258,21 +248,13 @@ impl TransferService {
             Call::ExportBackupSealed { .. } | Call::RestoreSealed { .. } => {
                 encode_response::<()>(Err(TicketError::Invalid.into()))
             }
-            Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at: started_at } => {
-                let request = RestoreObject {
-                    bucket,
-                    key,
-                    object: *object,
-                    inline_body: body,
-                    started_at,
-                    verify_cursor: 0,
-                    sealed_backup_key: None,
-                };
+            Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at } => {
+                let request = RestoreObject::from_legacy_call(bucket, key, *object, body, restore_started_at);
                 encode_response(self.restore_object_legacy(account, request).await)
             }
             Call::Damage(call) => self.handle_damage_call(account, call).await,
-            Call::ActivateOutdated { start_epoch, epoch, params: parameters } => {
-                encode_response(self.activate_outdated_copy(account, (start_epoch, epoch), parameters).await)
+            Call::ActivateOutdated { start_epoch, epoch, params } => {
+                encode_response(self.activate_outdated_copy(account, (start_epoch, epoch), params).await)
             }
             Call::RestoreObject(request) => encode_response(self.restore_object(account, *request).await),
             Call::ObjectLock(call) => Box::pin(self.handle_object_lock_call(account, call)).await,
@@ -292,10 +274,27 @@ impl TransferService {
         }
     }
 
+    async fn await_uploads(&self, account: AccountId, epoch: Epoch) -> Bytes {
+        let entry_points = &[EntryPoint::Router, EntryPoint::CellEndpoint];
+        self.node
+            .streamed_uploads
+            .block_and_wait_for_running((account, epoch), entry_points, &self.node.env.clock)
+            .await;
+        encode_response(Ok(()))
+    }
+
+    async fn await_endpoint_uploads(&self, account: AccountId, epoch: Epoch) -> Bytes {
+        let entry_points = &[EntryPoint::CellEndpoint];
+        let uploads =
+            self.node.streamed_uploads.block_and_wait_for_running((account, epoch), entry_points, &self.node.env.clock);
+        let (has_running_uploads, ()) = join(uploads, self.report_traffic()).await;
+        encode_response(Ok(has_running_uploads))
+    }
+
     async fn import(
         &self,
         account: AccountId,
-        epoch_and_step: (bulkhead_model::Epoch, u64),
+        epoch_and_step: (Epoch, u64),
         page: &[u8],
     ) -> Result<call::ImportReceipt, TransferError> {
         self.import_page_by_step(

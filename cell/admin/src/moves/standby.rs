@@ -95,7 +95,7 @@ impl TransferService {
         .await
     }
 
-    pub(super) async fn start_import_series(
+    pub(super) async fn start_import_session(
         &self,
         account: AccountId,
         copy_start_epoch: Epoch,

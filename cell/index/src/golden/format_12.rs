@@ -70,6 +70,11 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         },
     );
 
+    add_command_samples(lines, time, scope());
+}
+
+fn add_command_samples(lines: &mut GoldenLines, time: Timestamp, scope: RewindScope) {
+    let account = account();
     let apply_page = |action, next_position| UndoCommand::ApplyRewindPage {
         account,
         id: 1,
@@ -82,7 +87,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         ("SetDefault", UndoCommand::SetDefaultDays { days: 7, settings_version: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
         ("Forget", UndoCommand::ExpireRecords { account, up_to: time, is_before_retention_ends: true }),
-        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope: scope() }),
+        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope }),
         (
             "Identities",
             apply_page(

@@ -110,32 +110,8 @@ pub(super) async fn convert_to_standby(
 
         let has_no_unsent_changes = last_failover.has_no_later_loss && unsent_count_and_error == Some((0, None));
         if is_fenced && !has_no_unsent_changes && !is_purged {
-            let is_written_off =
-                cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_none();
-            let no_serving_cell_error = || {
-                if is_written_off {
-                    return transient_failure(format!(
-                        "no cell serves the account; {}",
-                        how_to_serve_account_again(deposed_client.account)
-                    ));
-                }
-
-                let command = format!(
-                    "bulkhead account failover {} --to {} --force",
-                    deposed_client.account, deposed_client.cell
-                );
-
-                transient_failure(format!(
-                    "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run \
-                     `{command}`"
-                ))
-            };
-
-            save_unsent_writes(
-                cx,
-                last_failover.unsent_write_search(deposed_client, serving_client.ok_or_else(no_serving_cell_error)?),
-            )
-            .await?;
+            let serving_client = serving_client.ok_or_else(|| no_serving_cell_error(cx, deposed_client))?;
+            save_unsent_writes(cx, last_failover.unsent_write_search(deposed_client, serving_client)).await?;
         }
 
         let serving_client = serving_client.filter(|serving_client| {
@@ -182,6 +158,18 @@ pub(super) async fn convert_to_standby(
     };
 
     Ok(conversion.await)
+}
+
+/// Explains how to serve an account whose only data is in the deposed cell.
+fn no_serving_cell_error(cx: &Context, CellClient { account, cell, .. }: &CellClient) -> TransferFailure {
+    match cx.cell_admin.admin_addresses(cell) {
+        Ok(Some(_)) => transient_failure(format!(
+            "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run `bulkhead \
+             account failover {account} --to {cell} --force`"
+        )),
+        Ok(None) => transient_failure(format!("no cell serves the account; {}", how_to_serve_account_again(*account))),
+        Err(error) => transient_failure(error),
+    }
 }
 
 /// Fails if the deposed cell has locked objects of a purged account. The purge checked only the object locks in the
