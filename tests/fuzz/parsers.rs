@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let targets: [&[Target]; 16] = [
-        &format_version::fuzz::TARGETS,
+        &bulkhead_archive::fuzz::TARGETS,
         &bulkhead_cell_chunks::fuzz::TARGETS,
         &bulkhead_cell_index::fuzz::TARGETS,
         &bulkhead_cell_admission::fuzz::TARGETS,
