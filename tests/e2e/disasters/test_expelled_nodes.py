@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.coded import MIB, coded
-from support.disasters import health, recover_from_third_node, stop_third_node
+from support.disasters import health, recover_from_third_node, stop_third_node, write_off
 from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.identities import create_user
@@ -139,6 +139,22 @@ def test_writes_are_saved_again_if_a_failover_loses_them(fleet):
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
 
     wait("the second search", lambda: unsent_keys(fleet, account) == sorted(lost))
+
+
+def test_expelled_nodes_are_kept_if_the_cell_that_received_their_writes_is_written_off(fleet, account):
+    home, other = account.cell(), account.other_cell()
+    account.bucket("data")
+    stop_third_node(fleet, home)
+    account.fill("data", 1, size=100)
+    fleet.run("node", "kill", f"{home}-1", f"{home}-2")
+    recover_from_third_node(fleet, home)
+    wait("the move", lambda: fleet.run("account", "move", account.id, "--to", other, "--wait", DEADLINE_SECONDS))
+    start_expelled_nodes(fleet, home)
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+
+    write_off(fleet, other)
+
+    assert "have not been saved" in fleet.fails("node", "replace", f"{home}-1")
 
 
 def test_standby_copy_on_expelled_nodes_is_searched_after_a_failover(fleet):
