@@ -218,7 +218,7 @@ enum Command {
     Logout(login::Logout),
     /// Manage the processes on this machine, and replace nodes.
     ///
-    /// Only `replace_node` requires a running control plane.
+    /// Only `replace` requires a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead node list --json")]
     Node(node::Command),
     /// List, add and replace the disks of running nodes.
