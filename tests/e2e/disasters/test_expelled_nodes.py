@@ -149,6 +149,7 @@ def test_expelled_nodes_are_kept_if_the_cell_that_received_their_writes_is_writt
     fleet.run("node", "kill", f"{home}-1", f"{home}-2")
     recover_from_third_node(fleet, home)
     wait("the move", lambda: fleet.run("account", "move", account.id, "--to", other, "--wait", DEADLINE_SECONDS))
+    fleet.run("account", "moves", "release", account.id, "--force", "--yes")
     start_expelled_nodes(fleet, home)
     wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
 

@@ -155,8 +155,8 @@ def test_regions_that_are_set_on_hold_forbid_one_that_only_an_unreachable_cell_k
     assert "not an allowed region" in fleet.fails("account", "standby", "add", account.id, "--in", FAR)
 
 
-@one_cell
-def test_standby_that_is_found_in_a_forbidden_region_neither_follows_nor_takes_over(fleet, account):
+def forbid_region_of_unknown_standby(fleet, account):
+    """The standby's cell c3 stays down."""
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
     older = snapshot(fleet)
     fleet.standby(account)
@@ -164,15 +164,30 @@ def test_standby_that_is_found_in_a_forbidden_region_neither_follows_nor_takes_o
     recover_directory_on_hold(fleet, older)
     fleet.run("account", "regions", account.id, "us-east-1")
 
+
+@one_cell
+def test_standby_that_is_found_in_a_forbidden_region_neither_follows_nor_takes_over(fleet, account):
+    forbid_region_of_unknown_standby(fleet, account)
+
     fleet.nodes("start", "c3")
 
     wait("the report", lambda: "not an allowed region" in fleet.run("health", check=False).output)
     assert "not an allowed region" in fleet.fails("account", "failover", account.id, "--force", "--yes")
-
-    write_off(fleet, "c1")
-    assert "not an allowed region" in fleet.fails("account", "failover", account.id, "--force", "--yes")
     fleet.run("account", "regions", account.id, "us-east-1", FAR)
-    fleet.run("account", "failover", account.id, "--force", "--yes")
+    fleet.caught_up()
+
+
+@one_cell
+def test_last_copy_in_a_forbidden_region_takes_over_once_the_region_is_allowed(fleet, account):
+    forbid_region_of_unknown_standby(fleet, account)
+    write_off(fleet, "c1")
+    fail_over = ("account", "failover", account.id, "--to", "c3", "--force", "--yes")
+
+    fleet.nodes("start", "c3")
+
+    wait("the refusal", lambda: "not an allowed region" in fleet.fails(*fail_over))
+    fleet.run("account", "regions", account.id, "us-east-1", FAR)
+    fleet.run(*fail_over)
     wait("the account", account.s3.list_buckets)
 
 
