@@ -5,7 +5,12 @@ from pathlib import Path
 
 import pytest
 from support.coded import MIB, coded
-from support.disasters import health, recover_from_third_node, stop_third_node, write_off
+from support.disasters import (
+    health,
+    recover_from_third_node,
+    stop_third_node,
+    write_off,
+)
 from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.identities import create_user
