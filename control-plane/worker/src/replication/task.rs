@@ -59,7 +59,7 @@ pub struct ReplicationReport {
     /// The destination buckets of queued versions that are missing from [`Replicate::routes`].
     #[serde(rename = "unknown")]
     pub unrouted_buckets: BTreeSet<String>,
-    /// Why the last attempt to list the account's queues failed.
+    /// Why the last attempt to list the account's queues failed, or else why a queue is making no progress.
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
     /// The error code of `last_error`. Older workers do not send it.
@@ -108,7 +108,9 @@ impl Task for Replicate {
 
             let report =
                 Mutex::new(ReplicationReport { run_id: task_context.env.rng.u64(), ..ReplicationReport::default() });
-            Replicator { routes: self.routes, task_context, report }.process_queues().await
+            Replicator { routes: self.routes, task_context, report, stalled_queues: Mutex::default() }
+                .process_queues()
+                .await
         })
     }
 }
@@ -146,6 +148,8 @@ struct Replicator {
     routes: BTreeMap<String, Route>,
     task_context: TaskContext<ReplicationReport>,
     report: Mutex<ReplicationReport>,
+    /// The pending queues in which no delivery has succeeded since a transient failure, with that failure.
+    stalled_queues: Mutex<BTreeMap<ReplicationQueue, TransferFailure>>,
 }
 
 impl Replicator {
@@ -203,10 +207,18 @@ impl Replicator {
         }
     }
 
-    /// Reports a change in the result of listing the queues. Also reports the first success, which shows the control
-    /// plane that an idle job is healthy.
+    /// Reports a change in the result of listing the queues, or in whether one of them is stalled. Also reports the
+    /// first success, which shows the control plane that an idle job is healthy.
     fn report_listing(&self, listing: &Result<Vec<ReplicationQueue>, FailureWithCode>, is_first_listing: bool) {
-        let last_error = listing.as_ref().err().map(FailureWithCode::to_string);
+        let last_error = match listing {
+            Ok(queues) => {
+                let mut stalled_queues = self.stalled_queues.lock();
+                stalled_queues.retain(|queue, _| queues.contains(queue));
+                stalled_queues.values().next().map(TransferFailure::to_string)
+            }
+            Err(failure) => Some(failure.to_string()),
+        };
+
         let mut report = self.report.lock();
         if is_first_listing || report.last_error != last_error {
             report.last_error = last_error;
@@ -279,6 +291,14 @@ impl Replicator {
         queue: ReplicationQueue,
         results: Vec<(VersionReplicationOutcome, Option<TransferFailure>)>,
     ) -> Vec<VersionReplicationOutcome> {
+        let mut stalled_queues = self.stalled_queues.lock();
+        if results.iter().any(|(_, failure)| !matches!(failure, Some(TransferFailure::Transient(_)))) {
+            stalled_queues.remove(&queue);
+        } else if let Some((_, Some(failure))) = results.first().filter(|_| !queue.is_failed_queue) {
+            stalled_queues.entry(queue).or_insert_with(|| failure.clone());
+        }
+        drop(stalled_queues);
+
         let mut outcomes = Vec::new();
         let mut last_failure = None;
         let mut report = self.report.lock();

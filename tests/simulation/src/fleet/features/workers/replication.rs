@@ -9,7 +9,7 @@ use crate::{
     fleet::{
         features::{Feature as _, replication::Replication, standbys},
         history::MINUTE_MS,
-        programs::{REGIONS, WORKER_HOSTS, admin_address, region_index},
+        programs::{CellNumber, REGIONS, WORKER_HOSTS, admin_address, region_index},
         run::Fleet,
         steps::Step,
         tenant::Request,
@@ -22,6 +22,21 @@ use bulkhead_transfer::CellClient;
 const DESTINATION_ACCOUNT: usize = 1;
 /// The time within which a replication job polls its queues at least once.
 const QUEUE_POLL_INTERVAL_MAX_MS: u64 = 3_000;
+
+/// Checks that `health` reports a destination that the control plane can reach, but the workers cannot.
+async fn check_unreachable_destination(fleet: &Fleet, destination_cell: CellNumber) {
+    write_and_expect_replica(fleet).await;
+    let hosts = (WORKER_HOSTS.concat(), fleet.layout.initial_node_hosts(destination_cell));
+    let delayed_write = run_with_partition(fleet, hosts, async {
+        let write = write_version(fleet).await;
+        expect_replication_stall(fleet, Some(&format!("cell c{destination_cell}"))).await;
+        write
+    })
+    .await;
+
+    expect_replica(fleet, delayed_write).await;
+    expect_replication_stall(fleet, None).await;
+}
 
 /// Fails the destination account over while the workers can reach its old cell but not the control plane. Writes must
 /// not be reported as replicated to that old cell.
@@ -38,6 +53,7 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
 
     let source_cell = fleet.current_cell(ACCOUNT).await;
     Replication.perform_action(fleet, step).await;
+    check_unreachable_destination(fleet, old_cell).await;
 
     let command_line =
         format!("account standby add {} --to c{standby_cell} --wait 60", fleet.account_id(DESTINATION_ACCOUNT));
