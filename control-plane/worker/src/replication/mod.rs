@@ -1,3 +1,4 @@
 //! The worker task that replicates object versions between buckets.
 
+mod stalls;
 pub mod task;

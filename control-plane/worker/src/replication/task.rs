@@ -4,6 +4,7 @@
 //! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered
 //! twice.
 
+use super::stalls::{Stalls, Step};
 use crate::{
     limits::standbys::{
         CONCURRENT_QUEUES, CONCURRENT_VERSIONS, CONSECUTIVE_FAILURES_MAX, FAILED_QUEUE_PAUSE_MAX,
@@ -108,9 +109,7 @@ impl Task for Replicate {
 
             let report =
                 Mutex::new(ReplicationReport { run_id: task_context.env.rng.u64(), ..ReplicationReport::default() });
-            Replicator { routes: self.routes, task_context, report, stalled_queues: Mutex::default() }
-                .process_queues()
-                .await
+            Replicator { routes: self.routes, task_context, report, stalls: Mutex::default() }.process_queues().await
         })
     }
 }
@@ -148,8 +147,7 @@ struct Replicator {
     routes: BTreeMap<String, Route>,
     task_context: TaskContext<ReplicationReport>,
     report: Mutex<ReplicationReport>,
-    /// The pending queues in which no delivery has succeeded since a transient failure, with that failure.
-    stalled_queues: Mutex<BTreeMap<ReplicationQueue, TransferFailure>>,
+    stalls: Mutex<Stalls>,
 }
 
 impl Replicator {
@@ -211,11 +209,7 @@ impl Replicator {
     /// first success, which shows the control plane that an idle job is healthy.
     fn report_listing(&self, listing: &Result<Vec<ReplicationQueue>, FailureWithCode>, is_first_listing: bool) {
         let last_error = match listing {
-            Ok(queues) => {
-                let mut stalled_queues = self.stalled_queues.lock();
-                stalled_queues.retain(|queue, _| queues.contains(queue));
-                stalled_queues.values().next().map(TransferFailure::to_string)
-            }
+            Ok(queues) => self.stalls.lock().first_failure_among(queues),
             Err(failure) => Some(failure.to_string()),
         };
 
@@ -229,7 +223,9 @@ impl Replicator {
 
     /// Processes the next page of a queue. Returns the state from which to continue, or `None` if the queue is empty.
     async fn advance(&self, queue: ReplicationQueue, mut pass: QueuePass) -> Option<QueuePass> {
-        let has_more = self.process_page(queue, &mut pass).await.unwrap_or_else(|failure| {
+        let result = self.process_page(queue, &mut pass).await;
+        self.stalls.lock().record_page(queue, &result);
+        let has_more = result.unwrap_or_else(|failure| {
             tracing::warn!(account = %queue.account, %failure, "replication failed and will be retried");
             pass.has_remaining_versions = true;
             false
@@ -258,7 +254,7 @@ impl Replicator {
 
         let consecutive_failures = Mutex::new(std::mem::take(&mut pass.consecutive_failures));
         let version_count = versions.len();
-        let replicate_version = |version| self.replicate(version, &pages, &consecutive_failures).boxed();
+        let replicate_version = |version| self.replicate(queue, version, &pages, &consecutive_failures).boxed();
         let results: Vec<_> =
             stream::iter(versions).map(replicate_version).buffer_unordered(CONCURRENT_VERSIONS).collect().await;
         let outcomes = self.count_results(queue, results);
@@ -291,14 +287,6 @@ impl Replicator {
         queue: ReplicationQueue,
         results: Vec<(VersionReplicationOutcome, Option<TransferFailure>)>,
     ) -> Vec<VersionReplicationOutcome> {
-        let mut stalled_queues = self.stalled_queues.lock();
-        if results.iter().any(|(_, failure)| !matches!(failure, Some(TransferFailure::Transient(_)))) {
-            stalled_queues.remove(&queue);
-        } else if let Some((_, Some(failure))) = results.first().filter(|_| !queue.is_failed_queue) {
-            stalled_queues.entry(queue).or_insert_with(|| failure.clone());
-        }
-        drop(stalled_queues);
-
         let mut outcomes = Vec::new();
         let mut last_failure = None;
         let mut report = self.report.lock();
@@ -328,6 +316,7 @@ impl Replicator {
     /// transient one.
     async fn replicate(
         &self,
+        queue: ReplicationQueue,
         version: QueuedVersion,
         pages: &PagesBySource,
         consecutive_failures: &Mutex<BTreeMap<String, usize>>,
@@ -338,6 +327,10 @@ impl Replicator {
             ReplicationOutcome::Completed
         };
         let mut failure = version.replicas.as_ref().err().cloned();
+        if let Some(failure) = &failure {
+            self.stalls.lock().record(queue, Step::PrepareReplicas, Some(failure));
+        }
+
         for (bucket, _) in version.replicas.clone().unwrap_or_default() {
             let delivery = async {
                 if consecutive_failures.lock().get(&bucket) >= Some(&CONSECUTIVE_FAILURES_MAX) {
@@ -357,7 +350,9 @@ impl Replicator {
                 .await
             };
 
-            match delivery.await {
+            let result = delivery.await;
+            self.stalls.lock().record(queue, Step::Deliver(bucket.clone()), result.as_ref().err());
+            match result {
                 Ok(()) => drop(consecutive_failures.lock().remove(&bucket)),
                 Err(TransferFailure::Permanent(reason)) => {
                     failure = Some(TransferFailure::Permanent(format!("bucket {bucket}: {reason}")))
