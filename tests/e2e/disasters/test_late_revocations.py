@@ -186,6 +186,10 @@ def test_last_copy_in_a_forbidden_region_takes_over_once_the_region_is_allowed(f
     fleet.nodes("start", "c3")
 
     wait("the refusal", lambda: "not an allowed region" in fleet.fails(*fail_over))
+    assert "has no cells" in fleet.fails("account", "regions", account.id, "nowhere")
+    fleet.run("account", "regions", account.id, "us-east-1", FAR)
+    fleet.run("account", "regions", account.id, "us-east-1")
+    assert "not an allowed region" in fleet.fails(*fail_over)
     fleet.run("account", "regions", account.id, "us-east-1", FAR)
     fleet.run(*fail_over)
     wait("the account", account.s3.list_buckets)

@@ -41,7 +41,7 @@ use bulkhead_transfer::call::{self, CopyLag};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use serde::Deserialize;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -73,6 +73,14 @@ fn region_of(cx: &Context, view: &dyn StateReader, cell: &CellId) -> Result<Stri
         .unwrap_or_default())
 }
 
+/// Returns the regions of all cells and of the backup target.
+fn fleet_regions(cx: &Context, view: &dyn StateReader) -> Result<BTreeSet<String>, StoreError> {
+    let backup_region = read::backups::backup_config(view)?.target.and_then(|backup_target| backup_target.region);
+    let cells = read::cells(view)?;
+    let cell_regions = cells.iter().map(|(_, cell)| cell.region_or(cx.provisioner.default_region()).to_owned());
+    Ok(cell_regions.chain(backup_region).collect())
+}
+
 async fn set_regions(
     State(cx): State<Context>,
     PathId(account): PathId<AccountId>,
@@ -85,21 +93,12 @@ async fn set_regions(
         return Err(HttpError::bad_request(format!("an account can have at most {REGIONS_MAX} regions")));
     }
 
-    // An account that was written off has no record, but its last copy may be in a forbidden region.
-    if read::account(&view, account)?.is_none() && read::written_off_account(&view, account)?.is_some() {
-        drop(view);
-        let allowed = request.regions.iter().cloned().map(Restriction::ForbiddenRegion).collect();
-        restrictions::lift(&cx.directory, account, allowed).await?;
-        return Ok(Json(request));
-    }
-
-    let cells = read::cells(&view)?;
-    let has_cells =
-        |region: &&String| cells.iter().any(|(_, cell)| cell.region_or(cx.provisioner.default_region()) == *region);
-    let record = require_account(&view, account)?;
-    let backup_region = read::backups::backup_config(&view)?.target.and_then(|backup_target| backup_target.region);
+    let is_written_off =
+        read::account(&view, account)?.is_none() && read::written_off_account(&view, account)?.is_some();
+    let record = (!is_written_off).then(|| require_account(&view, account)).transpose()?;
+    let fleet_regions = fleet_regions(&cx, &view)?;
     let is_known = |region: &&String| {
-        has_cells(region) || record.allowed_regions.contains(region) || backup_region.as_ref() == Some(region)
+        fleet_regions.contains(*region) || record.iter().any(|record| record.allowed_regions.contains(region))
     };
 
     if let Some(region) = request.regions.iter().find(|region| !is_known(region)) {
@@ -107,6 +106,22 @@ async fn set_regions(
             "region {region:?} has no cells; run `bulkhead fleet` to list the regions"
         )));
     }
+
+    let other_regions = fleet_regions.into_iter().filter(|region| !request.regions.contains(region));
+    let forbidden_regions: Vec<_> = other_regions.map(Restriction::ForbiddenRegion).collect();
+
+    // An account that was written off has no record, so only its restrictions say where it may be brought back.
+    let Some(record) = record else {
+        drop(view);
+        if request.regions.is_empty() {
+            return Err(HttpError::bad_request("an account needs at least one region"));
+        }
+
+        restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall_time()).await?;
+        let allowed_regions = request.regions.iter().cloned().map(Restriction::ForbiddenRegion).collect();
+        restrictions::lift(&cx.directory, account, allowed_regions).await?;
+        return Ok(Json(request));
+    };
 
     let copies = read::moves::account_copies(&view, account)?.into_iter().map(|(cell, _)| cell);
     let move_cells =
@@ -128,12 +143,6 @@ async fn set_regions(
     // During a recovery, explicitly forbid all other regions, because an unreachable cell may know of regions that were
     // allowed after the directory's snapshot.
     if is_on_hold {
-        let all_regions = cells
-            .iter()
-            .map(|(_, cell)| cell.region_or(cx.provisioner.default_region()).to_owned())
-            .chain(backup_region);
-        let forbidden_regions =
-            all_regions.filter(|region| !request.regions.contains(region)).map(Restriction::ForbiddenRegion).collect();
         restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall_time()).await?;
     }
 
