@@ -118,12 +118,13 @@ impl PublicEndpoint {
 
         if !self.listen(&endpoint, &endpoint_config).await {
             let public_endpoint = Arc::clone(self);
-            let clock = env.clock.clone();
             spawn_until_stopped(&env, "endpoint listeners", async move {
                 while !public_endpoint.state.lock().is_stopping
                     && !public_endpoint.listen(&endpoint, &endpoint_config).await
                 {
-                    clock.sleep_coarse(LISTEN_RETRY_INTERVAL).await;
+                    // A cell that replaces another one on the same hosts waits here for its predecessor's ports. Retry
+                    // much more often than usual, because clients cannot connect until the ports are open again.
+                    tokio::time::sleep(LISTEN_RETRY_INTERVAL / 40).await;
                 }
             });
         }

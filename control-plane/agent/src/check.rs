@@ -190,7 +190,7 @@ fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
 }
 
 fn check_ports(roles: HostRoles) -> CheckResult {
-    let mut required_ports = ports::NODE_PORT_SETS.concat();
+    let mut required_ports = [0, 1].map(ports::of_node).concat();
     required_ports.extend([ports::CELL_ENDPOINT, ports::CELL_ENDPOINT_TLS]);
     required_ports.extend([ports::ROUTER_S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
     required_ports.extend(
@@ -320,13 +320,12 @@ fn check_build(control_plane_build: &str) -> CheckResult {
 
 /// Checks that another host is reachable. A refused connection also proves that the host responded.
 fn check_reachable(az: &str, host_address: IpAddr) -> CheckResult {
-    match TcpStream::connect_timeout(&SocketAddr::new(host_address, ports::NODE_PORT_SETS[0][2]), REACHABILITY_TIMEOUT)
-    {
+    match TcpStream::connect_timeout(&SocketAddr::new(host_address, ports::of_node(0)[2]), REACHABILITY_TIMEOUT) {
         Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
             CheckResult::new("network", format!("{host_address} in {az} cannot be reached: {error}")).fail_if(
                 true,
                 "every write is replicated to the other AZs",
-                format!("check `ip route get {host_address}`, and allow TCP ports 9000 to 9015 between all hosts"),
+                format!("check `ip route get {host_address}`, and allow TCP ports 9000 to 9099 between all hosts"),
             )
         }
         Ok(_) | Err(_) => CheckResult::new("network", format!("{host_address} in {az} is reachable")),

@@ -1,6 +1,7 @@
 //! Generates the configuration of each process from the desired state that the control plane sends, then applies the
 //! operator's override files.
 
+use super::node_files;
 use bulkhead_hosting::{
     builds,
     error::HostError,
@@ -31,6 +32,8 @@ pub struct DesiredProcess {
     pub overrides_file: Option<PathBuf>,
     /// The address at which the process reports whether it is ready.
     pub admin: SocketAddr,
+    /// Selects the ports of the cell endpoint, if the process is a node that has one.
+    pub endpoint_slot: Option<u8>,
 }
 
 /// Generates the configuration of each process of one host.
@@ -173,7 +176,7 @@ impl ConfigGenerator<'_> {
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
-            disks: self.host_dir.mounted_disks()?.iter().map(|disk| disk.join(node_ref.name())).collect(),
+            disks: node_files::chunk_dirs(self.host_dir, node_ref)?,
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
@@ -199,13 +202,11 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Cell)
         };
 
-        self.build_desired_process(
-            "cell",
-            spec,
-            dir.join("config.toml"),
-            config.expect("it has string keys"),
-            node.admin,
-        )
+        let allocation = node_files::allocation(self.host_dir, node_ref)?;
+        let endpoint_slot = allocation.map_or(Some(0), |allocation| allocation.endpoint_slot);
+        let config = config.expect("it has string keys");
+        let process = self.build_desired_process("cell", spec, dir.join("config.toml"), config, node.admin)?;
+        Ok(DesiredProcess { endpoint_slot, ..process })
     }
 
     /// Returns a specification with the fields that all processes share. The name and log default to those of the
@@ -249,7 +250,8 @@ impl ConfigGenerator<'_> {
             overrides_path.display(),
             to_toml(&config)
         );
-        Ok(DesiredProcess { spec, config_file, config, overrides_file: is_overridden.then_some(overrides_path), admin })
+        let overrides_file = is_overridden.then_some(overrides_path);
+        Ok(DesiredProcess { spec, config_file, config, overrides_file, admin, endpoint_slot: None })
     }
 }
 

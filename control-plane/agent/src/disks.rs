@@ -1,7 +1,11 @@
 //! The disks of a host. A running node manages its own disks, so mounting or losing a disk does not require a restart.
 
-use super::machine;
-use bulkhead_hosting::{error::HostError, host_dir::HostDir, protocol::DiskReport};
+use crate::{limits::DISK_DIRECTORIES_REPORTED_MAX, machine};
+use bulkhead_hosting::{
+    error::HostError,
+    host_dir::{HostDir, sorted_dir_entries},
+    protocol::DiskReport,
+};
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 use toml::{Table, Value};
 
@@ -10,7 +14,7 @@ pub(super) fn report(host_dir: &HostDir) -> Result<Vec<DiskReport>, HostError> {
     let mut devices = BTreeSet::new();
     let mut disks = Vec::new();
     for dir in [host_dir.dir.clone()].into_iter().chain(host_dir.mounted_disks()?) {
-        let free_bytes = match machine::free_bytes(&dir) {
+        let disk = match describe(host_dir, &dir) {
             // Leave a failed data disk out of the report. It has no usable space, and the node that uses it reports the
             // failure.
             Err(_) if dir != host_dir.dir => continue,
@@ -19,13 +23,21 @@ pub(super) fn report(host_dir: &HostDir) -> Result<Vec<DiskReport>, HostError> {
 
         let device = dir.metadata().ok().map(|metadata| metadata.dev());
         if devices.insert(device) {
-            let path = dir.display().to_string();
-            let rotational = device.and_then(is_rotational);
-            disks.push(DiskReport { path, free_bytes, rotational });
+            disks.push(DiskReport { rotational: device.and_then(is_rotational), ..disk });
         }
     }
 
     Ok(disks)
+}
+
+fn describe(host_dir: &HostDir, dir: &Path) -> Result<DiskReport, HostError> {
+    let (free_bytes, total_bytes) = machine::free_and_total_bytes(dir)?;
+    let entries = if dir == host_dir.dir { Vec::new() } else { sorted_dir_entries(dir)? };
+    let is_node_name = |name: &&str| name.rsplit_once('-').is_some_and(|(_, number)| number.parse::<u64>().is_ok());
+    let names = entries.iter().filter_map(|entry| entry.file_name()?.to_str()).filter(is_node_name);
+    let nodes = names.take(DISK_DIRECTORIES_REPORTED_MAX).map(str::to_owned).collect();
+
+    Ok(DiskReport { path: dir.display().to_string(), free_bytes, total_bytes, nodes, rotational: None })
 }
 
 fn is_rotational(device: u64) -> Option<bool> {

@@ -34,11 +34,12 @@ pub fn router_serves_only_plain_http(host_dir: &HostDir) -> Option<bool> {
 }
 
 impl ConfigGenerator<'_> {
-    /// Computes the desired endpoint of the host's node.
+    /// Computes the desired endpoint of a node. The operator's ports apply only to slot 0, which the first cell of a host
+    /// has.
     ///
     /// # Errors
     /// Fails if a file cannot be read or parsed.
-    pub fn endpoint(&self) -> Result<DesiredEndpoint, HostError> {
+    pub fn endpoint(&self, slot: u8) -> Result<DesiredEndpoint, HostError> {
         let file = self.overrides_dir.join(OVERRIDES_FILE);
         let mut overrides = read_table(&file)?.unwrap_or_default();
         let is_explicitly_enabled = match overrides.remove("enabled") {
@@ -51,6 +52,10 @@ impl ConfigGenerator<'_> {
         let Some(router_config) = self.router_settings()? else { return Ok(DesiredEndpoint::Unchanged) };
         let mut endpoint = self.inherit_from_router(&router_config);
         apply_overrides(&mut endpoint, overrides);
+        if slot > 0 {
+            set_ports(&mut endpoint, ports::of_endpoint(slot));
+        }
+
         if !is_explicitly_enabled {
             // On a host without a router, the local settings may be mere defaults, because the operator may have put
             // the routers' override file only on hosts that run a router. So if the local settings specify plain HTTP
@@ -111,6 +116,13 @@ impl ConfigGenerator<'_> {
         }
 
         endpoint
+    }
+}
+
+fn set_ports(endpoint: &mut Table, [http_port, https_port]: [u16; 2]) {
+    endpoint.extend(listen_entry(endpoint.get("listen"), http_port));
+    if let Some(Value::Table(tls)) = endpoint.get_mut("tls") {
+        tls.extend(listen_entry(tls.get("listen"), https_port));
     }
 }
 

@@ -15,6 +15,8 @@ mod disks;
 mod endpoint;
 pub mod limits;
 pub mod machine;
+mod node_files;
+mod node_limits;
 pub mod program;
 mod report;
 pub mod runner;

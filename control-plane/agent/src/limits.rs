@@ -15,3 +15,7 @@ pub const MEMORY_BYTES_MIN: u64 = 1 << 30;
 pub const MEMORY_BYTES_RECOMMENDED: u64 = 12 << 30;
 pub const SYNCS_PER_SECOND_MIN: u64 = 10;
 pub const SYNCS_PER_SECOND_RECOMMENDED: u64 = 200;
+/// A host with less than this percentage of its memory available kills the nodes that exceed their memory limit.
+pub const LOW_MEMORY_PERCENT: u64 = 10;
+/// The maximum number of node directories that a report lists for one disk.
+pub const DISK_DIRECTORIES_REPORTED_MAX: usize = 64;

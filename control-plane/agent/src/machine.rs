@@ -34,9 +34,17 @@ pub fn cores() -> u64 {
 
 /// Returns the total memory, or 0 if the kernel does not report it.
 pub fn memory_bytes() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok());
-    total.map_or(0, |kib: u64| kib << 10)
+    read_meminfo("MemTotal:").unwrap_or(0)
+}
+
+pub fn available_memory_bytes() -> Option<u64> {
+    read_meminfo("MemAvailable:")
+}
+
+fn read_meminfo(label: &str) -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let kib: u64 = text.lines().find_map(|line| line.strip_prefix(label)?.trim().strip_suffix(" kB")?.parse().ok())?;
+    Some(kib << 10)
 }
 
 /// Returns the source address that this machine would use to reach `destination`. Nothing is sent.
@@ -55,8 +63,14 @@ pub fn source_address_for(destination: IpAddr) -> io::Result<IpAddr> {
 /// # Errors
 /// Fails if the directory does not exist.
 pub fn free_bytes(dir: &Path) -> Result<u64, HostError> {
+    free_and_total_bytes(dir).map(|(free_bytes, _)| free_bytes)
+}
+
+/// Like [`free_bytes`], but also returns the size of the file system. Neither includes the space reserved for root.
+pub fn free_and_total_bytes(dir: &Path) -> Result<(u64, u64), HostError> {
     let stat = rustix::fs::statvfs(dir).map_err(io::Error::from).map_err(io_error_at(dir))?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    let total_blocks = stat.f_blocks.saturating_sub(stat.f_bfree) + stat.f_bavail;
+    Ok((stat.f_bavail.saturating_mul(stat.f_frsize), total_blocks.saturating_mul(stat.f_frsize)))
 }
 
 /// Returns the mount point and type of the file system that contains `dir`. `mounts` has the format of

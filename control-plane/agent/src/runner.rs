@@ -9,18 +9,18 @@ use super::{
     configs::{ConfigGenerator, DesiredProcess},
     disks,
     endpoint::{self, DesiredEndpoint},
-    machine,
+    machine, node_files, node_limits,
 };
 use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
     builds, endpoint_file,
     error::{HostError, io_error_at},
-    files::{create_private_dir, write_atomically, write_if_missing},
+    files::write_atomically,
     host_dir::{self, HostDir, HostIdentity},
     limits::CONFIG_CHECK_TIMEOUT,
     process::{OperatorStopPolicy, ProcessManager, StopMode, log_tail},
-    process_record::{ProcessRecord, ProcessRole},
+    process_record::ProcessRecord,
     protocol::{
         CONTROL_PLANE_PROCESS, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
         ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
@@ -201,7 +201,7 @@ impl Agent {
 
         self.applied_desired_state_version =
             if all_stops_succeeded { desired_state.version } else { self.applied_desired_state_version };
-        Ok(())
+        node_limits::enforce(&self.process_manager, desired_state)
     }
 
     /// Returns a copy of the desired state in which each running process keeps its current build, unless a rollout has
@@ -306,17 +306,14 @@ impl Agent {
         Ok(())
     }
 
-    /// Returns `None` if the process is not a cell's node, or its endpoint file is up to date.
+    /// Returns `None` if the process has no cell endpoint, or its endpoint file is up to date.
     async fn endpoint_change(
         &mut self,
         generator: &ConfigGenerator<'_>,
         desired_process: &DesiredProcess,
     ) -> Result<Option<EndpointChange>, HostError> {
-        if desired_process.spec.role != ProcessRole::Cell {
-            return Ok(None);
-        }
-
-        let config = match generator.endpoint()? {
+        let Some(slot) = desired_process.endpoint_slot else { return Ok(None) };
+        let config = match generator.endpoint(slot)? {
             DesiredEndpoint::On(config) => Some(config),
             DesiredEndpoint::Off => None,
             DesiredEndpoint::Unchanged => return Ok(None),
@@ -421,33 +418,8 @@ impl Agent {
         if build_dir.is_dir() { builds::link_program_names(&build_dir) } else { Ok(()) }
     }
 
-    /// Whether the node has a directory on this host. Fails if the directory belongs to another cell with the same
-    /// name.
-    fn has_node_dir(&self, node: &NodeRef) -> Result<bool, HostError> {
-        let file = self.host_dir.node_dir(node).join("node.json");
-        match host_dir::read_json::<NodeRef>(&file)? {
-            Some(existing) if existing.cell_created_at != node.cell_created_at => Err(HostError::InvalidFile {
-                file,
-                reason: "the data belongs to another cell with the same name and was not changed".into(),
-            }),
-            existing => Ok(existing.is_some()),
-        }
-    }
-
     fn prepare_node(&mut self, node: &NodeRef, setup: &NodeSetup) -> Result<(), HostError> {
-        let dir = self.host_dir.node_dir(node);
-        if !self.has_node_dir(node)? {
-            create_private_dir(&dir)?;
-            host_dir::write_json(&dir.join("node.json"), node)?;
-        }
-
-        write_if_missing(&dir.join("blueprint.toml"), || setup.blueprint.clone())?;
-        for (name, secret) in
-            [("admin.token", &setup.admin_token), ("peer.token", &setup.peer_token), ("cell.key", &setup.cell_key)]
-        {
-            write_if_missing(&dir.join(name), || secret.0.clone())?;
-        }
-
+        node_files::prepare(&self.host_dir, node, setup)?;
         if setup.is_cell_being_certified
             && self.process_manager.find(&node.name())?.is_some_and(|process| process.is_alive())
         {
@@ -457,30 +429,16 @@ impl Agent {
     }
 
     async fn stop_node(&self, node: &NodeRef, remove_data: bool) -> Result<(), HostError> {
-        if !self.has_node_dir(node)? {
+        if !node_files::exists(&self.host_dir, node)? {
             return Ok(());
         }
 
         self.stop(&node.name()).await?;
         if remove_data {
-            // Remove the node's own directory last. The removal is retried only as long as that directory exists, so an
-            // interruption leaves no data behind.
-            let node_dir = self.host_dir.node_dir(node);
-            let disks = self.host_dir.mounted_disks()?.into_iter().map(|disk| disk.join(node.name()));
-            let dirs: Vec<_> = disks.chain([node_dir.join("data"), node_dir.clone()]).collect();
-
-            let remove = move || {
-                dirs.iter().try_for_each(|dir| {
-                    host_dir::not_found_as_none(fs::remove_dir_all(dir)).map(drop).map_err(io_error_at(dir))
-                })
-            };
-
-            self.env
-                .tasks
-                .run_blocking_work(remove)
-                .await
-                .map_err(std::io::Error::other)
-                .map_err(io_error_at(&node_dir))??;
+            let host_dir = self.host_dir.clone();
+            let removed_node = node.clone();
+            let removal = self.env.tasks.run_blocking_work(move || node_files::remove(&host_dir, &removed_node));
+            removal.await.map_err(std::io::Error::other).map_err(io_error_at(&self.host_dir.node_dir(node)))??;
             tracing::info!(name = node.name(), "removed the node and its data");
         }
 
@@ -491,7 +449,9 @@ impl Agent {
         let outdated_processes = std::mem::take(&mut report.processes);
         report.boot_id = machine::boot_id();
         report.router_serves_only_plain_http = endpoint::router_serves_only_plain_http(&self.host_dir);
+        report.agent_build = Some(build::current_build().into());
         report.nodes = self.host_dir.nodes()?;
+        report.allocations = node_files::allocations(&self.host_dir, &report.nodes)?;
         for process in self.process_manager.list()? {
             let is_outdated = outdated_processes.iter().any(|outdated| outdated.name == process.name);
             report.processes.push(ProcessReport {

@@ -3,6 +3,7 @@
 use super::runner::Agent;
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{
+    allocation::{DiskShare, NodeAllocation},
     host_dir::{HostDir, HostIdentity},
     protocol::{
         BuildAssignments, HostDesiredState, HostMode, HostReport, NodeAction, NodeDesiredState, NodeRef, NodeSetup,
@@ -143,6 +144,7 @@ fn running_node() -> (NodeRef, NodeAction) {
         peer_token: secret(),
         cell_key: secret(),
         is_cell_being_certified: false,
+        allocation: None,
     };
 
     (node("c1", 1), NodeAction::Run(Box::new(setup)))
@@ -163,18 +165,51 @@ async fn mounting_or_losing_a_disk_does_not_restart_the_node() {
     let report = host.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(original_pid), 2));
 
+    let config_file = host.host_dir.file_path("nodes/c1-1/config.toml");
+    let uses_disk = || fs::read_to_string(&config_file).expect("written").contains("disks/2/c1-1");
+    host.reconcile(HostMode::StopPermanently, "1", &[]).await;
+    host.start_node().await;
+    assert!(!uses_disk(), "a new disk is left for another cell");
+
+    fs::create_dir(mount.join("c1-1")).expect("writable");
     host.reconcile(HostMode::StopPermanently, "1", &[]).await;
     let restarted_pid = host.start_node().await;
-    assert!(
-        fs::read_to_string(host.host_dir.file_path("nodes/c1-1/config.toml"))
-            .expect("written")
-            .contains("disks/2/c1-1")
-    );
+    assert!(uses_disk());
 
     fs::remove_file(&mount).expect("writable");
     let report = host.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(restarted_pid), 1));
     host.reconcile(HostMode::StopPermanently, "1", &[]).await;
+}
+
+#[tokio::test]
+async fn node_gets_only_its_allocated_disks_and_waits_until_they_are_mounted() {
+    let mut host = TestHost::new();
+    let mounts = ["disks/1", "disks/2", "disks/3"].map(|name| host.host_dir.file_path(name));
+    let share = |mount: &std::path::PathBuf| DiskShare { path: mount.display().to_string(), bytes: None };
+    let allocation = NodeAllocation { disks: mounts[..2].iter().map(share).collect(), ..NodeAllocation::default() };
+    let (node, NodeAction::Run(setup)) = running_node() else { unreachable!() };
+    let setup = NodeSetup { allocation: Some(allocation.clone()), ..*setup };
+    let nodes = [(node.clone(), NodeAction::Run(Box::new(setup)))];
+
+    let report = host.reconcile(HostMode::Serve, "1", &nodes).await;
+    assert!(report.nodes.is_empty() && report.errors[0].contains("no disk is mounted"), "{report:?}");
+
+    fs::create_dir(host.host_dir.file_path("disks")).expect("writable");
+    let disks = mounts.each_ref().map(|mount| {
+        let disk = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
+        std::os::unix::fs::symlink(disk.path(), mount).expect("writable");
+        disk
+    });
+    let entry_counts = || disks.each_ref().map(|disk| fs::read_dir(disk.path()).expect("readable").count());
+
+    let report = host.reconcile(HostMode::Serve, "1", &nodes).await;
+    assert_eq!((&report.allocations["c1-1"], entry_counts()), (&allocation, [1, 1, 0]));
+    let index_dir = fs::read_link(host.host_dir.file_path("nodes/c1-1/data")).expect("a link");
+    assert_eq!(index_dir, mounts[0].join("c1-1.index"));
+
+    host.reconcile(HostMode::Serve, "1", &[(node, NodeAction::Remove)]).await;
+    assert_eq!(entry_counts(), [0, 0, 0]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::endpoints::hosts;
 use bulkhead_control_plane::{
-    hosts::rules::blueprint_proposal,
+    hosts::rules::blueprint_proposal::{FitOptions, propose_blueprint},
     provision::blueprints::{BUILT_IN, built_in},
 };
 use bulkhead_hosting::files::to_toml;
@@ -49,7 +49,7 @@ pub enum Command {
         /// Path to a blueprint file, or a name from `bulkhead blueprint list`.
         file: PathBuf,
     },
-    /// Generate a blueprint for the fleet's unused hosts.
+    /// Generate a blueprint for the fleet's unused hosts or disks.
     ///
     /// Uses the measurements taken when the hosts joined. The request rates are conservative estimates, which
     /// certification tests when you stamp a cell.
@@ -64,10 +64,13 @@ pub enum Command {
         /// Use erasure coding with this scheme: 5+4, 9+6 or 4+2-no-az-margin [default: three copies].
         #[arg(long, value_name = "SCHEME", value_parser = parse_scheme)]
         erasure: Option<ErasureScheme>,
+        /// Divide the spare disks, memory and cores of each host between this many cells [default: 1].
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
+        cells: Option<u32>,
     },
 }
 
-fn parse_scheme(name: &str) -> Result<ErasureScheme, String> {
+pub(crate) fn parse_scheme(name: &str) -> Result<ErasureScheme, String> {
     let scheme = ErasureScheme::ALL.into_iter().find(|scheme| scheme.name() == name);
     scheme.ok_or_else(|| format!("expected one of {}", ErasureScheme::ALL.map(ErasureScheme::name).join(", ")))
 }
@@ -110,11 +113,10 @@ impl Command {
     /// Fails if the file cannot be read or is not a valid blueprint.
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
-            Self::Fit { name, nodes_per_az, erasure } => {
+            Self::Fit { name, nodes_per_az, erasure, cells } => {
                 let hosts = options.connect()?.call(hosts::LIST).await?;
-                let blueprint =
-                    blueprint_proposal::propose_blueprint_with_scheme(name.as_str(), &hosts, nodes_per_az, erasure)
-                        .map_err(CliError::Failed)?;
+                let options = FitOptions { nodes_per_az, scheme: erasure, cell_count: cells, ..FitOptions::default() };
+                let blueprint = propose_blueprint(name.as_str(), &hosts, options).map_err(CliError::Failed)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
                 Ok(Output::new(text, &BlueprintSummary::new(&blueprint)))

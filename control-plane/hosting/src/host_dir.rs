@@ -8,7 +8,7 @@
 //! tls/  *.token  *.key                    its certificate, and the secrets that its roles need
 //! builds/BUILD/  run/                     programs, and a record of each started process
 //! control-plane/  router/  nodes/c1-2/    data; configurations and logs are next to them
-//! disks/NAME/                             mount points of additional disks
+//! disks/NAME/c1-2/  disks/NAME/c2-2.index/  mount points of additional disks, with chunks or an index
 //! ```
 
 use crate::{

@@ -4,6 +4,7 @@
 //! The host agent, the control plane's provisioners and the CLI all use this crate, so it must not depend on any of
 //! them.
 
+pub mod allocation;
 pub mod bootstrap;
 pub mod builds;
 pub mod endpoint_file;

@@ -7,7 +7,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::process_record::ProcessInstance;
+use crate::{
+    allocation::{Allocations, NodeAllocation},
+    process_record::ProcessInstance,
+};
 use bulkhead_api::CellNode;
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
 use schemars::JsonSchema;
@@ -25,13 +28,26 @@ pub mod ports {
     pub const CONTROL_PLANE_API: u16 = 9002;
     pub const CONTROL_PLANE_PEER: u16 = 9003;
     pub const ENROLMENT: u16 = 9004;
-    /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
+    /// The endpoint of the host's first cell, for plain HTTP and for HTTPS.
     pub const CELL_ENDPOINT: u16 = 9005;
     pub const CELL_ENDPOINT_TLS: u16 = 9006;
     pub const WORKER_ADMIN: u16 = 9008;
-    /// The S3, admin and peer ports of a cell's node. The second set is for a replacement node that runs on the same
-    /// host as the node that it replaces.
-    pub const NODE_PORT_SETS: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
+    /// The number of nodes, and the number of cell endpoints, for which a host has ports.
+    pub const NODE_PORT_SETS: u16 = 16;
+    pub const ENDPOINT_SLOTS: u8 = 16;
+
+    /// Returns the S3, admin and peer ports of a node.
+    pub fn of_node(port_set: u16) -> [u16; 3] {
+        [9010, 9011, 9012].map(|port| port + 3 * port_set)
+    }
+
+    /// Returns the HTTP and HTTPS ports of a cell endpoint.
+    pub fn of_endpoint(slot: u8) -> [u16; 2] {
+        match u16::from(slot) {
+            0 => [CELL_ENDPOINT, CELL_ENDPOINT_TLS],
+            slot => [9060, 9061].map(|port| port + 2 * (slot - 1)),
+        }
+    }
 }
 
 /// The name of a node's process, such as `c1-2`.
@@ -69,7 +85,7 @@ impl NodeRef {
     }
 }
 
-/// The optional processes that a host runs. Any host can also be assigned a cell node.
+/// The optional processes that a host runs. Any host can also be assigned cell nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "Roles")]
@@ -295,6 +311,9 @@ pub struct NodeSetup {
     /// Whether the cell is being certified. A certification kills nodes on purpose, so restarts do not back off.
     #[serde(rename = "is_certified_now")]
     pub is_cell_being_certified: bool,
+    /// The node's share of the host. A new node without one gets all disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allocation: Option<NodeAllocation>,
 }
 
 /// A file system of a host.
@@ -305,6 +324,10 @@ pub struct DiskReport {
     pub free_bytes: u64,
     /// Whether the kernel reports a spinning disk. Absent if that is unknown.
     pub rotational: Option<bool>,
+    /// The size of the file system, without the space that is reserved for root. Older agents report 0.
+    pub total_bytes: u64,
+    /// The names of the directories on an additional disk, which are those of the nodes that keep chunks on it.
+    pub nodes: Vec<String>,
 }
 
 /// The status that a host reports to every node of the control plane.
@@ -329,6 +352,10 @@ pub struct HostReport {
     pub disks: Vec<DiskReport>,
     /// The nodes whose data is on the host.
     pub nodes: Vec<NodeRef>,
+    /// The allocations with which those nodes were created.
+    pub allocations: Allocations,
+    /// The build of the agent. Absent if the agent is too old to run several cells.
+    pub agent_build: Option<String>,
     pub processes: Vec<ProcessReport>,
     /// Whether the host's router serves only plain HTTP, on all addresses. Absent if that is unknown.
     #[serde(rename = "router_is_unrestricted")]
@@ -462,6 +489,9 @@ pub struct Host {
     pub build: String,
     /// The nodes that are placed on the host, except those being removed.
     pub nodes: Vec<NodeRef>,
+    /// The disks and memory that are reserved for each node.
+    #[serde(default)]
+    pub allocations: Allocations,
     #[serde(rename = "machine")]
     pub hardware: MachineHardware,
     /// `None` while the host is not reporting.
@@ -497,7 +527,7 @@ pub trait HasMeasurements: Clone + PartialEq {
 
 impl HasMeasurements for HostReport {
     fn without_measurements(mut self) -> Self {
-        self.disks.iter_mut().for_each(|disk| disk.free_bytes = 0);
+        self.disks.iter_mut().for_each(|disk| (disk.free_bytes, disk.total_bytes) = (0, 0));
         self.processes.iter_mut().flat_map(|process| &mut process.running).for_each(|running| running.memory_bytes = 0);
         Self { free_bytes: 0, ..self }
     }

@@ -51,7 +51,8 @@ pub const V11: u8 = 11;
 /// Added tombstones, the state with which routers obtain TLS certificates through ACME, and the records that protect
 /// data during failovers, restores and recoveries.
 pub const V12: u8 = 12;
-/// Added restrictions, and the bucket names that stay reserved for written-off accounts.
+/// Added restrictions, the bucket names that stay reserved for written-off accounts, cells that share hosts, the
+/// replacement of hosts, and the configuration of hosts.
 pub const V13: u8 = 13;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V13;

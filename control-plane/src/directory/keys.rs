@@ -281,6 +281,16 @@ pub fn worker_role(name: &HostName) -> Vec<u8> {
     format!("worker-role/{name}").into()
 }
 
+/// Key in [`META`] of a node's share of its host, by the node's name. Since directory format 13.
+pub fn allocation(node: &str) -> Vec<u8> {
+    format!("allocation/{node}").into()
+}
+
+/// Key in [`META`] of the purpose of a cell. Since directory format 13.
+pub fn cell_purpose(cell: &CellId) -> Vec<u8> {
+    format!("cell-purpose/{cell}").into()
+}
+
 /// Key in [`META`] of an invitation, by the digest of its token.
 pub fn invitation(digest: &str) -> Vec<u8> {
     format!("{INVITATION_PREFIX}{digest}").into()

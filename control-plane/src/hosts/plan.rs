@@ -36,7 +36,8 @@ pub fn describe_hosts(
 
         let processes = report.iter().flat_map(|report| &report.processes);
         let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();
-        Host {
+        Ok(Host {
+            allocations: host_provisioner.allocations(view, host)?,
             name: host.name.clone(),
             roles: record.roles(),
             state: fleet_state.state(host),
@@ -52,10 +53,10 @@ pub fn describe_hosts(
             build: if builds.is_empty() { record.build } else { Vec::from_iter(builds).join(", ") },
             hardware: record.machine,
             report,
-        }
+        })
     });
 
-    Ok(descriptions.collect())
+    descriptions.collect()
 }
 
 /// Returns the hosts that are not serving or that report a problem. The result is cached until a host changes or stops

@@ -31,7 +31,9 @@ use crate::{
         change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{
             self, Command, CommandEnvelope, CommandOutcome, CommandResult, DirectoryCommand, DisasterRecoveryCommand,
-            hosts::HostCommand, workers::WorkerCommand,
+            hosts::HostCommand,
+            placement::{PlacementCommand, RequestCellForPurpose},
+            workers::WorkerCommand,
         },
         format, keys,
     },
@@ -93,6 +95,12 @@ impl StateMachine for DirectoryMachine {
             }
             MoveCommand::TAG => decode_and_apply(format_version, view, command, moves::apply::run),
             HostCommand::TAG => decode_and_apply(format_version, view, command, hosts::apply::apply_host_command),
+            PlacementCommand::TAG => {
+                decode_and_apply(format_version, view, command, hosts::apply::apply_placement_command)
+            }
+            RequestCellForPurpose::TAG => {
+                decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
+            }
             RolloutCommand::TAG => {
                 decode_and_apply(format_version, view, command, rollouts::apply::apply_rollout_command)
             }

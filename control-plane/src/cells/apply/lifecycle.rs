@@ -7,9 +7,9 @@
 use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
-        command::{CommandResult, Rejection},
-        read,
-        record::{Cell, CertificateStatus, CertificateSummary},
+        command::{CommandResult, Rejection, placement::RequestCellForPurpose},
+        keys, read,
+        record::{Cell, CertificateStatus, CertificateSummary, placement::StoredCellPurpose},
         rules::cell,
     },
     limits::CELLS_MAX,
@@ -61,6 +61,21 @@ pub fn request_cell(
     changes.put_cell(&id, &record)?;
     changes.meta.cell_count += 1;
     Ok(CommandResult::OperationStarted { operation })
+}
+
+/// Like [`request_cell`], for a cell that has a special purpose.
+pub fn request_cell_for_purpose(changes: &mut ChangeSet<'_>, request: RequestCellForPurpose) -> ApplyResult {
+    let RequestCellForPurpose { cell: id, blueprint, blueprint_hash, region, capacity, purpose } = request;
+    match read::cell(changes.view, &id)? {
+        None => {
+            let stored = StoredCellPurpose { cell_created: changes.command_time(), purpose };
+            changes.put(keys::META, keys::cell_purpose(&id), &stored);
+        }
+        Some(_) if read::placement::cell_purpose(changes.view, &id)? == Some(purpose) => {}
+        Some(_) => return Err(Rejection::Conflict { reason: format!("cell {id} already exists") }.into()),
+    }
+
+    request_cell(changes, id, blueprint, blueprint_hash, region, capacity)
 }
 
 /// Retries stamping a failed cell.
@@ -222,6 +237,9 @@ pub fn delete_cell_record(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResul
 
     let final_step = Some("removed the cell".to_owned());
     changes.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
+    if read::placement::cell_purpose(changes.view, &id)?.is_some() {
+        changes.delete(keys::META, keys::cell_purpose(&id));
+    }
     changes.delete_cell(&id)?;
     changes.meta.cell_count = changes.meta.cell_count.saturating_sub(1);
     Ok(CommandResult::Ok)

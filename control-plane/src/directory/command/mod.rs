@@ -24,6 +24,7 @@ mod envelope;
 pub mod hold;
 pub mod hosts;
 pub mod outcome;
+pub mod placement;
 pub mod probes;
 pub mod recovery;
 pub mod workers;

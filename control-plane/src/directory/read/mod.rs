@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod hosts;
 pub mod moves;
+pub mod placement;
 pub mod tombstones;
 pub mod workers;
 

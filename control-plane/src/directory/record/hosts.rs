@@ -25,7 +25,7 @@ pub struct HostRecord {
     pub build: String,
     #[serde(rename = "turn")]
     pub maintenance_state: MaintenanceState,
-    /// The host's nodes, all of one cell.
+    /// The host's nodes. At most one node of each cell is running.
     pub nodes: Vec<PlacedNode>,
     /// Counts the changes of this record.
     pub version: u64,

@@ -23,6 +23,7 @@ pub mod generation;
 pub mod hosts;
 pub mod lost_node;
 pub mod moves;
+pub mod placement;
 pub mod rollout;
 pub mod setting;
 pub mod workers;

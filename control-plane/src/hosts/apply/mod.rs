@@ -1,8 +1,11 @@
 //! Applies host commands: enrolment, node assignment, and changes of a host's maintenance state (whether it is being
 //! drained or restarted).
 
+mod placement;
 #[cfg(test)]
 pub(crate) mod tests;
+
+pub use placement::apply_placement_command;
 
 use super::{record::Invitation, rules};
 use crate::{
@@ -10,16 +13,13 @@ use crate::{
         change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{CommandResult, DirectoryCommand as _, Rejection, hosts::HostCommand},
         format, keys, read,
-        record::{
-            hosts::{DesiredState, HostRecord, PlacedNode},
-            rollout::BuildRollout,
-        },
+        record::{hosts::HostRecord, rollout::BuildRollout},
     },
     limits::hosts::{HOSTS_MAX, HOSTS_MAX_V10, INVITATION_RETENTION, INVITATIONS_MAX, INVITATIONS_MAX_V10},
     provision::hosts,
 };
-use bulkhead_hosting::protocol::NodeRef;
 use bulkhead_model::HostName;
+use placement::{Sharing, set_node_state};
 use std::time::Duration;
 
 pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
@@ -76,7 +76,7 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             Ok(CommandResult::Ok)
         }
         HostCommand::PlaceNode { name, node, desired } => {
-            update_host(changes, &name, |record| place_node(&name, record, node, desired))
+            update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Forbidden))
         }
         HostCommand::SetMaintenanceState { name, from, to } => update_host(changes, &name, |record| {
             if record.maintenance_state != from || !from.can_transition_to(&to) {
@@ -164,38 +164,6 @@ fn enrol(
     );
     changes.put_host(name, record)?;
     Ok(CommandResult::Ok)
-}
-
-fn place_node(
-    name: &HostName,
-    record: &mut HostRecord,
-    node: NodeRef,
-    desired: Option<DesiredState>,
-) -> Result<(), String> {
-    let position = record.nodes.iter().position(|placed_node| placed_node.node_ref.name() == node.name());
-    match (position.map(|index| (index, record.nodes[index].desired)), desired) {
-        (Some((index, DesiredState::Remove)), None) => drop(record.nodes.remove(index)),
-        (Some((_, DesiredState::Remove)), Some(DesiredState::Run | DesiredState::Stop)) => {
-            return Err(format!("node {} is being removed from host {name}", node.name()));
-        }
-        (Some((index, _)), Some(desired)) => record.nodes[index].desired = desired,
-        (None, Some(desired)) => {
-            // A new node needs an empty host, or one that has only stopped nodes of the same cell.
-            let is_conflicting = |placed_node: &&PlacedNode| {
-                placed_node.node_ref.cell != node.cell || placed_node.desired == DesiredState::Run
-            };
-            if let Some(other) = record.nodes.iter().find(is_conflicting) {
-                return Err(format!("host {name} already has node {}", other.node_ref.name()));
-            }
-            record.nodes.push(PlacedNode { node_ref: node, desired });
-        }
-        (Some(_) | None, None) => {}
-    }
-
-    if record.nodes_desired_to_run().count() > 1 {
-        return Err(format!("host {name} already runs another node"));
-    }
-    Ok(())
 }
 
 fn update_host(

@@ -3,31 +3,26 @@
 use crate::{
     accounts::command::MergeRestrictions,
     directory::{
-        command::hosts::HostCommand,
+        command::{hosts::HostCommand, placement::PlacementCommand},
         read,
         record::{
             Cell,
             hosts::{DesiredState, HostRecord, MaintenanceState, PlacedNode, WorkerRole},
         },
     },
-    hosts::rules::blueprint_proposal,
     limits::hosts::{HOST_UNREACHABLE_AFTER, HOSTS_MAX},
     machine::tests::DirectoryFixture,
     provision::{
-        blueprints::built_in,
         hosts::{
             maintenance::{self, MaintenanceDecision},
-            rules::{ObservedHost, choose_hosts},
+            rules::ObservedHost,
         },
         reports::LatestReports,
     },
 };
 use bulkhead_api::{CellNode, CellState};
-use bulkhead_hosting::{
-    files::to_toml,
-    protocol::{Host, HostReport, HostRoles, HostState, MachineHardware, NodeRef, ProcessReport},
-};
-use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
+use bulkhead_hosting::protocol::{HostReport, HostRoles, MachineHardware, NodeRef, ProcessReport};
+use bulkhead_model::{Az, HostName, NodeId, Timestamp};
 
 const GIB: u64 = 1 << 30;
 
@@ -141,7 +136,7 @@ fn invitation_admits_one_machine_before_it_expires() {
 }
 
 #[test]
-fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
+fn format_10_host_runs_at_most_one_node_and_is_removable_only_if_empty() {
     let mut fixture = DirectoryFixture::with_hosts(1);
     let place =
         |cell, n, desired| HostCommand::PlaceNode { name: host_name(1), node: node(cell, n), desired: Some(desired) };
@@ -157,6 +152,21 @@ fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
         .apply_host_command(place("c1", 4, DesiredState::Run))
         .expect("a new node may replace a stopped node of the same cell");
     assert_error_contains(fixture.apply_host_command(place("c1", 1, DesiredState::Run)), "runs another node");
+}
+
+#[test]
+fn host_takes_one_node_of_each_cell_unless_it_has_changed_since_the_plan() {
+    let mut fixture = DirectoryFixture::with_hosts(1);
+    let mut add = |cell, n, expected_host_version| {
+        let node = node(cell, n);
+        let command = PlacementCommand::AddNode { name: host_name(1), expected_host_version, node, allocation: None };
+        fixture.apply(command).map(drop).map_err(|rejection| rejection.to_string())
+    };
+
+    assert_eq!(add("c1", 1, 1), Ok(()));
+    assert_error_contains(add("c2", 1, 1), "has changed");
+    assert_eq!(add("c2", 1, 2), Ok(()));
+    assert_error_contains(add("c2", 4, 3), "already has node c2-1");
 }
 
 #[test]
@@ -234,47 +244,6 @@ fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
         mark_not_ready(&mut hosts[0]);
     });
     assert_eq!(starting_decision, waits_for("c1-1 to be ready"));
-}
-
-#[test]
-fn fitted_blueprint_is_valid_and_fits_its_machines() {
-    let small_blueprint = Blueprint::parse(built_in("small").expect("it comes with the program")).expect("valid");
-    for (free_bytes, memory_bytes, cores, syncs_per_second) in
-        [(8 * GIB, GIB, 1, 10), (931 * GIB, 16 * GIB, 4, 900), (200 << 40, 1 << 40, 128, 50_000)]
-    {
-        let machine = MachineHardware { cores, memory_bytes, syncs_per_second, ..host_record(1).machine };
-        let report = Some(HostReport { free_bytes, ..HostReport::default() });
-        let host = |n| Host {
-            name: host_name(n),
-            az: az(n),
-            address: host_record(n).address,
-            roles: HostRoles::default(),
-            state: HostState::Serving,
-            blockers: Vec::new(),
-            build: String::new(),
-            nodes: Vec::new(),
-            hardware: machine.clone(),
-            report: report.clone(),
-        };
-
-        let fitted =
-            blueprint_proposal::propose_blueprint("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
-        assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
-        assert!(fitted.disk_space_bytes() > free_bytes / 2, "most of the disk is used");
-
-        let observed_hosts = [ObservedHost {
-            name: host_name(1),
-            record: HostRecord { machine: machine.clone(), ..host_record(1) },
-            report: report.clone(),
-        }];
-
-        assert_eq!(choose_hosts(&observed_hosts, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
-        assert_eq!(choose_hosts(&observed_hosts, &az(1), &small_blueprint, 1).is_ok(), cores >= 4);
-        assert!(
-            blueprint_proposal::propose_blueprint("fit", &[1, 2].map(host), None)
-                .is_err_and(|reason| reason.contains("--az az-c"))
-        );
-    }
 }
 
 #[test]

@@ -200,6 +200,7 @@ impl HostProvisioner {
             peer_token: derive_secret("peer")?,
             cell_key: derive_secret("key")?,
             is_cell_being_certified: cell.state == CellState::Certifying,
+            allocation: read::placement::allocation(view, node)?,
         }))
     }
 

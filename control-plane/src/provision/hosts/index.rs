@@ -7,7 +7,10 @@ use crate::directory::{
 };
 use bulkhead_model::{CellId, HostName};
 use bulkhead_raft_store::StoreError;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 #[derive(Default)]
 pub struct HostIndex {
@@ -30,8 +33,9 @@ impl HostProvisioner {
                 let (_, record) = &host;
                 rebuilt.routers.extend(record.runs_router.then(|| host.clone()));
                 rebuilt.control_plane_hosts.extend(record.control_plane_node_id.map(|_| host.clone()));
-                if let Some(placed_node) = record.nodes.first() {
-                    rebuilt.cells.entry(placed_node.node_ref.cell.clone()).or_default().push(host);
+                let cells: BTreeSet<_> = record.nodes.iter().map(|placed_node| &placed_node.node_ref.cell).collect();
+                for cell in cells {
+                    rebuilt.cells.entry(cell.clone()).or_default().push(host.clone());
                 }
             }
 
@@ -53,6 +57,16 @@ impl HostProvisioner {
     ) -> Result<Vec<ObservedHost>, StoreError> {
         let index = self.index()?;
         let hosts = index.cells.get(cell).into_iter().flatten();
-        Ok(hosts.filter(|(_, record)| record.nodes.iter().any(&matches)).map(|host| self.with_report(host)).collect())
+        let is_match = |placed_node: &PlacedNode| placed_node.node_ref.cell == *cell && matches(placed_node);
+        Ok(hosts.filter(|(_, record)| record.nodes.iter().any(is_match)).map(|host| self.with_report(host)).collect())
+    }
+
+    /// Returns the other cells that run on at least one host of `cell`.
+    pub fn cells_sharing_hosts_with(&self, cell: &CellId) -> Result<BTreeSet<CellId>, StoreError> {
+        let index = self.index()?;
+        let records = index.cells.get(cell).into_iter().flatten().map(|(_, record)| record);
+        let hosts = records.filter(|record| record.nodes_desired_to_run().any(|node| node.cell == *cell));
+        let cells = hosts.flat_map(HostRecord::nodes_desired_to_run).map(|node| node.cell.clone());
+        Ok(cells.filter(|other| other != cell).collect())
     }
 }

@@ -1,14 +1,16 @@
-//! The provisioner `hosts`: places each node of a cell on its own host, where the host's agent runs it.
+//! The provisioner `hosts`: places each node of a cell on a different host, where the host's agent runs it.
 //!
 //! The provisioner only writes desired states into the directory. Each host fetches its desired state from any control
 //! plane node, and sends status reports to all of them. Reports are kept only in memory.
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
+mod allocations;
 mod desired_state;
 pub mod index;
 pub mod maintenance;
 mod nodes;
+pub mod placement;
 mod rollouts;
 pub mod rules;
 #[cfg(test)]
@@ -17,7 +19,11 @@ mod tests;
 use super::{ProvisionError, blueprints::BlueprintStore, long_poll::LongPoll, reports::LatestReports};
 use crate::{
     directory::{
-        Directory, change_tracking::ChangeTracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState,
+        Directory,
+        change_tracking::ChangeTracker,
+        command::{hosts::HostCommand, placement::PlacementCommand},
+        keys, read,
+        record::hosts::DesiredState,
     },
     limits::hosts::HOST_UNREACHABLE_AFTER,
 };
@@ -116,8 +122,13 @@ impl HostProvisioner {
         node: &NodeRef,
         desired: Option<DesiredState>,
     ) -> Result<(), ProvisionError> {
-        let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), desired };
-        Ok(self.directory.propose(command).await.map(drop)?)
+        let name = host.name.clone();
+        let node = node.clone();
+        match self.can_share_hosts() {
+            true => self.directory.propose(PlacementCommand::SetNodeState { name, node, desired }).await?,
+            false => self.directory.propose(HostCommand::PlaceNode { name, node, desired }).await?,
+        };
+        Ok(())
     }
 
     /// Deletes each node that its host has finished removing from that host's record, so that the host can take another

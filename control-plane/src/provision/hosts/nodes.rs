@@ -4,46 +4,82 @@
 use super::{
     HostProvisioner,
     maintenance::is_process_ready,
-    rules::{ObservedHost, allocate_node, choose_hosts},
+    placement::{Candidate, NodeRequest, Placement, allocate_ports, choose_endpoint_slot, choose_hosts},
+    rules::ObservedHost,
 };
 use crate::{
     directory::{
-        DirectoryError, read,
-        record::hosts::{DesiredState, MaintenanceState, PlacedNode},
+        DirectoryError,
+        command::placement::PlacementCommand,
+        read,
+        record::{
+            hosts::{DesiredState, MaintenanceState, PlacedNode},
+            placement::CellPurpose,
+        },
     },
     limits::STAMPING_STEP_TIMEOUT,
     provision::{
         ProvisionError,
-        local::LocalProvisioner,
         nodes::{CellRef, NodeProvisioner, Progress},
     },
 };
 use async_trait::async_trait;
 use bulkhead_api::CellNode;
-use bulkhead_hosting::protocol::NodeRef;
+use bulkhead_hosting::{
+    allocation::{DiskShare, NodeAllocation, NodeKind, is_node_of},
+    protocol::{NodeRef, node_name},
+};
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, time::Duration};
 
 const WAITING_FOR_REPORTS: &str = "the hosts have not all reported yet";
 
 /// Returns the host of a node, together with the node's placement record.
-fn find_node<'h>(hosts: &'h [ObservedHost], cell: &CellId, node: NodeId) -> Option<(&'h ObservedHost, &'h PlacedNode)> {
-    hosts.iter().find_map(|host| Some((host, host.record.placed_node(cell, node)?)))
+fn find_node<'h>(
+    hosts: impl IntoIterator<Item = &'h ObservedHost>,
+    cell: &CellId,
+    node: NodeId,
+) -> Option<(&'h ObservedHost, &'h PlacedNode)> {
+    hosts.into_iter().find_map(|host| Some((host, host.record.placed_node(cell, node)?)))
 }
 
 impl HostProvisioner {
-    async fn place_node(
+    /// Places nodes on their hosts, with the same endpoint ports on all of them.
+    async fn place_nodes(
         &self,
         cell_ref: CellRef<'_>,
-        host: &ObservedHost,
-        node: NodeId,
-    ) -> Result<CellNode, ProvisionError> {
-        let node = allocate_node(&host.record, node);
-        let cell_node =
-            node.ok_or_else(|| ProvisionError::NoSuitableHost(format!("host {} has no ports left", host.name)))?;
-        let node_ref = NodeRef { cell: cell_ref.id.clone(), cell_created_at: cell_ref.record.created, node: cell_node };
-        self.set_desired_state(host, &node_ref, Some(DesiredState::Run)).await?;
-        Ok(node_ref.node)
+        purpose: Option<&CellPurpose>,
+        candidates: &[Candidate],
+        placements: Vec<(Placement<'_>, NodeId)>,
+    ) -> Result<Vec<CellNode>, ProvisionError> {
+        let hosts: Vec<_> = placements.iter().map(|((candidate, _), _)| *candidate).collect();
+        let endpoint_slot = match purpose {
+            None => choose_endpoint_slot(candidates, &hosts, &[cell_ref.id]),
+            Some(CellPurpose::SuccessorOf(old)) => choose_endpoint_slot(candidates, &hosts, &[cell_ref.id, old]),
+            Some(CellPurpose::Trial | CellPurpose::Drill) => None,
+        };
+
+        let mut nodes = Vec::new();
+        for ((Candidate { host, .. }, allocation), id) in placements {
+            let no_ports = || ProvisionError::NoSuitableHost(format!("host {} has no ports left", host.name));
+            let cell_node = allocate_ports(&host.record, id).ok_or_else(no_ports)?;
+            nodes.push(cell_node.clone());
+
+            let node = NodeRef { cell: cell_ref.id.clone(), cell_created_at: cell_ref.record.created, node: cell_node };
+            if self.can_share_hosts() {
+                let command = PlacementCommand::AddNode {
+                    name: host.name.clone(),
+                    expected_host_version: host.record.version,
+                    node,
+                    allocation: allocation.map(|allocation| NodeAllocation { endpoint_slot, ..allocation }),
+                };
+                self.directory.propose(command).await?;
+            } else {
+                self.set_desired_state(host, &node, Some(DesiredState::Run)).await?;
+            }
+        }
+
+        Ok(nodes)
     }
 
     /// Changes the desired state of the cell's nodes for which `is_selected` returns true. A node that is marked for
@@ -90,27 +126,42 @@ impl HostProvisioner {
 /// fleet of three servers has no spare host. The old node must be stopped first, so it must be the cell's only node
 /// that is not ready, unless `is_lost` says that it has been declared lost.
 fn find_host_for_in_place_replacement<'h>(
-    hosts: &'h [ObservedHost],
+    candidates: &'h [Candidate],
     cell_ref: CellRef<'_>,
     old: &CellNode,
     is_lost: bool,
-) -> Option<&'h ObservedHost> {
+) -> Option<&'h Candidate> {
     let is_ready = |node: &CellNode| {
-        hosts.iter().any(|host| is_process_ready(host, &LocalProvisioner::process_name(cell_ref.id, node.node)))
+        candidates.iter().any(|candidate| is_process_ready(&candidate.host, &node_name(cell_ref.id, node.node)))
     };
     if !is_lost && !cell_ref.record.nodes.iter().all(|node| is_ready(node) != (node.node == old.node)) {
         return None;
     }
 
-    hosts.iter().find(|host| {
+    candidates.iter().find(|Candidate { host, .. }| {
+        let cell_nodes = || host.record.nodes.iter().filter(|placed_node| placed_node.node_ref.cell == *cell_ref.id);
         let is_replaceable = |placed_node: &PlacedNode| {
-            placed_node.node_ref.cell == *cell_ref.id
-                && (placed_node.desired == DesiredState::Stop || placed_node.node_ref.node.node == old.node)
+            placed_node.desired == DesiredState::Stop || placed_node.node_ref.node.node == old.node
         };
         let is_available = host.record.az == old.az
             && host.record.maintenance_state == MaintenanceState::None
             && host.report.is_some();
-        is_available && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_replaceable)
+        is_available && cell_nodes().next().is_some() && cell_nodes().all(is_replaceable)
+    })
+}
+
+/// Returns the resources for a node that replaces another on the same host. If the host has become too small, for
+/// example because a disk has failed, the node gets the remaining disks of the old one. That is better than no node.
+fn allocate_in_place(candidate: &Candidate, request: NodeRequest<'_>) -> Option<NodeAllocation> {
+    let report = candidate.host.report.as_ref()?;
+    candidate.allocate(request).unwrap_or_else(|_| {
+        let (_, old) = candidate.allocations.iter().find(|(node, _)| is_node_of(node, request.cell))?;
+        let is_mounted = |share: &&DiskShare| report.disks.iter().any(|disk| disk.path == share.path);
+        let mut paths: Vec<_> = old.disks.iter().filter(is_mounted).map(|share| share.path.clone()).collect();
+        if old.disks.first().filter(is_mounted).is_none() {
+            paths.insert(0, report.disks.first()?.path.clone());
+        }
+        Some(NodeAllocation::on_disks(request.blueprint, paths))
     })
 }
 
@@ -126,7 +177,12 @@ impl NodeProvisioner for HostProvisioner {
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let hosts = self.hosts_from_local_view()?;
+        let candidates = self.candidates()?;
+        let hosts = || candidates.iter().map(|candidate| &candidate.host);
+        let purpose = read::placement::cell_purpose(&self.directory.local_view(), cell_ref.id)?;
+        let kind = CellPurpose::node_kind(purpose.as_ref());
+        let request = NodeRequest { cell: cell_ref.id, blueprint, kind, can_share_hosts: self.can_share_hosts() };
+
         let azs = &blueprint.topology.azs;
         let mut nodes = Vec::new();
         let mut placements = Vec::new();
@@ -136,14 +192,14 @@ impl NodeProvisioner for HostProvisioner {
             let mut unplaced = Vec::new();
             for node in (first_node_number..=u64::from(blueprint.node_count())).step_by(azs.len()).map(NodeId) {
                 // An earlier call may already have placed some of the nodes.
-                match find_node(&hosts, cell_ref.id, node) {
+                match find_node(hosts(), cell_ref.id, node) {
                     Some((_, placed_node)) => nodes.push(placed_node.node_ref.node.clone()),
                     None => unplaced.push(node),
                 }
             }
 
-            match choose_hosts(&hosts, az, blueprint, unplaced.len()) {
-                Ok(free_hosts) => placements.extend(free_hosts.into_iter().zip(unplaced)),
+            match choose_hosts(&candidates, az, request, unplaced.len()) {
+                Ok(chosen) => placements.extend(chosen.into_iter().zip(unplaced)),
                 Err(reason) => shortage_reasons.push(reason),
             }
         }
@@ -151,10 +207,8 @@ impl NodeProvisioner for HostProvisioner {
         if !shortage_reasons.is_empty() {
             return self.no_host_available(shortage_reasons.join(". "));
         }
-        for (host, node) in placements {
-            nodes.push(self.place_node(cell_ref, host, node).await?);
-        }
 
+        nodes.extend(self.place_nodes(cell_ref, purpose.as_ref(), &candidates, placements).await?);
         nodes.sort_by_key(|node| node.node);
         Ok(Progress::Done(nodes))
     }
@@ -166,30 +220,38 @@ impl NodeProvisioner for HostProvisioner {
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let hosts = self.hosts_from_local_view()?;
-        let blueprint =
-            self.blueprints.for_cell(cell_ref.id, &cell_ref.record.blueprint, &cell_ref.record.blueprint_hash)?;
-        if let Some((_, placed_node)) = find_node(&hosts, cell_ref.id, new) {
+        let candidates = self.candidates()?;
+        let hosts = candidates.iter().map(|candidate| &candidate.host);
+        if let Some((_, placed_node)) = find_node(hosts, cell_ref.id, new) {
             return Ok(Progress::Done(placed_node.node_ref.node.clone()));
         }
 
-        let lost_node = read::lost_node(&self.directory.local_view(), cell_ref.id).map_err(DirectoryError::from)?;
-        let host = match (
-            choose_hosts(&hosts, &old.az, &blueprint, 1),
-            find_host_for_in_place_replacement(&hosts, cell_ref, old, lost_node == Some(old.node)),
-        ) {
-            (Ok(free_hosts), _) => free_hosts[0],
-            (Err(_), Some(host)) if self.reports.has_waited_for_first_reports() => {
-                self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |node| {
-                    host.record.placed_node(cell_ref.id, node).is_some()
-                })
-                .await?;
-                host
+        let (blueprint, purpose, lost_node) = {
+            let view = self.directory.local_view();
+            let lost_node = read::lost_node(&view, cell_ref.id).map_err(DirectoryError::from)?;
+            (self.blueprint_of(&view, cell_ref.id)?, read::placement::cell_purpose(&view, cell_ref.id)?, lost_node)
+        };
+        let Some(blueprint) = &blueprint else { return Ok(Progress::Pending("the cell is not recorded".into())) };
+        let kind = NodeKind::ReplacementIn(cell_ref.id);
+        let request = NodeRequest { cell: cell_ref.id, blueprint, kind, can_share_hosts: self.can_share_hosts() };
+
+        let other_host = choose_hosts(&candidates, &old.az, request, 1).map(|mut chosen| chosen.remove(0));
+        let same_host = find_host_for_in_place_replacement(&candidates, cell_ref, old, lost_node == Some(old.node));
+        let placement = match (other_host, same_host) {
+            (Ok(placement), same_host) if same_host.is_none() || placement.0.host.record.nodes.is_empty() => placement,
+            (_, Some(candidate)) if self.reports.has_waited_for_first_reports() => {
+                if candidate.host.record.nodes_desired_to_run().any(|node| node.cell == *cell_ref.id) {
+                    self.retire_node(cell_ref, old.node).await?;
+                    return Ok(Progress::Pending(format!("stopping the old node on host {}", candidate.host.name)));
+                }
+                (candidate, allocate_in_place(candidate, request))
             }
+            (Ok(_), _) => return Ok(Progress::Pending(WAITING_FOR_REPORTS.into())),
             (Err(reason), _) => return self.no_host_available(reason),
         };
 
-        self.place_node(cell_ref, host, new).await.map(Progress::Done)
+        let mut nodes = self.place_nodes(cell_ref, purpose.as_ref(), &candidates, vec![(placement, new)]).await?;
+        Ok(Progress::Done(nodes.remove(0)))
     }
 
     /// Does nothing, because the agent on each host writes its nodes' files.

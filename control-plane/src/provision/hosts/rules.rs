@@ -1,13 +1,8 @@
-//! Decides whether a host can join or leave the fleet, and which host runs a node. Performs no I/O.
+//! Decides whether a host can join or leave the fleet. Performs no I/O.
 
-use crate::directory::record::hosts::{DesiredState, HostRecord, MaintenanceState};
-use bulkhead_api::CellNode;
-use bulkhead_hosting::{
-    hardware,
-    protocol::{HostReport, ports},
-};
-use bulkhead_model::{Az, Blueprint, HostName, NodeId, text};
-use std::net::SocketAddr;
+use crate::directory::record::hosts::HostRecord;
+use bulkhead_hosting::protocol::HostReport;
+use bulkhead_model::{Az, HostName};
 
 /// The number of nodes that a control plane needs to survive the loss of one.
 pub const CONTROL_PLANE_NODE_COUNT: usize = 3;
@@ -107,66 +102,4 @@ pub fn removal_rejection_reason(
              invite --control-plane`"
         )
     })
-}
-
-/// Returns why a host cannot take a node of this blueprint, or `None` if it can.
-fn unsuitable_reason(host: &ObservedHost, blueprint: &Blueprint) -> Option<String> {
-    let Some(report) = &host.report else { return Some("is not reporting".into()) };
-    if let Some(node) = host.record.nodes.iter().map(|placed_node| &placed_node.node_ref).chain(&report.nodes).next() {
-        Some(format!("has node {}", node.name()))
-    } else if host.record.maintenance_state != MaintenanceState::None {
-        Some("is being drained or restarted".into())
-    } else {
-        hardware::too_small_reason(&host.record.machine, report, blueprint)
-    }
-}
-
-/// Chooses `count` free hosts in an AZ, preferring hosts that have no other role.
-///
-/// # Errors
-/// Fails if there are fewer than `count`. The message explains why each of the other hosts does not fit.
-pub fn choose_hosts<'h>(
-    hosts: &'h [ObservedHost],
-    az: &Az,
-    blueprint: &Blueprint,
-    count: usize,
-) -> Result<Vec<&'h ObservedHost>, String> {
-    let mut free_hosts = Vec::new();
-    let mut reasons = Vec::new();
-    for host in hosts.iter().filter(|host| host.record.az == *az) {
-        match unsuitable_reason(host, blueprint) {
-            None => free_hosts.push(host),
-            Some(reason) => reasons.push(format!("{} {reason}", host.name)),
-        }
-    }
-
-    if free_hosts.len() < count {
-        reasons.truncate(crate::limits::EXCLUSION_REASONS_LISTED_MAX);
-        let reasons_text = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) };
-        return Err(format!(
-            "{az} has {} but needs {count}{reasons_text}; add a host with `bulkhead host invite --az {az}`, or create \
-             a blueprint for smaller hosts with `bulkhead blueprint fit`",
-            text::format_count(free_hosts.len(), "free host")
-        ));
-    }
-
-    free_hosts.sort_by_key(|host| (host.record.control_plane_node_id.is_some(), host.record.runs_router, &host.name));
-    free_hosts.truncate(count);
-    Ok(free_hosts)
-}
-
-/// Returns the addresses for a new node on a host, or `None` if the host's running nodes use all the ports.
-pub fn allocate_node(host: &HostRecord, node: NodeId) -> Option<CellNode> {
-    let is_taken = |port| {
-        host.nodes
-            .iter()
-            .any(|placed_node| placed_node.desired == DesiredState::Run && placed_node.node_ref.node.s3.port() == port)
-    };
-
-    // The control plane keeps sending requests to a stopped node's address, so prefer ports that no earlier node used.
-    let was_used = |port| host.nodes.iter().any(|placed_node| placed_node.node_ref.node.s3.port() == port);
-    let ports =
-        ports::NODE_PORT_SETS.into_iter().filter(|[s3, ..]| !is_taken(*s3)).min_by_key(|[s3, ..]| was_used(*s3))?;
-    let [s3, admin, peer] = ports.map(|port| SocketAddr::new(host.address, port));
-    Some(CellNode { node, az: host.az.clone(), s3, admin, peer })
 }

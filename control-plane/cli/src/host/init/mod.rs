@@ -289,7 +289,7 @@ async fn stamp_first_cell(api: &Connection, plan: &InitPlan, wait: operation::Wa
             let fitted_blueprint = blueprint_proposal::propose_blueprint(
                 options::GENERATED_BLUEPRINT_NAME,
                 &api.call(hosts::LIST).await?,
-                Some(1),
+                blueprint_proposal::FitOptions { nodes_per_az: Some(1), ..Default::default() },
             )
             .map_err(CliError::Failed)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));

@@ -3,13 +3,14 @@
 //!
 //! The values are conservative estimates, which certification then verifies.
 
+mod offer;
 #[cfg(test)]
 mod tests;
 
 use crate::provision::blueprints::built_in;
 use bulkhead_hosting::protocol::{DiskReport, Host, HostReport, MachineHardware};
 use bulkhead_model::{
-    Az, Blueprint,
+    Az, Blueprint, CellId,
     blueprint::{
         CAPACITY_BYTES_MAX, NODES_PER_AZ_MAX, Redundancy, SCRUB_SECONDS_MAX,
         feasibility::{INDEX_BYTES_MAX, OBJECTS_MAX, PUTS_PER_SECOND_MAX},
@@ -18,8 +19,9 @@ use bulkhead_model::{
     },
     certification::CertificationProfile,
     erasure::{ErasureConfig, ErasureScheme},
-    text::format_count,
+    text::{format_bytes, format_count},
 };
+use offer::HostOffer;
 use std::cmp::Reverse;
 
 const MIB: u64 = 1 << 20;
@@ -36,31 +38,36 @@ const SMALL_BLUEPRINT_MEMORY_BYTES: u64 = 16 * GIB;
 /// The core count is divided by this, because on the first hosts of a fleet a node shares its cores with a router, the
 /// control plane and the load test.
 const CORE_SHARING_DIVISOR: u64 = 2;
+/// A smaller capacity does not reduce the number of objects below this, because certification writes many.
+const OBJECTS_MIN: u64 = 100_000;
 /// The typical seek time of a 7,200 rpm disk. Hosts do not measure their seek time.
 const ROTATIONAL_DISK_SEEK_MS: u64 = 10;
 
-/// Proposes a blueprint for the largest free hosts (those that run no node) of each AZ. By default, it uses the number
-/// of nodes that gives the most space.
-///
-/// # Errors
-/// Fails if an AZ has too few free hosts, or if the hosts cannot run a cell.
-pub fn propose_blueprint(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<Blueprint, String> {
-    propose_blueprint_with_scheme(name, hosts, nodes_per_az, None)
+/// The choices that an operator can make for a proposed blueprint.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FitOptions<'a> {
+    /// Default: the number that gives the most space.
+    pub nodes_per_az: Option<u32>,
+    /// Default: three copies.
+    pub scheme: Option<ErasureScheme>,
+    /// The capacity of the cell, if it should not fill the disks.
+    pub bytes_max: Option<u64>,
+    /// Divides each host's spare disks, memory and cores evenly between this many cells. Default: one.
+    pub cell_count: Option<u32>,
+    /// The cell that the new cell will replace, with its blueprint.
+    pub predecessor: Option<(&'a CellId, &'a Blueprint)>,
 }
 
-/// Like [`propose_blueprint`], but with erasure coding if a scheme is given.
+/// Proposes a blueprint for the largest empty hosts of each AZ. In an AZ without enough empty hosts, it uses the spare
+/// disks and memory of the others.
 ///
 /// # Errors
-/// Fails in the same cases as [`propose_blueprint`], and if the hosts have too few disks for the scheme.
-pub fn propose_blueprint_with_scheme(
-    name: &str,
-    hosts: &[Host],
-    nodes_per_az: Option<u32>,
-    scheme: Option<ErasureScheme>,
-) -> Result<Blueprint, String> {
+/// Fails if an AZ has too few hosts, or if their resources are not enough for a cell.
+pub fn propose_blueprint(name: &str, hosts: &[Host], options: FitOptions<'_>) -> Result<Blueprint, String> {
+    let scheme = options.scheme;
     let small_blueprint = built_in("small").map(Blueprint::parse).and_then(Result::ok);
     let mut blueprint = small_blueprint.expect("a test checks that the built-in blueprints parse");
-    let selected = SelectedHosts::select(hosts, &blueprint.topology.azs, nodes_per_az)?;
+    let selected = SelectedHosts::select(hosts, &blueprint.topology.azs, options)?;
     blueprint.name = name.into();
     blueprint.topology.nodes_per_az = (selected.0.len() / blueprint.topology.azs.len()) as u32;
 
@@ -74,7 +81,7 @@ pub fn propose_blueprint_with_scheme(
     let (disks, index_disk_bytes) = selected.disks(blueprint.disks_per_node_min());
     // Fill in the blueprint's `hardware` table only if all hosts report their disks. A host that reports none is
     // running an older build, which cannot parse that table.
-    if selected.0.iter().all(|(_, report)| !report.disks.is_empty()) {
+    if selected.0.iter().all(|offer| !offer.report.disks.is_empty()) {
         let cores = u32::try_from(selected.min_across_hosts(|machine, _| machine.cores).max(1)).ok();
         blueprint.hardware = Hardware { cores, index_disk_bytes, disks: Some(disks), network_bytes_per_second: None };
     } else if scheme.is_some() {
@@ -83,38 +90,62 @@ pub fn propose_blueprint_with_scheme(
 
     fit_cache_and_chunk_sizes(&mut blueprint, &selected, disks);
     fit_rates(&mut blueprint, &selected, disks);
+    if let Some((_, predecessor)) = options.predecessor.filter(|_| selected.0.iter().any(|offer| offer.is_shared)) {
+        inherit_rates(&mut blueprint, predecessor);
+    }
+
     fit_capacity(&mut blueprint, &selected, disks);
-    blueprint.check_feasible().map_err(|error| format!("the free hosts cannot run a cell: {error}"))?;
+    let too_small = selected.0.iter().find_map(|offer| offer.too_small_reason(&blueprint));
+    let reason = blueprint.check_feasible().err().map(|error| error.to_string()).or(too_small);
+    if let Some(reason) = reason {
+        return Err(format!("the spare disks and memory of the hosts are not enough for a cell: {reason}"));
+    }
+
+    if let Some(bytes) = options.bytes_max {
+        limit_capacity(&mut blueprint, bytes)?;
+    }
     Ok(blueprint)
 }
 
-/// The hosts of the proposed cell.
-struct SelectedHosts<'h>(Vec<(&'h MachineHardware, &'h HostReport)>);
+/// Gives a successor on the same hosts the rates and objectives that those hosts have already been certified for.
+fn inherit_rates(blueprint: &mut Blueprint, predecessor: &Blueprint) {
+    let capacity = &mut blueprint.capacity;
+    capacity.puts_per_second = predecessor.capacity.puts_per_second;
+    capacity.gets_per_second = predecessor.capacity.gets_per_second;
+    capacity.lists_per_second = predecessor.capacity.lists_per_second;
+    capacity.bytes_per_second = predecessor.capacity.bytes_per_second;
+    capacity.accounts = capacity.accounts.max(predecessor.capacity.accounts);
+    blueprint.slo.clone_from(&predecessor.slo);
+    blueprint.certification.clone_from(&predecessor.certification);
+}
 
-impl<'h> SelectedHosts<'h> {
-    fn select(hosts: &'h [Host], azs: &[Az], nodes_per_az: Option<u32>) -> Result<Self, String> {
-        let min_nodes = nodes_per_az.unwrap_or(1) as usize;
-        let mut max_nodes = nodes_per_az.unwrap_or(NODES_PER_AZ_MAX) as usize;
+/// The hosts of the proposed cell.
+struct SelectedHosts(Vec<HostOffer>);
+
+impl SelectedHosts {
+    fn select(hosts: &[Host], azs: &[Az], options: FitOptions<'_>) -> Result<Self, String> {
+        let min_nodes = options.nodes_per_az.unwrap_or(1).max(1) as usize;
+        let mut max_nodes = options.nodes_per_az.unwrap_or(NODES_PER_AZ_MAX) as usize;
         let mut by_az = Vec::new();
         for az in azs {
-            let free_hosts = hosts.iter().filter(|host| host.az == *az && host.nodes.is_empty());
-            let mut free_hosts: Vec<_> =
-                free_hosts.filter_map(|host| Some((&host.hardware, host.report.as_ref()?))).collect();
-            if free_hosts.len() < min_nodes {
-                let available = match free_hosts.len() {
-                    0 => "no free host".into(),
-                    free_count => format!("only {}", format_count(free_count, "free host")),
+            let hosts_in_az = hosts.iter().filter(|host| host.az == *az);
+            let mut offers: Vec<_> = hosts_in_az.filter_map(|host| HostOffer::of(host, options)).collect();
+            if offers.len() < min_nodes {
+                let available = match offers.len() {
+                    0 => "no available host".into(),
+                    count => format!("only {}", format_count(count, "available host")),
                 };
                 return Err(format!("{az} has {available} online; add one with `bulkhead host invite --az {az}`"));
             }
 
-            free_hosts.sort_by_key(|(_, report)| Reverse(report.free_bytes));
-            max_nodes = max_nodes.min(free_hosts.len());
-            by_az.push(free_hosts);
+            offers.sort_by_key(|offer| (offer.is_shared, Reverse(offer.report.free_bytes)));
+            offers.truncate(offers.iter().filter(|offer| !offer.is_shared).count().max(min_nodes));
+            max_nodes = max_nodes.min(offers.len());
+            by_az.push(offers);
         }
 
-        let choices = (min_nodes.max(1)..=max_nodes)
-            .map(|n| Self(by_az.iter().flat_map(|free_hosts| &free_hosts[..n]).copied().collect()));
+        let choices =
+            (min_nodes..=max_nodes).map(|n| Self(by_az.iter().flat_map(|offers| &offers[..n]).cloned().collect()));
         let total_space = |selected: &Self| {
             selected.min_across_hosts(|_, report| report.free_bytes).saturating_mul(selected.0.len() as u64)
         };
@@ -122,13 +153,13 @@ impl<'h> SelectedHosts<'h> {
     }
 
     fn min_across_hosts(&self, measure: impl Fn(&MachineHardware, &HostReport) -> u64) -> u64 {
-        self.0.iter().map(|(machine, report)| measure(machine, report)).min().unwrap_or(0)
+        self.0.iter().map(|offer| measure(&offer.machine, &offer.report)).min().unwrap_or(0)
     }
 
     /// The data disks that every host has, and the size of the index disk if it is separate.
     fn disks(&self, shards_per_node: u32) -> (Disks, Option<u64>) {
         let holds_for_all_other_disks = |predicate: fn(&DiskReport, &DiskReport) -> bool| {
-            self.0.iter().all(|(_, report)| match report.disks.as_slice() {
+            self.0.iter().all(|offer| match offer.report.disks.as_slice() {
                 [] | [_] => false,
                 [first_disk, other_disks @ ..] => other_disks.iter().all(|disk| predicate(first_disk, disk)),
             })
@@ -139,8 +170,11 @@ impl<'h> SelectedHosts<'h> {
         let is_rotational = holds_for_all_other_disks(|first_disk, disk| {
             (first_disk.rotational, disk.rotational) == (Some(false), Some(true))
         });
-        let has_index_disk =
-            is_rotational || holds_for_all_other_disks(|first_disk, disk| first_disk.free_bytes < disk.free_bytes / 2);
+        let needs_index_disk =
+            self.0.iter().any(|offer| offer.needs_index_disk) && holds_for_all_other_disks(|_, _| true);
+        let has_index_disk = is_rotational
+            || needs_index_disk
+            || holds_for_all_other_disks(|first_disk, disk| first_disk.free_bytes < disk.free_bytes / 2);
         let count = self
             .min_across_hosts(|_, report| report.data_disk_count_and_free_bytes(has_index_disk).0)
             .clamp(1, DISKS_MAX.into());
@@ -168,7 +202,7 @@ fn usable_index_space(report: &HostReport) -> u64 {
     report.index_disk_free_bytes() / 100 * USABLE_SPACE_PERCENT
 }
 
-fn fit_cache_and_chunk_sizes(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
+fn fit_cache_and_chunk_sizes(blueprint: &mut Blueprint, selected: &SelectedHosts, disks: Disks) {
     let memory_bytes =
         selected.min_across_hosts(|machine, _| machine.memory_bytes).min(16 * SMALL_BLUEPRINT_MEMORY_BYTES);
     let is_erasure_coded = blueprint.erasure_config().is_some();
@@ -184,13 +218,16 @@ fn fit_cache_and_chunk_sizes(blueprint: &mut Blueprint, selected: &SelectedHosts
     }
 
     sizes.extent_bytes *= space.div_ceil(400 * TIB).clamp(1, 4);
+    // Each disk keeps several extents open or in reserve, which must not take up much of a small disk.
+    sizes.extent_bytes = sizes.extent_bytes.min((disks.bytes / 128).next_power_of_two().max(64 * MIB));
+
     let background = &mut blueprint.background;
     if disks.bytes / disks.bytes_per_second > background.scrub_seconds / 10 && blueprint.hardware.disks.is_some() {
         background.scrub_seconds = SCRUB_SECONDS_MAX;
     }
 }
 
-fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
+fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts, disks: Disks) {
     let baseline = blueprint.capacity.clone();
     let nodes = u64::from(blueprint.topology.nodes_per_az);
     let puts_limit_by_cores = baseline.puts_per_second * selected.min_across_hosts(|machine, _| machine.cores)
@@ -216,7 +253,7 @@ fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Dis
     maximize(blueprint, max_puts, set_rates, |blueprint| blueprint.disk_utilization(disks) <= 0.5);
 }
 
-fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
+fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts, disks: Disks) {
     let space = disks.bytes * u64::from(disks.count);
     let nodes = u64::from(blueprint.topology.nodes_per_az);
     let memory_bytes = selected.min_across_hosts(|machine, _| machine.memory_bytes);
@@ -265,6 +302,24 @@ fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: 
     // A census (a comparison of a node's chunks with the index) reads the record of every object, so make the interval
     // between censuses one hour for every ten million objects.
     blueprint.background.census_seconds *= (capacity.objects / 10_000_000).clamp(1, 24);
+}
+
+/// Reduces the capacity to `bytes`, and the number of objects in proportion.
+fn limit_capacity(blueprint: &mut Blueprint, bytes: u64) -> Result<(), String> {
+    let capacity = &mut blueprint.capacity;
+    if bytes > capacity.bytes {
+        return Err(format!(
+            "the hosts can store at most {}, not {}",
+            format_bytes(capacity.bytes),
+            format_bytes(bytes)
+        ));
+    }
+
+    let objects = u128::from(capacity.objects) * u128::from(bytes) / u128::from(capacity.bytes);
+    capacity.objects = round_down_to_two_digits(objects as u64).max(capacity.objects.min(OBJECTS_MIN));
+    capacity.inline_bytes = capacity.inline_bytes.map(|inline_bytes| inline_bytes.min(bytes));
+    capacity.bytes = bytes;
+    blueprint.check_feasible().map_err(|error| error.to_string())
 }
 
 /// Uses `set` to apply the highest value up to `max` for which `fits` holds, or 1 if there is none.

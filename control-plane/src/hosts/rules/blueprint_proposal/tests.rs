@@ -1,13 +1,14 @@
 //! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
 
-use super::{GIB, MIB, TIB, propose_blueprint, propose_blueprint_with_scheme};
+use super::{FitOptions, GIB, MIB, TIB};
 use crate::provision::blueprints::built_in;
 use bulkhead_hosting::{
+    allocation::{Allocations, NodeKind, SpareResources},
     files::to_toml,
     hardware::too_small_reason,
     protocol::{DiskReport, Host, HostReport, HostRoles, HostState, MachineHardware},
 };
-use bulkhead_model::{Blueprint, erasure::ErasureScheme};
+use bulkhead_model::{Blueprint, CellId, erasure::ErasureScheme};
 
 /// Returns one host in each AZ, with a flash disk of `first_disk_bytes` and `count` additional disks.
 fn hosts(
@@ -16,9 +17,12 @@ fn hosts(
     first_disk_bytes: u64,
     (count, bytes, is_rotational): (usize, u64, bool),
 ) -> Vec<Host> {
-    let disk =
-        |free_bytes, is_rotational| DiskReport { free_bytes, rotational: Some(is_rotational), ..DiskReport::default() };
-    let disks = [vec![disk(first_disk_bytes, false)], vec![disk(bytes, is_rotational); count]].concat();
+    let disk = |number: usize| {
+        let (free_bytes, is_rotational) = if number == 0 { (first_disk_bytes, false) } else { (bytes, is_rotational) };
+        let path = number.to_string();
+        DiskReport { path, free_bytes, total_bytes: free_bytes, rotational: Some(is_rotational), nodes: Vec::new() }
+    };
+    let disks: Vec<_> = (0..=count).map(disk).collect();
     let (syncs_per_second, write_bytes_per_second) = if is_rotational { (100, 180 * MIB) } else { (20_000, GIB) };
     let host = |az: &str| Host {
         name: az.parse().expect("a valid name"),
@@ -29,6 +33,7 @@ fn hosts(
         blockers: Vec::new(),
         build: String::new(),
         nodes: Vec::new(),
+        allocations: Allocations::new(),
         hardware: MachineHardware {
             machine_id_digest: None,
             cores,
@@ -39,11 +44,68 @@ fn hosts(
         report: Some(HostReport {
             free_bytes: first_disk_bytes + bytes * count as u64,
             disks: disks.clone(),
+            agent_build: Some("1".into()),
             ..HostReport::default()
         }),
     };
 
     ["az-a", "az-b", "az-c"].map(host).into()
+}
+
+fn propose_blueprint(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<Blueprint, String> {
+    super::propose_blueprint(name, hosts, FitOptions { nodes_per_az, ..FitOptions::default() })
+}
+
+/// Proposes a blueprint, and reserves the resources for one of its nodes on each host.
+fn add_cell(hosts: &mut [Host], cell: &str, options: FitOptions<'_>) -> Result<Blueprint, String> {
+    let blueprint = super::propose_blueprint(cell, hosts, options)?;
+    let kind = options.predecessor.map_or(NodeKind::Permanent, |(cell, _)| NodeKind::SuccessorOf(cell));
+    for host in hosts {
+        let spare = SpareResources::of(&host.hardware, host.report.as_ref().expect("online"), &host.allocations, kind);
+        host.allocations.insert(format!("{cell}-1"), spare.allocate(&blueprint).expect("the blueprint fits"));
+    }
+    Ok(blueprint)
+}
+
+fn mount_disks(existing_hosts: &mut [Host], first_disk_bytes: u64, count: usize) {
+    for (host, larger) in existing_hosts.iter_mut().zip(hosts(0, 0, first_disk_bytes, (count, 4 * TIB, false))) {
+        host.report = larger.report;
+    }
+}
+
+#[test]
+fn new_disks_become_a_new_cell_or_a_coded_successor() {
+    let mut hosts = hosts(8, 32 * GIB, TIB, (0, 0, false));
+    let first = add_cell(&mut hosts, "c1", FitOptions::default()).expect("the hosts are empty");
+    mount_disks(&mut hosts, TIB, 3);
+
+    let second = add_cell(&mut hosts.clone(), "c2", FitOptions::default()).expect("the disks are unused");
+    assert!(second.capacity.bytes > 8 * TIB && second.hardware.cores == Some(4), "{second:?}");
+
+    let c1: CellId = "c1".parse().expect("a valid name");
+    let scheme = Some(ErasureScheme::FivePlusFour);
+    let options = FitOptions { scheme, predecessor: Some((&c1, &first)), ..FitOptions::default() };
+    let successor = add_cell(&mut hosts, "c2", options).expect("the disks are unused");
+    assert_eq!((successor.data_disk_count(), successor.has_index_disk()), (3, true));
+    assert_eq!(successor.capacity.puts_per_second, first.capacity.puts_per_second);
+}
+
+#[test]
+fn large_hosts_are_divided_between_several_cells() {
+    let mut hosts = hosts_with_12_hard_disks();
+    for (cell, cell_count) in [("c1", 3), ("c2", 2), ("c3", 1)] {
+        let options = FitOptions { cell_count: Some(cell_count), ..FitOptions::default() };
+        assert_eq!(add_cell(&mut hosts, cell, options).expect(cell).data_disk_count(), 4);
+    }
+}
+
+#[test]
+fn requested_size_must_fit_the_disks() {
+    let hosts = hosts(8, 32 * GIB, TIB, (0, 0, false));
+    let propose =
+        |bytes| super::propose_blueprint("fit", &hosts, FitOptions { bytes_max: Some(bytes), ..FitOptions::default() });
+    assert_eq!(propose(100 * GIB).map(|blueprint| blueprint.capacity.bytes), Ok(100 * GIB));
+    assert!(propose(TIB).is_err_and(|reason| reason.contains("at most")));
 }
 
 fn hosts_with_12_hard_disks() -> Vec<Host> {
@@ -67,7 +129,7 @@ fn fitted_blueprint_is_feasible_for_any_host_hardware() {
                     propose_blueprint("fit", &hosts, None).unwrap_or_else(|reason| panic!("{hardware:?}: {reason}"));
                 assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
                 assert_eq!(too_small_reason_for_host(&hosts[0], &fitted), None, "{hardware:?}");
-                assert!(fitted.capacity.objects > 10_000, "{hardware:?}: {fitted:?}");
+                assert!(fitted.is_certifiable() && fitted.capacity.objects > 10_000, "{hardware:?}: {fitted:?}");
             }
         }
     }
@@ -105,7 +167,7 @@ fn fitted_blueprint_uses_all_hosts_that_add_space() {
     );
     assert!(
         propose_blueprint("fit", &all_hosts, Some(5))
-            .is_err_and(|reason| reason.contains("az-a has only 4 free hosts"))
+            .is_err_and(|reason| reason.contains("az-a has only 4 available hosts"))
     );
 }
 
@@ -139,8 +201,8 @@ fn host_without_required_disks_or_memory_is_not_chosen() {
 
 #[test]
 fn erasure_coded_blueprint_holds_more_and_needs_similar_disks() {
-    let propose_erasure_coded =
-        |hosts: &[Host]| propose_blueprint_with_scheme("fit", hosts, None, Some(ErasureScheme::FivePlusFour));
+    let options = FitOptions { scheme: Some(ErasureScheme::FivePlusFour), ..FitOptions::default() };
+    let propose_erasure_coded = |hosts: &[Host]| super::propose_blueprint("fit", hosts, options);
     let mut three_disk_hosts = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
     for hosts in [&hosts_with_12_hard_disks(), &three_disk_hosts] {
         let fitted = propose_erasure_coded(hosts).expect("feasible");
