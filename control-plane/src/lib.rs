@@ -18,6 +18,7 @@ pub mod directory;
 pub mod dispatch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod host_config;
 pub mod hosts;
 pub mod http;
 pub mod limits;

@@ -1,12 +1,15 @@
 //! Generates the configuration of each process from the desired state that the control plane sends, then applies the
-//! operator's override files.
+//! overrides.
 
-use super::node_files;
+use super::{
+    node_files,
+    overrides::{Overrides, apply_overrides},
+};
 use bulkhead_hosting::{
     builds,
     error::HostError,
     files::{NodeConfig, Telemetry, to_toml},
-    host_dir::{self, HostDir, HostIdentity},
+    host_dir::{HostDir, HostIdentity},
     limits::DEFAULT_UNDELETE_DAYS,
     process::{ProcessSpec, listener_addresses, path_to_string},
     process_record::ProcessRole,
@@ -18,7 +21,7 @@ use bulkhead_hosting::{
 use bulkhead_model::NodeId;
 use std::{
     net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 use toml::{Table, Value, toml};
 
@@ -41,7 +44,7 @@ pub struct ConfigGenerator<'a> {
     pub host_dir: &'a HostDir,
     pub identity: &'a HostIdentity,
     pub desired_state: &'a HostDesiredState,
-    pub overrides_dir: &'a Path,
+    pub overrides: &'a Overrides,
 }
 
 impl ConfigGenerator<'_> {
@@ -152,8 +155,8 @@ impl ConfigGenerator<'_> {
 
         // If the overrides of this host's control-plane node declare a region for its workers, this worker uses that
         // region too, unless the desired state specifies one.
-        let control_plane_overrides = read_table(&self.overrides_dir.join("control-plane.toml"))?;
-        let declared_region = control_plane_overrides.and_then(|config| config.get("workers")?.get("region").cloned());
+        let control_plane_overrides = self.overrides.read_or_empty("control-plane.toml")?;
+        let declared_region = control_plane_overrides.get("workers").and_then(|workers| workers.get("region")).cloned();
         config.extend(
             setup.region.clone().map(Value::from).or(declared_region).map(|region| ("region".to_owned(), region)),
         );
@@ -233,9 +236,9 @@ impl ConfigGenerator<'_> {
         admin: SocketAddr,
     ) -> Result<DesiredProcess, HostError> {
         config.insert("tls".into(), Value::try_from(self.host_dir.mutual_tls_files()).expect("it has string keys"));
-        let overrides_path = self.overrides_dir.join(format!("{program_suffix}.toml"));
-        let overrides = read_table(&overrides_path)?;
-        let is_overridden = overrides.is_some();
+        let overrides_name = format!("{program_suffix}.toml");
+        let overrides_path = self.overrides.local_dir.join(&overrides_name);
+        let (overrides, overrides_file) = self.overrides.read(&overrides_name)?.unzip();
         apply_overrides(&mut config, overrides.unwrap_or_default());
 
         let program = builds::dir(self.host_dir, self.desired_state.build_of(&spec.name))?
@@ -250,27 +253,10 @@ impl ConfigGenerator<'_> {
             overrides_path.display(),
             to_toml(&config)
         );
-        let overrides_file = is_overridden.then_some(overrides_path);
         Ok(DesiredProcess { spec, config_file, config, overrides_file, admin, endpoint_slot: None })
     }
 }
 
-/// Reads a TOML file. Returns `None` if the file does not exist.
-pub(super) fn read_table(file: &Path) -> Result<Option<Table>, HostError> {
-    let table = host_dir::read_text(file)?.map(|text| text.parse::<Table>()).transpose();
-    table.map_err(|reason| HostError::InvalidFile { file: file.into(), reason: reason.to_string() })
-}
-
 fn to_strings(addresses: &[SocketAddr]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
-}
-
-/// Applies `overrides` to `base`. Tables are merged, and all other values are replaced.
-pub(super) fn apply_overrides(base: &mut Table, overrides: Table) {
-    for (key, value) in overrides {
-        match (base.get_mut(&key), value) {
-            (Some(Value::Table(base)), Value::Table(overrides)) => apply_overrides(base, overrides),
-            (_, value) => drop(base.insert(key, value)),
-        }
-    }
 }

@@ -4,7 +4,10 @@
 //! Unless the operator configures otherwise, an endpoint is never more exposed than the routers. It uses the same
 //! listen addresses, TLS certificates and HTTPS redirect, and it stays disabled if those are unknown or cannot be used.
 
-use super::configs::{ConfigGenerator, apply_overrides, read_table};
+use super::{
+    configs::ConfigGenerator,
+    overrides::{apply_overrides, read_table},
+};
 use bulkhead_hosting::{
     error::HostError,
     files::to_toml,
@@ -40,8 +43,8 @@ impl ConfigGenerator<'_> {
     /// # Errors
     /// Fails if a file cannot be read or parsed.
     pub fn endpoint(&self, slot: u8) -> Result<DesiredEndpoint, HostError> {
-        let file = self.overrides_dir.join(OVERRIDES_FILE);
-        let mut overrides = read_table(&file)?.unwrap_or_default();
+        let file = self.overrides.local_dir.join(OVERRIDES_FILE);
+        let mut overrides = self.overrides.read_or_empty(OVERRIDES_FILE)?;
         let is_explicitly_enabled = match overrides.remove("enabled") {
             None if self.identity.serves_cell_endpoint => false,
             Some(Value::Boolean(true)) => true,
@@ -73,13 +76,31 @@ impl ConfigGenerator<'_> {
         Ok(DesiredEndpoint::On(format!("# Written by bulkhead-host. Make changes in {}.\n{config}", file.display())))
     }
 
+    /// Fails if this host's router is about to start for the first time without any overrides, although the other
+    /// routers use TLS or specific addresses. It would accept over plain HTTP the requests that they refuse.
+    pub fn check_router_is_configured(&self) -> Result<(), HostError> {
+        let config_file = self.host_dir.file_path(ROUTER_CONFIG);
+        if self.desired_state.routers_serve_only_plain_http != Some(false)
+            || self.overrides.read(ROUTER_CONFIG)?.is_some()
+            || !matches!(config_file.try_exists(), Ok(false))
+        {
+            return Ok(());
+        }
+
+        Err(HostError::Unconfigured(format!(
+            "not started, because the other routers use TLS or specific addresses and this one would not. Run `bulkhead \
+             export > fleet.toml` and `bulkhead apply fleet.toml` on one of their hosts, or create {} here",
+            self.overrides.local_dir.join(ROUTER_CONFIG).display()
+        )))
+    }
+
     /// Returns the routers' settings. Prefers the configuration that the host's router was started with, because the
     /// router has validated it.
     fn router_settings(&self) -> Result<Option<Table>, HostError> {
         if self.desired_state.runs_router {
             return read_table(&self.host_dir.file_path(ROUTER_CONFIG));
         }
-        let mut router_config = read_table(&self.overrides_dir.join(ROUTER_CONFIG))?.unwrap_or_default();
+        let mut router_config = self.overrides.read_or_empty(ROUTER_CONFIG)?;
         router_config.entry("s3").or_insert_with(|| self.wildcard_address(ports::ROUTER_S3).to_string().into());
         Ok(Some(router_config))
     }

@@ -10,6 +10,7 @@
 
 pub mod check;
 mod client;
+pub mod config_check;
 pub mod configs;
 mod disks;
 mod endpoint;
@@ -17,8 +18,10 @@ pub mod limits;
 pub mod machine;
 mod node_files;
 mod node_limits;
+pub mod overrides;
 pub mod program;
 mod report;
+mod roles;
 pub mod runner;
 #[cfg(test)]
 mod runner_tests;

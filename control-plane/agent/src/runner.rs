@@ -6,10 +6,13 @@
 //! keeps running, because the control plane's directory may have been recovered from an older snapshot.
 
 use super::{
+    config_check::run_check,
     configs::{ConfigGenerator, DesiredProcess},
     disks,
     endpoint::{self, DesiredEndpoint},
     machine, node_files, node_limits,
+    overrides::Overrides,
+    roles,
 };
 use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
@@ -22,8 +25,8 @@ use bulkhead_hosting::{
     process::{OperatorStopPolicy, ProcessManager, StopMode, log_tail},
     process_record::ProcessRecord,
     protocol::{
-        CONTROL_PLANE_PROCESS, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
-        ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
+        CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup,
+        ProcessReport, ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
     },
     restart_backoff::RestartBackoff,
 };
@@ -33,14 +36,13 @@ use std::{
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::Stdio,
 };
 use tokio::time::Instant;
 
 pub struct Agent {
     host_dir: HostDir,
     identity: HostIdentity,
-    overrides_dir: PathBuf,
+    overrides: Overrides,
     process_manager: ProcessManager,
     restart_backoff: RestartBackoff,
     /// The latest configuration checks, by process name and override file.
@@ -79,9 +81,9 @@ impl Agent {
         let restart_backoff = RestartBackoff::default();
         let config_checks = BTreeMap::new();
         Self {
+            overrides: Overrides::new(&host_dir, overrides_dir),
             host_dir,
             identity,
-            overrides_dir,
             process_manager,
             restart_backoff,
             config_checks,
@@ -132,23 +134,33 @@ impl Agent {
         }
 
         builds::set_on_trial(&self.host_dir, desired_state.builds.trial_build.as_deref())?;
+        if let Err(error) = self.apply_roles_and_config(desired_state, &mut reconcile_result.report).await {
+            reconcile_result.report.errors.push(error.to_string());
+        }
+
         let desired_state = &self.with_running_builds(desired_state)?;
         let host_dir = self.host_dir.clone();
         let identity = self.identity.clone();
-        let overrides_dir = self.overrides_dir.clone();
+        let overrides = self.overrides.clone();
         let generator =
-            ConfigGenerator { host_dir: &host_dir, identity: &identity, desired_state, overrides_dir: &overrides_dir };
+            ConfigGenerator { host_dir: &host_dir, identity: &identity, desired_state, overrides: &overrides };
         let mut desired_processes = Vec::new();
         let mut all_stops_succeeded = true;
 
-        if let Some(node) = desired_state.control_plane_node_id {
+        // A host that has just been given the role waits for the fleet key. It receives all secrets together.
+        let has_fleet_key = !reconcile_result.report.missing_secrets.contains(&FleetSecret::FleetKey);
+        if let Some(node) = desired_state.control_plane_node_id.filter(|_| has_fleet_key) {
             desired_processes.push((
                 CONTROL_PLANE_PROCESS.to_owned(),
                 self.prepare_control_plane().and_then(|()| generator.control_plane(node)),
             ));
         }
 
-        desired_processes.extend(desired_state.runs_router.then(|| (ROUTER_PROCESS.to_owned(), generator.router())));
+        if desired_state.runs_router {
+            let router = generator.check_router_is_configured().and_then(|()| generator.router());
+            desired_processes.push((ROUTER_PROCESS.to_owned(), router));
+        }
+
         if let Some(setup) = &desired_state.worker {
             desired_processes.push((
                 WORKER_PROCESS.to_owned(),
@@ -202,6 +214,28 @@ impl Agent {
         self.applied_desired_state_version =
             if all_stops_succeeded { desired_state.version } else { self.applied_desired_state_version };
         node_limits::enforce(&self.process_manager, desired_state)
+    }
+
+    /// Stores the secrets and the configuration from the control plane, and stops the processes of removed roles.
+    async fn apply_roles_and_config(
+        &self,
+        desired_state: &HostDesiredState,
+        report: &mut HostReport,
+    ) -> Result<(), HostError> {
+        report.missing_secrets = roles::store_secrets(&self.host_dir, desired_state)?;
+        desired_state.config.iter().try_for_each(|config| self.overrides.store(config))?;
+
+        for name in &desired_state.removed_processes {
+            let Some(process) = self.process_manager.find(name)? else { continue };
+            self.process_manager.stop(&process.name, StopMode::Graceful, &self.env.clock).await?;
+            if name == CONTROL_PLANE_PROCESS {
+                roles::remove_control_plane(&self.host_dir, desired_state)?;
+            }
+            // The process is reported until everything has been deleted.
+            self.process_manager.remove_record(name)?;
+        }
+
+        Ok(())
     }
 
     /// Returns a copy of the desired state in which each running process keeps its current build, unless a rollout has
@@ -324,9 +358,9 @@ impl Agent {
             return Ok(None);
         }
 
-        let file = self.overrides_dir.join(endpoint::OVERRIDES_FILE);
-        let is_overridden = file.try_exists().map_err(io_error_at(&file))?;
-        if is_overridden {
+        let overrides = self.overrides.read(endpoint::OVERRIDES_FILE)?;
+        let is_overridden = overrides.is_some();
+        if let Some((_, file)) = overrides {
             self.check_config(desired_process, config.as_deref(), &file).await?;
         }
 
@@ -360,14 +394,7 @@ impl Agent {
             endpoint_file::write(&proposed_file, endpoint_config)?;
             write_atomically(&proposed_file, &desired_process.config)?;
 
-            let mut command = tokio::process::Command::new(&argv[0]);
-            command.arg("--config").arg(&proposed_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
-            let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-            let output = output.map_err(std::io::Error::other).flatten().map_err(io_error_at(Path::new(&argv[0])))?;
-            let errors = String::from_utf8_lossy(&output.stderr);
-            let has_heading_line = errors.trim().contains('\n');
-            let errors = errors.lines().skip(has_heading_line.into()).map(str::trim).collect::<Vec<_>>().join("; ");
-            let errors = (!output.status.success()).then_some((errors, now + CONFIG_CHECK_TIMEOUT));
+            let errors = run_check(&argv[0], &proposed_file).await?.map(|errors| (errors, now + CONFIG_CHECK_TIMEOUT));
             self.config_checks.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, errors });
         }
 
@@ -469,6 +496,8 @@ impl Agent {
         // Report the applied version of the desired state only after the nodes and processes have been listed. The
         // control plane treats anything that is missing from a report with this version as removed.
         report.desired_state_version = self.applied_desired_state_version;
+        report.config_changed_at = self.overrides.changed_at()?;
+        report.override_digests = self.overrides.local_digests();
         report.installed_builds = builds::list(&self.host_dir)?;
         report.disks = disks::report(&self.host_dir)?;
         report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();

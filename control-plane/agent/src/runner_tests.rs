@@ -82,6 +82,7 @@ impl TestHost {
             worker: self.worker.clone(),
             routers_serve_only_plain_http: self.routers_serve_only_plain_http,
             nodes,
+            ..HostDesiredState::default()
         };
 
         self.agent.reconcile(Some(&desired_state)).await.report

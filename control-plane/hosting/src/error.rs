@@ -12,6 +12,8 @@ pub enum HostError {
     Process(#[from] ProcessError),
     #[error("{} is not valid: {reason}", file.display())]
     InvalidFile { file: PathBuf, reason: String },
+    #[error("{0}")]
+    Unconfigured(String),
     #[error("invalid build id {0:?}; expected an id such as 0.1.0+078f2ff431dd")]
     InvalidBuildName(String),
     #[error("build {build} cannot be installed: {reason}")]

@@ -6,9 +6,11 @@
 //! ```text
 //! host.json  host.token  orders.json      the host's identity and its last orders
 //! tls/  *.token  *.key                    its certificate, and the secrets that its roles need
+//! fleet.d/                                the configuration that all hosts share, with its certificates and keys
 //! builds/BUILD/  run/                     programs, and a record of each started process
 //! control-plane/  router/  nodes/c1-2/    data; configurations and logs are next to them
-//! disks/NAME/c1-2/  disks/NAME/c2-2.index/  mount points of additional disks, with chunks or an index
+//! disks/NAME/                             mount points of additional disks, with chunks in c1-2/ or an index in
+//!                                         c1-2.index/
 //! ```
 
 use crate::{

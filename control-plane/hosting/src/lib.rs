@@ -11,6 +11,7 @@ pub mod endpoint_file;
 pub mod error;
 pub mod files;
 pub mod hardware;
+pub mod host_config;
 pub mod host_dir;
 pub mod limits;
 pub mod process;

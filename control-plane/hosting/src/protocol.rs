@@ -9,6 +9,7 @@
 
 use crate::{
     allocation::{Allocations, NodeAllocation},
+    host_config::DistributedConfig,
     process_record::ProcessInstance,
 };
 use bulkhead_api::CellNode;
@@ -199,7 +200,7 @@ pub struct EnrolResponse {
 }
 
 /// The processes and builds that a host should run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Orders")]
 pub struct HostDesiredState {
     /// Changes whenever the host's record in the control plane's database changes.
@@ -226,6 +227,15 @@ pub struct HostDesiredState {
     pub nodes: Vec<NodeDesiredState>,
     #[serde(default)]
     pub worker: Option<WorkerSetup>,
+    /// The configuration that all hosts share. If it is absent, the host keeps the one that it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<DistributedConfig>,
+    /// The secrets that the host has reported as missing, if its roles need them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<FleetSecret, Secret>,
+    /// The processes of the roles that an operator has removed from the host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_processes: Vec<String>,
 }
 
 /// The settings of a host's transfer worker.
@@ -261,11 +271,12 @@ pub struct BuildAssignments {
     pub trial_build: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "Duty")]
 pub enum HostMode {
     /// Start the processes that are not running, and restart nothing.
+    #[default]
     Serve,
     /// Also restart the processes that run with a different build or configuration.
     #[serde(rename = "restart")]
@@ -356,6 +367,12 @@ pub struct HostReport {
     pub allocations: Allocations,
     /// The build of the agent. Absent if the agent is too old to run several cells.
     pub agent_build: Option<String>,
+    /// When the shared configuration that the host has stored was changed.
+    pub config_changed_at: Option<Timestamp>,
+    /// A digest of each file in `host.d` that changes the shared configuration, by the file's name.
+    pub override_digests: BTreeMap<String, String>,
+    /// The secrets that the host's roles need and the host does not have.
+    pub missing_secrets: Vec<FleetSecret>,
     pub processes: Vec<ProcessReport>,
     /// Whether the host's router serves only plain HTTP, on all addresses. Absent if that is unknown.
     #[serde(rename = "router_is_unrestricted")]

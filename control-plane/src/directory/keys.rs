@@ -140,6 +140,9 @@ pub const PRESERVED_DRILL_PREFIX: &str = "drilled/";
 pub const HOST_PREFIX: &str = "host/";
 pub const INVITATION_PREFIX: &str = "invitation/";
 pub const REMOVED_HOST_PREFIX: &str = "removed-host/";
+/// The keys in [`META`] of the records of [`super::record::host_config`]. Since directory format 13.
+pub const HOST_CONFIG_KEY: &[u8] = b"host-config";
+pub const HOST_CONFIG_CHANGED_KEY: &[u8] = b"host-config-changed";
 /// Prefix of the keys of [`acme`]. Since directory format 12.
 pub const ACME_PREFIX: &str = "acme/";
 /// Prefix of the keys of [`worker`]. Since directory format 12.
@@ -279,6 +282,11 @@ pub fn host(name: &HostName) -> Vec<u8> {
 /// Key in [`META`] of the worker role of a host. Since directory format 12.
 pub fn worker_role(name: &HostName) -> Vec<u8> {
     format!("worker-role/{name}").into()
+}
+
+/// Key in [`META`] of the roles that were removed from a host. Since directory format 13.
+pub fn removed_roles(name: &HostName) -> Vec<u8> {
+    format!("removed-roles/{name}").into()
 }
 
 /// Key in [`META`] of a node's share of its host, by the node's name. Since directory format 13.

@@ -18,6 +18,9 @@ pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
+/// The maximum size of the configuration that all hosts share, including its files.
+pub const HOST_CONFIG_BYTES_MAX: usize = 256 << 10;
+
 /// How long a host's TLS certificate is valid. It is renewed when [`TLS_CERTIFICATE_RENEWAL_MARGIN`] remains, so a
 /// fleet can be switched off for that long without its certificates expiring.
 pub const TLS_CERTIFICATE_VALIDITY_DAYS: u32 = 365;

@@ -37,6 +37,7 @@ use crate::{
         },
         format, keys,
     },
+    host_config::{self, command::ConfigureHosts},
     hosts, monitoring,
     placement::apply::place_account,
     recovery::{
@@ -101,6 +102,7 @@ impl StateMachine for DirectoryMachine {
             RequestCellForPurpose::TAG => {
                 decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
             }
+            ConfigureHosts::TAG => decode_and_apply(format_version, view, command, host_config::apply::configure_hosts),
             RolloutCommand::TAG => {
                 decode_and_apply(format_version, view, command, rollouts::apply::apply_rollout_command)
             }

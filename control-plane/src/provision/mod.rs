@@ -79,6 +79,8 @@ pub enum ProvisionError {
     NoSuitableHost(String),
     #[error(transparent)]
     Host(#[from] HostError),
+    #[error("the configuration of the hosts cannot be decrypted; check that this host has the fleet's fleet.key")]
+    HostConfigUnreadable,
     #[error("a certificate cannot be issued: {0}")]
     TlsCertificate(#[from] rcgen::Error),
     #[error(

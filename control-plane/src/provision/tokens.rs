@@ -93,10 +93,22 @@ pub fn worker_token(key_file: &Path, host_token_digest: &str) -> Result<String, 
     hmac_hex(key_file, &format!("bulkhead worker {host_token_digest}"))
 }
 
+/// Derives the key that encrypts the configuration of hosts in the directory. The derivation must never change.
+///
+/// # Errors
+/// Fails if the key cannot be read.
+pub fn host_config_key(key_file: &Path) -> Result<[u8; 32], TokenError> {
+    hmac(key_file, "bulkhead host configuration")
+}
+
 fn hmac_hex(key_file: &Path, label: &str) -> Result<String, TokenError> {
+    hmac(key_file, label).map(hex::encode)
+}
+
+fn hmac(key_file: &Path, label: &str) -> Result<[u8; 32], TokenError> {
     let mut mac = Hmac::<Sha256>::new_from_slice(&config::read_key(key_file)?).expect("HMAC takes keys of any length");
     mac.update(label.as_bytes());
-    Ok(hex::encode(mac.finalize().into_bytes()))
+    Ok(mac.finalize().into_bytes().into())
 }
 
 fn token_path(cells_dir: &Path, cell: &CellId) -> PathBuf {

@@ -9,7 +9,7 @@ use crate::{
     access::{self, api::tokens::InitialToken},
     accounts, acme, buckets, cell_recovery, cells,
     context::Context,
-    hosts,
+    host_config, hosts,
     http::{
         access::{Authenticator, ConfiguredTokens, token_digest},
         account_names,
@@ -34,6 +34,7 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     backups::api::routes,
     buckets::api::routes,
     cells::api::routes,
+    host_config::api::routes,
     hosts::api::routes,
     membership::api::routes,
     monitoring::api::routes,

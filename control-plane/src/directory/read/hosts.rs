@@ -3,7 +3,7 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::hosts::{HostRecord, RemovedHost, WorkerRole},
+    record::hosts::{HostRecord, RemovedHost, RemovedRoles, WorkerRole},
 };
 use bulkhead_model::HostName;
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -19,6 +19,10 @@ pub fn hosts(view: &dyn StateReader) -> Result<Vec<(HostName, HostRecord)>, Stor
 /// Returns the host's role as a transfer worker, if its invitation gave it one.
 pub fn worker_role(view: &dyn StateReader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
     get(view, keys::META, &keys::worker_role(name))
+}
+
+pub fn removed_roles(view: &dyn StateReader, name: &HostName) -> Result<Option<RemovedRoles>, StoreError> {
+    get(view, keys::META, &keys::removed_roles(name))
 }
 
 /// The removed host that had the token with this digest.

@@ -1,6 +1,7 @@
 //! Typed reads of the directory, on any [`StateReader`].
 
 pub mod backups;
+pub mod host_config;
 pub mod hosts;
 pub mod moves;
 pub mod placement;

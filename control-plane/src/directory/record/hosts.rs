@@ -123,3 +123,14 @@ pub struct WorkerRole {
 }
 
 bulkhead_raft_store::records! { crate::directory::format::V12; WorkerRole => "worker role of a host"; }
+
+/// The roles that an operator has removed from a host. An agent stops a process only if it is told to, because a role
+/// may also be missing from a directory that has gone back in time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedRoles {
+    pub control_plane: bool,
+    pub router: bool,
+    pub worker: bool,
+}
+
+bulkhead_raft_store::records! { crate::directory::format::V13; RemovedRoles => "removed roles of a host"; }

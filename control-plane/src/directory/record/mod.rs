@@ -20,6 +20,7 @@ pub mod disaster_recovery;
 pub mod expelled;
 pub mod fleet;
 pub mod generation;
+pub mod host_config;
 pub mod hosts;
 pub mod lost_node;
 pub mod moves;

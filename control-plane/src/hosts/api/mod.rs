@@ -50,7 +50,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SUPERVISOR_DOWNLOAD_BUILD, supervisors::build)
 }
 
-pub(super) fn require_host_provisioner(cx: &Context) -> Result<&HostProvisioner, HttpError> {
+pub fn require_host_provisioner(cx: &Context) -> Result<&HostProvisioner, HttpError> {
     let hosts = cx.provisioner.host_provisioner().map(|hosts| &**hosts);
     hosts.ok_or_else(|| {
         HttpError::conflict(

@@ -7,6 +7,7 @@ use crate::{
     directory::{
         format, read,
         record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
+        rules::cell::is_being_stamped,
     },
     limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
     provision::{
@@ -15,23 +16,23 @@ use crate::{
         tokens::{self, derive_cell_secret},
     },
 };
-use bulkhead_api::CellState;
 use bulkhead_hosting::{
     files::to_toml,
     limits::REPORT_POLL_INTERVAL,
     protocol::{
-        BuildAssignments, FleetSecret, HostDesiredState, HostMode, NodeAction, NodeDesiredState, NodeRef, NodeSetup,
-        Secret, WorkerSetup,
+        CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, NodeAction, NodeDesiredState, NodeRef,
+        NodeSetup, ROUTER_PROCESS, Secret, WORKER_PROCESS, WorkerSetup,
     },
 };
-use bulkhead_model::HostName;
+use bulkhead_model::{HostName, Timestamp};
 use bulkhead_raft_store::StateReader;
 use bulkhead_service::auth::Token;
-use std::{fs, net::IpAddr, path::Path};
+use std::{collections::BTreeMap, fs, net::IpAddr, path::Path};
 
 /// The inputs that the desired states of all hosts share: the version of the in-memory index of host records, the
-/// control plane's addresses, the directory's format version, and the result of `routers_serve_only_plain_http`.
-pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>);
+/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, and the time
+/// at which the configuration of the hosts was changed.
+pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>, Option<Timestamp>);
 
 fn read_text(file: &Path) -> Result<String, ProvisionError> {
     let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
@@ -88,6 +89,9 @@ impl HostProvisioner {
             control_plane_node_id: host.control_plane_node_id,
             runs_router: host.runs_router,
             routers_serve_only_plain_http: self.routers_serve_only_plain_http()?,
+            config: self.config_for_host(view, host, worker.is_some())?,
+            secrets: self.missing_secrets(name, host)?,
+            removed_processes: self.removed_processes(view, name, host, worker.is_some())?,
             worker,
             nodes,
         })
@@ -98,7 +102,9 @@ impl HostProvisioner {
     pub async fn wait_for_desired_state_change(&self, name: &HostName, known_etag: &str) -> Result<(), ProvisionError> {
         let shared_inputs = || {
             let format = self.directory.raft_replica().format_version();
-            Ok((self.index()?.version, self.control_plane_addresses(), format, self.routers_serve_only_plain_http()?))
+            let is_plain_http = self.routers_serve_only_plain_http()?;
+            let config_changed_at = read::host_config::changed_at(&self.directory.local_view())?;
+            Ok((self.index()?.version, self.control_plane_addresses(), format, is_plain_http, config_changed_at))
         };
 
         let is_unchanged = || {
@@ -171,17 +177,40 @@ impl HostProvisioner {
     /// Returns the desired state of a host that was removed, which tells it to leave the fleet.
     pub fn desired_state_of_removed_host(&self) -> HostDesiredState {
         HostDesiredState {
-            version: 0,
             mode: HostMode::StopPermanently,
-            default_build: String::new(),
-            builds: BuildAssignments::default(),
             control_plane_addresses: self.control_plane_addresses(),
-            control_plane_node_id: None,
-            runs_router: false,
-            routers_serve_only_plain_http: None,
-            worker: None,
-            nodes: Vec::new(),
+            ..HostDesiredState::default()
         }
+    }
+
+    /// Returns the secrets that a host needs for its roles and has reported as missing.
+    fn missing_secrets(
+        &self,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<BTreeMap<FleetSecret, Secret>, ProvisionError> {
+        let missing = self.reports.get(name).map(|report| report.missing_secrets).unwrap_or_default();
+        let needed = FleetSecret::for_roles(host.roles()).iter().filter(|secret| missing.contains(secret));
+        needed.map(|secret| Ok((*secret, self.secret(*secret)?))).collect()
+    }
+
+    /// Returns the processes of the roles that were removed from a host. A control plane node keeps running until it
+    /// has left the Raft group.
+    fn removed_processes(
+        &self,
+        view: &dyn StateReader,
+        name: &HostName,
+        host: &HostRecord,
+        has_worker: bool,
+    ) -> Result<Vec<String>, ProvisionError> {
+        let Some(removed) = read::hosts::removed_roles(view, name)? else { return Ok(Vec::new()) };
+        let is_member = host.control_plane_node_id.is_some() || self.control_plane_addresses().contains(&host.address);
+        let processes = [
+            (CONTROL_PLANE_PROCESS, removed.control_plane && !is_member),
+            (ROUTER_PROCESS, removed.router && !host.runs_router),
+            (WORKER_PROCESS, (removed.worker || removed.control_plane) && !has_worker),
+        ];
+        Ok(processes.into_iter().filter(|(_, is_removed)| *is_removed).map(|(process, _)| process.into()).collect())
     }
 
     fn node_setup(&self, view: &dyn StateReader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
@@ -199,7 +228,7 @@ impl HostProvisioner {
             admin_token: derive_secret("admin")?,
             peer_token: derive_secret("peer")?,
             cell_key: derive_secret("key")?,
-            is_cell_being_certified: cell.state == CellState::Certifying,
+            is_cell_being_certified: is_being_stamped(&cell.state),
             allocation: read::placement::allocation(view, node)?,
         }))
     }

@@ -7,6 +7,7 @@
 
 mod allocations;
 mod desired_state;
+mod host_config;
 pub mod index;
 pub mod maintenance;
 mod nodes;
@@ -28,6 +29,7 @@ use crate::{
     limits::hosts::HOST_UNREACHABLE_AFTER,
 };
 use bulkhead_hosting::{
+    host_config::DistributedConfig,
     host_dir::HostDir,
     protocol::{Host, HostReport, NodeRef},
 };
@@ -79,6 +81,7 @@ pub struct HostProvisioner {
     plain_http_only_cache: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that are not serving or report a problem, with the revision for which it is valid.
     pub cached_hosts_with_problems: Mutex<Option<(HostsRevision, Vec<Host>)>>,
+    host_config_cache: Mutex<Option<Arc<DistributedConfig>>>,
     index: Mutex<(ChangeTracker, Arc<index::HostIndex>)>,
     long_poll: LongPoll<desired_state::SharedInputs>,
     clock: Clock,
@@ -100,6 +103,7 @@ impl HostProvisioner {
             reports: LatestReports::new(HOST_UNREACHABLE_AFTER, clock.clone()),
             hosts_with_needed_data: Mutex::default(),
             plain_http_only_cache: Mutex::default(),
+            host_config_cache: Mutex::default(),
             clock,
         }
     }

@@ -33,8 +33,7 @@ use bulkhead_hosting::{
     files::{to_toml, write_atomically, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
     protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostMode, HostState, MachineHardware,
-        ROUTER_PROCESS, ports,
+        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostState, MachineHardware, ROUTER_PROCESS, ports,
     },
 };
 use bulkhead_model::{CellId, NodeId, text::format_count};
@@ -171,16 +170,11 @@ fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> 
 
     let control_plane_addresses = vec![plan.address];
     host_dir.save_desired_state(&HostDesiredState {
-        version: 0,
-        mode: HostMode::Serve,
         default_build: build::current_build().into(),
-        builds: Default::default(),
         control_plane_addresses: control_plane_addresses.clone(),
         control_plane_node_id: Some(NodeId(1)),
         runs_router: roles.router,
-        routers_serve_only_plain_http: None,
-        worker: None,
-        nodes: Vec::new(),
+        ..HostDesiredState::default()
     })?;
 
     write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?;

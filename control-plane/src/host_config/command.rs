@@ -1,0 +1,24 @@
+//! The directory command that changes the configuration of hosts.
+
+use crate::directory::{command::DirectoryCommand, format::V13};
+use bulkhead_model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Stores a configuration, unless the current one was changed at another time than `expected_changed_at`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigureHosts {
+    pub expected_changed_at: Option<Timestamp>,
+    pub encrypted_config: Vec<u8>,
+}
+
+impl DirectoryCommand for ConfigureHosts {
+    const TAG: Option<u32> = Some(73);
+
+    fn min_format_version(&self) -> u8 {
+        V13
+    }
+
+    fn name(&self) -> String {
+        "ConfigureHosts".into()
+    }
+}

@@ -1,0 +1,70 @@
+//! Encrypts and decrypts the configuration that all hosts share, and selects the part that each host receives.
+
+use super::HostProvisioner;
+use crate::{
+    directory::{read, record::hosts::HostRecord},
+    provision::{ProvisionError, tokens},
+};
+use bulkhead_hosting::{
+    host_config::{DistributedConfig, HostConfig, Recipients},
+    protocol::FleetSecret,
+};
+use bulkhead_raft_store::StateReader;
+use bulkhead_service::env::Rng;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use std::sync::Arc;
+
+impl HostProvisioner {
+    fn host_config_key(&self) -> Result<LessSafeKey, ProvisionError> {
+        let key = tokens::host_config_key(&self.config.host_dir().secret_file(FleetSecret::FleetKey))?;
+        Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("the key has 32 bytes")))
+    }
+
+    pub fn encrypt_host_config(&self, config: &HostConfig, rng: &Rng) -> Result<Vec<u8>, ProvisionError> {
+        let mut nonce = [0; NONCE_LEN];
+        rng.fill(&mut nonce);
+
+        let mut data = serde_json::to_vec(config).expect("plain data with string keys");
+        self.host_config_key()?
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut data)
+            .expect("the size of a request is within the limit of AES-GCM");
+        Ok([&nonce[..], &data].concat())
+    }
+
+    /// Returns the current configuration, or `None` if the hosts have never been configured.
+    pub fn host_config(&self, view: &dyn StateReader) -> Result<Option<Arc<DistributedConfig>>, ProvisionError> {
+        let Some(changed_at) = read::host_config::changed_at(view)? else { return Ok(None) };
+        let mut cached = self.host_config_cache.lock();
+        if cached.as_ref().is_none_or(|cached| cached.changed_at != changed_at) {
+            let key = self.host_config_key()?;
+            let config = read::host_config::encrypted(view)?.and_then(|mut encrypted| {
+                let (nonce, data) = encrypted.0.split_first_chunk_mut::<NONCE_LEN>()?;
+                let json = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), data).ok()?;
+                serde_json::from_slice(json).ok()
+            });
+            let config = config.ok_or(ProvisionError::HostConfigUnreadable)?;
+            *cached = Some(Arc::new(DistributedConfig { changed_at, config }));
+        }
+
+        Ok(cached.clone())
+    }
+
+    /// Returns the configuration with only the files that the host's roles need.
+    pub(super) fn config_for_host(
+        &self,
+        view: &dyn StateReader,
+        host: &HostRecord,
+        has_worker: bool,
+    ) -> Result<Option<DistributedConfig>, ProvisionError> {
+        let Some(mut distributed) = self.host_config(view)?.map(Arc::unwrap_or_clone) else { return Ok(None) };
+        let runs_control_plane = host.control_plane_node_id.is_some();
+        distributed.config.files.retain(|_, file| match file.recipients {
+            _ if runs_control_plane => true,
+            Recipients::AllHosts => true,
+            Recipients::Routers => host.runs_router,
+            Recipients::Workers => has_worker,
+            Recipients::ControlPlane => false,
+        });
+        Ok(Some(distributed))
+    }
+}
