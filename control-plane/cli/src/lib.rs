@@ -28,6 +28,7 @@ mod dns;
 mod endpoints;
 mod error;
 mod fleet;
+mod fleet_file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
@@ -47,6 +48,7 @@ mod paused_actions;
 mod progress;
 mod prompt;
 mod quarantine;
+mod recovery_file;
 mod replace_node;
 mod restore_report;
 pub mod rewind;
@@ -139,7 +141,19 @@ enum Command {
     /// cell. If it is interrupted, run it again to continue.
     #[command(after_help = "Example: bulkhead init --hosts 3 --domain s3.example.org")]
     Init(Box<host::init::Init>),
-    /// Add, check, drain and remove hosts.
+    /// Make the fleet match a file.
+    ///
+    /// The file can describe TLS, domains, the console, sign-on, backups, settings, and accounts with their buckets and
+    /// users. Leaving something out of the file never deletes data.
+    #[command(after_help = "Example: bulkhead apply fleet.toml --dry-run")]
+    Apply(fleet_file::Apply),
+    /// Print the file that describes this fleet, for `bulkhead apply`.
+    #[command(after_help = "Example: bulkhead export")]
+    Export(fleet_file::Export),
+    /// Save or use the file that holds the keys needed after a disaster.
+    #[command(subcommand, after_help = "Example: bulkhead recovery-file save recovery.toml")]
+    RecoveryFile(recovery_file::Command),
+    /// Add, check, drain, replace and remove hosts.
     #[command(subcommand, after_help = "Example: bulkhead host list")]
     Host(Box<host::Command>),
     /// Upgrade the fleet, or roll back an upgrade.
@@ -339,6 +353,9 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
 
     match arguments.command {
         Command::Init(init) => init.run(options).await,
+        Command::Apply(apply) => apply.run(options).boxed().await,
+        Command::Export(export) => export.run(options).boxed().await,
+        Command::RecoveryFile(command) => command.run(options).await,
         Command::Host(command) => command.run(options).await,
         Command::Account(command) => command.run(&options.connect()?, arguments.json).await,
         Command::Key(command) => command.run(&options.connect()?).await,
