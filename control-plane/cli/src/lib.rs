@@ -364,7 +364,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Cell(command) => command.run(&options.connect()?).await,
         Command::Node(node::Command::Replace(replace)) => replace.run(&options.connect()?).await,
         Command::Node(command) => command.run(options).await,
-        Command::Disk(command) => command.run(&options.connect()?).await,
+        Command::Disk(command) => command.run(options).await,
         Command::Blueprint(command) => command.run(options).await,
         Command::Tls(command) => command.run(&Clock::system()),
         Command::ControlPlane(command) => command.run(options).await,

@@ -509,6 +509,9 @@ pub struct Host {
     /// The disks and memory that are reserved for each node.
     #[serde(default)]
     pub allocations: Allocations,
+    /// The host that is taking over this host's roles and nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<HostName>,
     #[serde(rename = "machine")]
     pub hardware: MachineHardware,
     /// `None` while the host is not reporting.

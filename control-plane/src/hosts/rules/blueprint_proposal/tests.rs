@@ -34,6 +34,7 @@ fn hosts(
         build: String::new(),
         nodes: Vec::new(),
         allocations: Allocations::new(),
+        replaced_by: None,
         hardware: MachineHardware {
             machine_id_digest: None,
             cores,
