@@ -74,6 +74,8 @@ pub enum ProblemKind {
     AccountBackupOld,
     #[serde(rename = "backup-old")]
     DirectorySnapshotOld,
+    BackupTargetOnFleetHost,
+    BackupTargetUnusable,
     #[serde(rename = "build-taken-back")]
     BuildRolledBack,
     BuildsDiffer,
@@ -119,10 +121,12 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [(Self, &'static str); 36] = [
+    pub const ALL: [(Self, &'static str); 38] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::DirectorySnapshotOld, "backup-old"),
+        (Self::BackupTargetOnFleetHost, "backup-target-on-fleet-host"),
+        (Self::BackupTargetUnusable, "backup-target-unusable"),
         (Self::BuildRolledBack, "build-taken-back"),
         (Self::BuildsDiffer, "builds-differ"),
         (Self::CellClosed, "cell-closed"),
