@@ -13,6 +13,7 @@ pub mod long_poll;
 pub mod nodes;
 pub mod reports;
 pub mod rollout_provisioner;
+pub mod temporary;
 pub mod terraform;
 pub mod tokens;
 
