@@ -33,6 +33,22 @@ pub struct Object {
     pub modified: OffsetDateTime,
 }
 
+/// A part of the zip file's content.
+pub enum Source {
+    /// All objects below the prefix.
+    Prefix(String),
+    /// One object.
+    Key(String),
+}
+
+/// The objects found so far, and the totals to which the limits of a zip file apply.
+#[derive(Default)]
+struct ListedObjects {
+    objects: Vec<Object>,
+    key_bytes: usize,
+    page_count: usize,
+}
+
 impl BucketClient {
     pub(super) fn new(env: Env, s3: S3Handler, form: &DownloadForm, browser_request: Parts) -> Self {
         let signer = Signer {
@@ -50,31 +66,63 @@ impl BucketClient {
         }
     }
 
-    /// All objects below `prefix`. Fails if they exceed the limits of a zip file.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, ConsoleError> {
+    /// The objects of all sources, sorted by key. Fails if a source has none, or if they exceed the limits of a zip
+    /// file.
+    pub async fn list(&self, sources: &[Source]) -> Result<Vec<Object>, ConsoleError> {
+        let mut listed = ListedObjects::default();
+        for source in sources {
+            let previous_count = listed.objects.len();
+            self.list_source(source, &mut listed).await?;
+
+            if listed.objects.len() == previous_count {
+                return Err(ConsoleError::not_found(match source {
+                    Source::Prefix(prefix) => format!("the folder {prefix:?} contains no objects"),
+                    Source::Key(key) => format!("the file {key:?} does not exist; refresh the list of files"),
+                }));
+            }
+        }
+
+        let mut objects = listed.objects;
+        objects.sort_by(|left, right| left.key.cmp(&right.key));
+        objects.dedup_by(|left, right| left.key == right.key);
+        Ok(objects)
+    }
+
+    async fn list_source(&self, source: &Source, listed: &mut ListedObjects) -> Result<(), ConsoleError> {
+        let (Source::Prefix(prefix) | Source::Key(prefix)) = source;
+        let is_single_key = matches!(source, Source::Key(_));
+
         let malformed_error = || ConsoleError::internal("the listing of the folder is malformed");
         let mut request = S3Request::new(Method::GET, &self.bucket_name, "")
             .query("encoding-type", "url")
             .query("list-type", "2")
             .query("prefix", prefix);
 
-        let mut objects = Vec::new();
-        let mut key_bytes = 0;
-        for _ in 0..limits::ZIP_LISTING_PAGES_MAX {
+        // A key sorts before all longer keys that start with it.
+        if is_single_key {
+            request = request.query("max-keys", "1");
+        }
+
+        while listed.page_count < limits::ZIP_LISTING_PAGES_MAX {
+            listed.page_count += 1;
             let document = read_xml_body(self.get(&request, "list the folder").await?).await?;
             let page = Listing::parse(&document).ok_or_else(malformed_error)?;
+            let is_complete = !page.is_truncated || (is_single_key && !page.entries.is_empty());
+
             for entry in page.entries {
                 let key = responses::decode_key(&entry.key).ok_or_else(malformed_error)?;
                 let modified = OffsetDateTime::parse(&entry.last_modified, &Rfc3339).map_err(|_| malformed_error())?;
-                key_bytes += key.len();
-                objects.push(Object { key, size: entry.size, modified });
+                if !is_single_key || key == *prefix {
+                    listed.key_bytes += key.len();
+                    listed.objects.push(Object { key, size: entry.size, modified });
+                }
             }
 
-            if objects.len() > limits::ZIP_OBJECTS_MAX || key_bytes > limits::ZIP_TOTAL_KEY_BYTES_MAX {
+            if listed.objects.len() > limits::ZIP_OBJECTS_MAX || listed.key_bytes > limits::ZIP_TOTAL_KEY_BYTES_MAX {
                 break;
             }
-            if !page.is_truncated {
-                return Ok(objects);
+            if is_complete {
+                return Ok(());
             }
 
             let token = page.next_continuation_token.ok_or_else(malformed_error)?;

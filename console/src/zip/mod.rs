@@ -1,4 +1,4 @@
-//! `/api/zip`: streams the objects below a prefix as a zip file, using the caller's temporary credentials.
+//! `/api/zip`: streams a folder, or a selection from it, as a zip file, using the caller's temporary credentials.
 //!
 //! The request is an HTML form, so that the browser writes the response straight to disk. If an object cannot be read,
 //! the response is aborted and the zip file's central directory is never written.
@@ -13,12 +13,12 @@ use crate::{
     S3Handler, client_address, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body,
 };
 use axum::{body::Body, response::Response};
-use bucket::BucketClient;
+use bucket::{BucketClient, Source};
 use bulkhead_s3_client::QUERY_ENCODE_SET;
 use bulkhead_service::{Env, http::RequestBody};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Version, header, request::Parts};
-use percent_encoding::utf8_percent_encode;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
 pub struct ZipDownloads {
     env: Env,
@@ -32,6 +32,8 @@ struct DownloadForm {
     session_token: String,
     bucket: String,
     prefix: String,
+    /// The selected files and folders, or else the whole prefix.
+    sources: Vec<Source>,
 }
 
 impl ZipDownloads {
@@ -64,10 +66,7 @@ impl ZipDownloads {
         let form = DownloadForm::parse(&read_body(body, limits::SMALL_REQUEST_BYTES_MAX).await?)?;
         let permit = self.limiter.acquire(client_address(&head))?;
         let bucket_client = BucketClient::new(self.env.clone(), self.s3.clone(), &form, head);
-        let objects = bucket_client.list(&form.prefix).await?;
-        if objects.is_empty() {
-            return Err(ConsoleError::not_found("the folder contains no objects"));
-        }
+        let objects = bucket_client.list(&form.sources).await?;
 
         let folder = form.folder().to_owned();
         let entries = self.env.tasks.run_blocking_work(move || names::assign_entry_names(&folder, objects));
@@ -92,12 +91,16 @@ impl DownloadForm {
 
         let required_field =
             |name| optional_field(name).ok_or_else(|| ConsoleError::invalid(format!("the field {name} is required")));
+        let prefix = optional_field("prefix").unwrap_or_default();
+        let sources = parse_sources(body, &prefix)?;
+
         Ok(Self {
             access_key_id: required_field("access_key_id")?,
             secret_access_key: required_field("secret_access_key")?,
             session_token: required_field("session_token")?,
             bucket: required_field("bucket")?,
-            prefix: optional_field("prefix").unwrap_or_default(),
+            prefix,
+            sources,
         })
     }
 
@@ -113,4 +116,24 @@ impl DownloadForm {
             utf8_percent_encode(&names::sanitize_segment(name), QUERY_ENCODE_SET)
         )
     }
+}
+
+/// Reads the fields `file` and `folder`, which are relative to `prefix`. Their values are percent-encoded once more,
+/// because browsers rewrite line breaks in forms.
+fn parse_sources(body: &[u8], prefix: &str) -> Result<Vec<Source>, ConsoleError> {
+    let mut sources = Vec::new();
+    for (field, value) in form_urlencoded::parse(body).filter(|(field, _)| field == "file" || field == "folder") {
+        let name = percent_decode_str(&value)
+            .decode_utf8()
+            .map_err(|_| ConsoleError::invalid(format!("the field {field} must be percent-encoded UTF-8")))?;
+
+        let path = format!("{prefix}{name}");
+        sources.push(if field == "file" { Source::Key(path) } else { Source::Prefix(path) });
+    }
+
+    if sources.is_empty() {
+        sources.push(Source::Prefix(prefix.to_owned()));
+    }
+
+    Ok(sources)
 }

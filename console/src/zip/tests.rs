@@ -25,9 +25,13 @@ fn scripted_downloads(responses: impl IntoIterator<Item = Response, IntoIter: Se
 }
 
 async fn start_download(downloads: &ZipDownloads) -> Result<Response, ConsoleError> {
+    start_download_with_fields(downloads, "").await
+}
+
+async fn start_download_with_fields(downloads: &ZipDownloads, fields: &str) -> Result<Response, ConsoleError> {
     let request =
         Request::post("/api/zip").extension(ClientAddress(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
-    let form = Full::from("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos");
+    let form = Full::from(format!("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos&{fields}"));
     let body = RequestBody::from_http_body(form, STALL_TIMEOUT, downloads.env.clock.clone());
     downloads.start(request.into_parts().0, body).await
 }
@@ -96,4 +100,24 @@ async fn download_holds_permit_until_client_disconnects() {
     assert!(start_download(&downloads).await.is_err());
     responses.pop();
     assert!(start_download(&downloads).await.is_ok());
+}
+
+#[tokio::test]
+async fn overlapping_selection_contains_each_object_once() {
+    let listings = [listing_page(10..11, true), listing_page(10..13, false)];
+    let downloads = scripted_downloads(listings.into_iter().chain(repeat_with(Response::default)));
+
+    let response = start_download_with_fields(&downloads, "file=%25310&folder=1").await.expect("accepted");
+    let zip = to_bytes(response.into_body(), usize::MAX).await.expect("complete");
+
+    assert_eq!(rawzip::ZipArchive::from_slice(&zip).expect("a zip file").entries_hint(), 3);
+}
+
+#[tokio::test]
+async fn missing_file_is_not_replaced_by_a_longer_key() {
+    let downloads = scripted_downloads([listing_page(10..11, false)]);
+
+    let error = start_download_with_fields(&downloads, "file=1").await.expect_err("the file is missing");
+
+    assert!(error.to_string().contains("does not exist"), "{error}");
 }

@@ -2,6 +2,7 @@
 
 import { href } from "../lib/navigation.js";
 import { links, page } from "../ui/layout.js";
+import { displayName } from "./files/names.js";
 
 /** @import { Child, Children } from "../lib/dom.js" */
 
@@ -30,7 +31,7 @@ export function bucketPage({ bucket, tab, prefix, ...heading }, ...children) {
  */
 export function folderLinks(bucket, path, linkTo = (prefix) => href(["buckets", bucket], { prefix })) {
   const names = path.split("/").slice(0, -1);
-  const folders = names.map((name, i) => [name || "(no name)", `${names.slice(0, i + 1).join("/")}/`]);
+  const folders = names.map((name, i) => [displayName(name), `${names.slice(0, i + 1).join("/")}/`]);
   return [[bucket, ""], ...folders].map(([label, prefix]) => ({
     label,
     href: linkTo(prefix),

@@ -38,32 +38,37 @@ export function table(rows, { label, columns, empty }) {
 }
 
 /**
- * Shows one page of rows at a time, so that the size of the list does not matter.
+ * Shows one page of rows at a time, so that the size of the list does not matter. With `hasPagerAbove`, the keyboard
+ * reaches the page buttons without passing through the rows.
  * @template Row
  * @param {(cursor: string | undefined) => Promise<{rows: Row[], next?: string}>} fetchPage
- * @param {TableOptions<Row>} options
+ * @param {TableOptions<Row> & {hasPagerAbove?: boolean}} options
  */
 export function pagedTable(fetchPage, options) {
   /** @type {string[]} */
   let cursors = [];
-  return load(async (reload) => {
+  /** @type {ReturnType<typeof load>} */
+  const element = load(async (reload) => {
     const shown = cursors;
     const { rows, next } = await fetchPage(shown.at(-1));
     if (!next && shown.length === 0) return table(rows, options);
     /** @param {string[]} target */
     const turnTo = (target) => async () => {
       cursors = target;
-      const container = pager.closest(".card, dialog > *");
+      const container = element.closest(".card, dialog > *");
       await reload();
       if (container && container.getBoundingClientRect().top < 0) container.scrollIntoView();
     };
-    const pager = h(
-      "div",
-      { class: "pager" },
-      h("span", { class: "muted" }, `Page ${shown.length + 1}`),
-      button("Previous", turnTo(shown.slice(0, -1)), { disabled: shown.length === 0 }),
-      button("Next", turnTo([...shown, next ?? ""]), { disabled: !next }),
-    );
-    return [table(rows, { ...options, empty: h("p", { class: "muted" }, "This page has no entries.") }), pager];
+    const pager = () =>
+      h(
+        "div",
+        { class: "pager" },
+        h("span", { class: "muted" }, `Page ${shown.length + 1}`),
+        button("Previous", turnTo(shown.slice(0, -1)), { disabled: shown.length === 0 }),
+        button("Next", turnTo([...shown, next ?? ""]), { disabled: !next }),
+      );
+    const content = table(rows, { ...options, empty: h("p", { class: "muted" }, "This page has no entries.") });
+    return [options.hasPagerAbove && rows.length > 0 && pager(), content, pager()];
   });
+  return element;
 }

@@ -111,8 +111,12 @@ journey("files are browsed, downloaded and deleted", async (page) => {
 
 journey("unusual keys are shown as text, downloaded and deleted", async (page) => {
   const root = await fleet.account();
-  const plain = [MARKUP, "../up", "./here", "/double//slash", "100% a+b?c#d&e=%2F", " padded ", "größe-日本-🙂"];
-  const escaped = { "ctl\x01\r\n": "ctl\\u0001\\u000d\\u000a", "a\u202etxt.exe": "a\\u202etxt.exe" };
+  const plain = [MARKUP, "../up", "./here", "/double//slash", "100% a+b?c#d&e=%2F", "größe-日本-🙂"];
+  const escaped = {
+    " padded ": "␣padded␣",
+    "ctl\x01\r\n": "ctl\\u0001\\u000d\\u000a",
+    "a\u202etxt.exe": "a\\u202etxt.exe",
+  };
   const names = { ...Object.fromEntries(plain.map((name) => [name, name])), ...escaped };
   await root.bucket("unusual", Object.fromEntries(Object.keys(names).map((name) => [`odd/${name}`, name])));
   for (const Key of ["up", ".."]) await root.s3.putObject({ Bucket: "unusual", Key, Body: "outside" });
@@ -178,12 +182,17 @@ journey.variant("a large folder is listed, searched and deleted in bounded steps
   page.on("request", (request) => queryOf(request)["list-type"] && limits.push(queryOf(request)["max-keys"]));
   await signIn(page, root, "buckets/large?prefix=runs/");
   await seeRows(page, range(0, 50));
-  assert.deepEqual(limits, ["50"]);
+  assert.deepEqual(limits, ["1000"]);
+  await see(page, "Only entries 1 to 1,000 by name are loaded and sorted.");
   await page.getByLabel("Select all on this page").check();
   await see(page, "50 selected");
   await press(page, "Next");
   await seeRows(page, range(50, 100));
   assert.equal(await page.getByText("selected").count(), 0);
+  await page.getByLabel("Sort by").selectOption("Name, Z to A");
+  await see(page, "Only entries 1 to 10,000 by name are loaded and sorted.");
+  await seeRows(page, range(9950, 10_000).reverse());
+  await page.getByLabel("Sort by").selectOption("Name, A to Z");
 
   await search(page, "Contains", "OUT");
   await see(page, "Checked the first 50 objects");

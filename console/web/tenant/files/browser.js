@@ -11,6 +11,7 @@ import { bucketPage, folderLinks } from "../bucket-page.js";
 import { dropZone, uploadButtons } from "../uploads/pickers.js";
 import { fileList } from "./file-list.js";
 import { folderOf } from "./names.js";
+import { DEFAULT_ORDER, ORDERS } from "./sorting.js";
 
 /** @typedef {{bucket: string, folder: string, signal: AbortSignal}} Place */
 
@@ -28,6 +29,7 @@ export default function browser({ params: { bucket }, query, signal }) {
     place,
     query.get("contains") ?? prefix.slice(place.folder.length),
     query.has("contains"),
+    ORDERS.find(([order]) => order === query.get("sort"))?.[0],
   );
   const unfinished = h("div", { class: "slot" });
   void painted
@@ -40,11 +42,13 @@ export default function browser({ params: { bucket }, query, signal }) {
  * @param {Place} place
  * @param {string} initialText
  * @param {boolean} initiallyContains
+ * @param {string} [initialOrder]
  */
-function folderCard(place, initialText, initiallyContains) {
+function folderCard(place, initialText, initiallyContains, initialOrder) {
   const { bucket, folder, signal } = place;
   const box = input({ type: "search", "aria-label": "Search", placeholder: "Search", value: initialText });
   const mode = select(["Starts with", "Contains"], initiallyContains ? "Contains" : "", { "aria-label": "Match" });
+  const order = select(ORDERS, initialOrder, { class: "file-order", "aria-label": "Sort by", onchange: applySearch });
   const results = h("div", { class: "slot file-list" });
   const selected = h("div", { class: "slot" });
   let search = new AbortController();
@@ -53,7 +57,7 @@ function folderCard(place, initialText, initiallyContains) {
   function show() {
     search.abort();
     search = new AbortController();
-    const view = { ...place, text: box.value, contains: mode.value === "Contains" };
+    const view = { ...place, text: box.value, contains: mode.value === "Contains", order: order.value };
     const list = fileList({ ...view, signal: AbortSignal.any([signal, search.signal]) });
     fill(results, list.content);
     fill(selected, list.actions);
@@ -62,7 +66,8 @@ function folderCard(place, initialText, initiallyContains) {
   function applySearch() {
     if (signal.aborted) return;
     const query = mode.value === "Contains" ? { prefix: folder, contains: box.value } : { prefix: folder + box.value };
-    history.replaceState(null, "", href(["buckets", bucket], query));
+    const sort = order.value === DEFAULT_ORDER ? undefined : order.value;
+    history.replaceState(null, "", href(["buckets", bucket], { ...query, sort }));
     reload = show().reload;
   }
   box.oninput = mode.onchange = () => {
@@ -80,7 +85,8 @@ function folderCard(place, initialText, initiallyContains) {
   ];
   const path = links("crumbs", "Folder path", folderLinks(bucket, folder));
   const controls = h("div", { class: "file-search" }, mode, box, tools);
-  return { element: card({}, h("div", { class: "file-toolbar" }, path, selected, controls), results), painted };
+  const toolbar = h("div", { class: "file-toolbar" }, path, order, controls, selected);
+  return { element: card({}, toolbar, results), painted };
 }
 
 /**

@@ -27,7 +27,7 @@ export default function buckets({ signal }) {
       return bucketList(await listBuckets(signal), signal, reload);
     } catch (error) {
       if (!isDenied(error)) throw error;
-      return restricted({ title: "You cannot list this account's buckets", denial: error });
+      return restricted({ title: "Open a bucket by its name", denial: error });
     }
   });
   const actions = [

@@ -9,3 +9,4 @@ export { confirmDeletion } from "./delete-dialogs.js";
 export { downloadObject, downloadZip } from "./download.js";
 export { restricted } from "./location.js";
 export { scan } from "./search.js";
+export { transferDialog } from "./transfer-dialog.js";

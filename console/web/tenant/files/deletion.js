@@ -6,8 +6,7 @@ import { toXml } from "../../lib/xml.js";
 import { decodeKey, walk } from "./listing.js";
 
 /** @typedef {{key: string, versionId?: string}} Target */
-/** @typedef {{key: string, message: string}} Failure */
-/** @typedef {{deleted: number, failures: Failure[]}} Outcome */
+/** @import { Outcome } from "./progress.js" */
 
 const UNSAFE_IN_XML = /[\p{Cc}\ufffe\uffff]/u;
 
@@ -65,7 +64,7 @@ async function deleteBatch(bucket, targets) {
   const body = toXml("Delete", { Object: targets.map(({ key, versionId }) => ({ Key: key, VersionId: versionId })) });
   const result = await s3Xml({ method: "POST", bucket, query: { delete: "" }, body });
   const failures = result.all("Error").map((error) => ({ key: error.text("Key"), message: error.text("Message") }));
-  return { deleted: result.all("Deleted").length, failures };
+  return { succeeded: result.all("Deleted").length, failures };
 }
 
 /**
@@ -76,9 +75,9 @@ async function deleteBatch(bucket, targets) {
 async function deleteOne(bucket, { key, versionId }) {
   try {
     await s3({ method: "DELETE", bucket, key, query: { versionId } });
-    return { deleted: 1, failures: [] };
+    return { succeeded: 1, failures: [] };
   } catch (error) {
     if (!(error instanceof ApiError && error.status === 403)) throw error;
-    return { deleted: 0, failures: [{ key, message: error.explanation ?? error.message }] };
+    return { succeeded: 0, failures: [{ key, message: error.explanation ?? error.message }] };
   }
 }

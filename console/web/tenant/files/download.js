@@ -11,6 +11,9 @@ import { folderOf } from "./names.js";
 
 /** @typedef {{bucket: string, key: string, versionId?: string}} Source */
 
+/** The server accepts a form of 64 KiB, which also holds the credentials. */
+const SELECTION_BYTES_MAX = 48 * 1024;
+
 /**
  * The value of `response-content-disposition` that saves an object under its file name.
  * @param {string} key
@@ -26,23 +29,47 @@ export async function downloadObject({ bucket, key, versionId }) {
   start(() => h("a", { href: presign({ bucket, key, query }), target: "_blank", rel: "noopener" }).click());
 }
 
-/** @param {{bucket: string, prefix: string}} folder */
-export async function downloadZip({ bucket, prefix }) {
+/**
+ * @param {{bucket: string, prefix: string}} folder
+ * @param {import("./listing.js").Entry[]} [selection] Entries of the folder. By default, the zip file has all of them.
+ */
+export async function downloadZip({ bucket, prefix }, selection = []) {
   // Forms rewrite line breaks, so the server would receive the name of another folder.
   if (/[\r\n]/.test(prefix)) throw new Error("This folder's path contains a line break. Download its parent folder.");
-  const { rows, next } = await listObjects({ bucket, prefix, limit: 20 });
-  const file = rows.find((entry) => !isFolderMarker(entry));
+
+  const selectionFields = selection.map(({ key, isFolder }) => [
+    isFolder ? "folder" : "file",
+    key.slice(prefix.length).replace(/[%\p{Cc}]/gu, encode),
+  ]);
+  if (String(new URLSearchParams(selectionFields)).length > SELECTION_BYTES_MAX) {
+    throw new Error("The names are too long for one download. Select fewer files.");
+  }
+
+  const file = selection.find(({ isFolder }) => !isFolder);
   if (file) await checkReadable({ bucket, key: file.key });
-  else if (!next) throw new Error("This folder contains no files to download.");
+  else await checkFolder(bucket, selection.at(0)?.key ?? prefix, selection.length <= 1);
+
   start(() => {
     const { accessKeyId, secretAccessKey, sessionToken } = requireSession("tenant");
     const credentials = { access_key_id: accessKeyId, secret_access_key: secretAccessKey, session_token: sessionToken };
-    const fields = Object.entries({ ...credentials, bucket, prefix });
+    const fields = [...Object.entries({ ...credentials, bucket, prefix }), ...selectionFields];
     const inputs = fields.map(([name, value]) => h("input", { type: "hidden", name, value }));
     const form = h("form", { method: "post", action: "/api/zip", target: "_blank" }, inputs);
     document.body.appendChild(form).submit();
     form.remove();
   });
+}
+
+/**
+ * @param {string} bucket
+ * @param {string} prefix
+ * @param {boolean} needsFiles
+ */
+async function checkFolder(bucket, prefix, needsFiles) {
+  const { rows, next } = await listObjects({ bucket, prefix, limit: 20 });
+  const file = rows.find((entry) => !isFolderMarker(entry));
+  if (file) await checkReadable({ bucket, key: file.key });
+  else if (needsFiles && !next) throw new Error("This folder contains no files to download.");
 }
 
 /**

@@ -8,12 +8,21 @@ import { button, iconButton } from "../../ui/buttons.js";
 import { timeAgo } from "../../ui/layout.js";
 import { empty } from "../../ui/states.js";
 import { pagedTable } from "../../ui/table.js";
-import { listFolder } from "./listing.js";
 import { displayName, nameCell } from "./names.js";
 import { RowSelection } from "./selection.js";
+import { DEFAULT_ORDER, SortedFolder, sortEntries } from "./sorting.js";
 
 /** @import { Entry } from "./listing.js" */
-/** @typedef {{bucket: string, folder: string, text: string, contains: boolean, signal: AbortSignal}} View */
+/**
+ * @typedef {object} View
+ * @property {string} bucket
+ * @property {string} folder
+ * @property {string} text
+ * @property {boolean} contains
+ * @property {string} order
+ * @property {AbortSignal} signal
+ */
+/** @typedef {ReturnType<typeof entryCommands>} Commands */
 
 const deferred = () => import("./deferred.js");
 
@@ -22,17 +31,34 @@ const deferred = () => import("./deferred.js");
  * @param {View} view
  */
 export function fileList(view) {
-  const { bucket, folder, text, contains } = view;
+  const { bucket, folder, text, contains, order } = view;
   const status = h("p", { class: "muted", role: "status", hidden: !(text && contains) });
+  const sortNote = h("p", { class: "muted sort-note" });
   const placeholder = h("div", { class: "slot" });
-  const actions = h("div", { class: "row selection-actions" });
-  /** @type {(entries: Entry[]) => Promise<void>} */
-  const remove = async (entries) => (await deferred()).confirmDeletion(view, entries, table.reload);
-  const removeSelected = button("Delete", () => remove(selection.entries), { icon: "trash", kind: "danger" });
-  const selection = new RowSelection(({ length }) => {
-    fill(actions, length > 0 && [h("strong", {}, `${length} selected`), removeSelected]);
-  });
+  const commands = entryCommands(view, afterChange);
+  const { selection, actions } = selectionWithActions(commands);
+  const sortedFolder = new SortedFolder(order);
   let request = new AbortController();
+
+  function reload() {
+    sortedFolder.invalidate();
+    return table.reload();
+  }
+
+  async function afterChange() {
+    await reload();
+    // The button that opened the dialog no longer exists.
+    if (document.activeElement === document.body) focusTable(table);
+  }
+
+  /** @type {(signal: AbortSignal, cursor?: string) => ReturnType<SortedFolder["page"]>} */
+  const search = async (signal, cursor) => {
+    const { scan } = await deferred();
+    const place = { bucket, prefix: folder, signal };
+    const { rows, next } = await scan(place, { text, cursor, report: (progress) => fill(status, progress) });
+    const isPartial = order !== DEFAULT_ORDER && (cursor || next);
+    return { rows: sortEntries(rows, order), next, note: isPartial ? "Only the results on this page are sorted." : "" };
+  };
 
   /** @param {string} [cursor] */
   async function fetchPage(cursor) {
@@ -42,11 +68,9 @@ export function fileList(view) {
     const signal = AbortSignal.any([view.signal, request.signal]);
     try {
       const page = await (text && contains
-        ? (await deferred()).scan(
-            { bucket, prefix: folder, signal },
-            { text, cursor, report: (progress) => fill(status, progress) },
-          )
-        : listFolder({ bucket, prefix: folder + text, signal }, cursor));
+        ? search(signal, cursor)
+        : sortedFolder.page({ bucket, prefix: folder + text, signal }, cursor));
+      fill(sortNote, page.note);
       selection.setRows(page.rows);
       fill(placeholder, emptyState(view));
       return page;
@@ -54,6 +78,7 @@ export function fileList(view) {
       if (isAbort(error)) throw error;
       selection.setRows([]);
       fill(status);
+      fill(sortNote);
       if (!isDenied(error) || cursor) throw error;
       const path = `${bucket}/${folder}`;
       const { restricted } = await deferred();
@@ -64,11 +89,62 @@ export function fileList(view) {
 
   const table = pagedTable(fetchPage, {
     label: "Files",
-    columns: columns(view, selection, remove),
+    columns: columns(view, selection, commands),
+    hasPagerAbove: true,
     empty: placeholder,
   });
   const painted = table.loaded.then(() => new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve))));
-  return { content: [status, table], actions, reload: table.reload, painted };
+  return { content: [status, sortNote, table], actions, reload, painted };
+}
+
+/** @param {HTMLElement} list */
+function focusTable(list) {
+  const table = list.querySelector(".table");
+  if (table instanceof HTMLElement) table.focus({ preventScroll: true });
+}
+
+/**
+ * @param {View} view
+ * @param {() => unknown} onChange
+ */
+function entryCommands(view, onChange) {
+  const { bucket, folder } = view;
+  return {
+    /** @param {Entry[]} entries */
+    async download(entries) {
+      const { downloadObject, downloadZip } = await deferred();
+      if (entries.length > 1) return downloadZip({ bucket, prefix: folder }, entries);
+
+      const [{ key, isFolder }] = entries;
+      return isFolder ? downloadZip({ bucket, prefix: key }) : downloadObject({ bucket, key });
+    },
+    /** @type {(verb: import("./transfer-dialog.js").Verb, entries: Entry[]) => Promise<void>} */
+    transfer: async (verb, entries) => (await deferred()).transferDialog(verb, view, entries, onChange),
+    /** @param {Entry[]} entries */
+    remove: async (entries) => (await deferred()).confirmDeletion(view, entries, onChange),
+  };
+}
+
+/** @param {Commands} commands */
+function selectionWithActions({ download, transfer, remove }) {
+  const actions = h("div", { class: "row selection-actions" });
+  const common = [
+    button("Download", () => download(selection.entries), { icon: "download" }),
+    button("Copy", () => transfer("Copy", selection.entries), { icon: "copy" }),
+    button("Move", () => transfer("Move", selection.entries), { icon: "move" }),
+  ];
+  const renameButton = button("Rename", () => transfer("Rename", selection.entries), { icon: "edit" });
+  const deleteButton = button("Delete", () => remove(selection.entries), { icon: "trash", kind: "danger" });
+
+  /** @param {Entry[]} entries */
+  function show({ length }) {
+    const buttons = [common, length === 1 && renameButton, deleteButton];
+    fill(actions, length > 0 && [h("strong", {}, `${length} selected`), buttons]);
+  }
+
+  /** @type {RowSelection} */
+  const selection = new RowSelection(show, () => common[0].focus());
+  return { selection, actions };
 }
 
 /** @param {View} view */
@@ -85,24 +161,24 @@ function emptyState({ folder, text, contains }) {
 /**
  * @param {View} view
  * @param {RowSelection} selection
- * @param {(entries: Entry[]) => void} remove
+ * @param {Commands} commands
  * @returns {import("../../ui/table.js").Column<Entry>[]}
  */
-function columns({ bucket, folder }, selection, remove) {
+function columns({ bucket, folder, order }, selection, { download, transfer, remove }) {
+  const sort = order === DEFAULT_ORDER ? undefined : order;
   /** @param {Entry} entry */
   const address = ({ key, isFolder }) =>
-    isFolder ? href(["buckets", bucket], { prefix: key }) : href(["buckets", bucket, "object"], { key });
+    isFolder ? href(["buckets", bucket], { prefix: key, sort }) : href(["buckets", bucket, "object"], { key });
   /** @param {Entry} entry */
   function actions(entry) {
     const name = displayName(entry.key, folder);
-    const download = entry.isFolder
-      ? iconButton("download", `Download ${name} as a zip`, async () =>
-          (await deferred()).downloadZip({ bucket, prefix: entry.key }),
-        )
-      : iconButton("download", `Download ${name}`, async () =>
-          (await deferred()).downloadObject({ bucket, key: entry.key }),
-        );
-    return [download, iconButton("trash", `Delete ${name}`, () => remove([entry]))];
+    const renameButton = iconButton("edit", `Rename ${name}`, () => transfer("Rename", [entry]));
+    renameButton.classList.add("optional");
+    return [
+      iconButton("download", `Download ${name}${entry.isFolder ? " as a zip" : ""}`, () => download([entry])),
+      renameButton,
+      iconButton("trash", `Delete ${name}`, () => remove([entry])),
+    ];
   }
   return [
     {

@@ -7,7 +7,6 @@ import { s3Xml } from "../../lib/aws.js";
 /** @typedef {{rows: Entry[], next?: string}} Page */
 
 export const ROWS_PER_PAGE = 50;
-const EMPTY_PAGES_MAX = 10;
 
 /**
  * Decodes a key from a response with `encoding-type=url`.
@@ -42,21 +41,6 @@ export async function listObjects({ bucket, prefix, signal, cursor, after, delim
     etag: item.text("ETag"),
   }));
   return { rows, next: result.text("NextContinuationToken") || undefined };
-}
-
-/**
- * Returns one page of a folder, with its subfolders first.
- * @param {Place} place
- * @param {string} [cursor]
- * @returns {Promise<Page>}
- */
-export async function listFolder(place, cursor) {
-  for (let pages = 1; ; pages++) {
-    const page = await listObjects({ ...place, cursor, delimiter: "/", limit: ROWS_PER_PAGE });
-    const rows = page.rows.filter((entry) => !isFolderMarker(entry));
-    cursor = page.next;
-    if (rows.length > 0 || !cursor || pages === EMPTY_PAGES_MAX) return { rows, next: cursor };
-  }
 }
 
 /**

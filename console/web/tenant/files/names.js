@@ -21,13 +21,24 @@ export function folderOf(key) {
 }
 
 /**
- * The key relative to a folder. Characters that are invisible or that reorder text are shown as escapes.
+ * The key relative to a folder. Characters that are invisible or that reorder text are shown as escapes, and spaces at
+ * either end of a name as open boxes.
  * @param {string} key
  */
 export function displayName(key, folder = "") {
-  const name = key.slice(folder.length).replace(/\/$/, "");
-  if (!name.trim()) return name ? JSON.stringify(name) : "(no name)";
-  return name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  const name = key.slice(folder.length).replace(/\/$/, "") || "(no name)";
+  return name
+    .replace(/[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`)
+    .replace(/(?<=^|\/)\s+|\s+(?=\/|$)/g, (spaces) => "␣".repeat(spaces.length));
+}
+
+/**
+ * The last segment of a key, without the characters that a user cannot type.
+ * @param {string} key
+ */
+export function nameToType(key) {
+  const visible = displayName(key, folderOf(key.slice(0, -1))).replace(/[\s␣\p{C}]+/gu, " ");
+  return visible.normalize().trim() || "confirm";
 }
 
 /** @param {string} key */

@@ -10,11 +10,16 @@ export class RowSelection {
   /** @type {Map<string, HTMLInputElement>} */
   #boxes = new Map();
   #onChange;
+  #onEnter;
   selectAll = input({ type: "checkbox", "aria-label": "Select all on this page" });
 
-  /** @param {(selected: Entry[]) => void} onChange */
-  constructor(onChange) {
+  /**
+   * @param {(selected: Entry[]) => void} onChange
+   * @param {() => void} onEnter Called when Enter is pressed on the checkbox of a row.
+   */
+  constructor(onChange, onEnter) {
     this.#onChange = onChange;
+    this.#onEnter = onEnter;
     this.selectAll.onchange = () => {
       for (const box of this.#boxes.values()) box.checked = this.selectAll.checked;
       this.#update();
@@ -30,7 +35,13 @@ export class RowSelection {
    * @param {Entry[]} rows
    */
   setRows(rows) {
-    const create = () => input({ type: "checkbox", onchange: () => this.#update() });
+    /** @param {Event} event */
+    const onkeydown = (event) => {
+      if (!(event instanceof KeyboardEvent) || event.key !== "Enter") return;
+      event.preventDefault();
+      this.#onEnter();
+    };
+    const create = () => input({ type: "checkbox", onchange: () => this.#update(), onkeydown });
     this.#rows = rows;
     this.#boxes = new Map(rows.map(({ key }) => [key, this.#boxes.get(key) ?? create()]));
     this.#update();

@@ -58,6 +58,7 @@ async function recentlyDeleted(place, actions) {
   const fetchPage = (cursor) => listDeleted({ ...place, cursor, delimiter: "/", limit: ROWS_PER_PAGE });
   const files = pagedTable((cursor) => fillPage(fetchPage, cursor), {
     label: "Deleted files",
+    hasPagerAbove: true,
     columns: [
       { title: "Name", kind: "text", cell: (entry) => nameCell(entry.key, prefix, link(entry)) },
       { title: "Size", kind: "number", optional: true, cell: (entry) => !entry.isFolder && bytes(entry.size) },
@@ -90,6 +91,7 @@ function deleteMarkers(place) {
   }
   const files = pagedTable((cursor) => fillPage(fetchPage, cursor), {
     label: "Delete markers",
+    hasPagerAbove: true,
     columns: [
       { title: "Name", kind: "text", cell: ({ key }) => nameCell(key, prefix, objectHref({ bucket, key })) },
       { title: "Deleted", kind: "number", cell: (marker) => timeAgo(marker.modified) },

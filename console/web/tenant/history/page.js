@@ -84,6 +84,7 @@ function folderCard(place, at) {
   ];
   const files = pagedTable((after) => comparePage(place, at, after), {
     label: "Files at the chosen time",
+    hasPagerAbove: true,
     columns: [
       { title: "Name", kind: "text", cell: name },
       { title: "Since then", cell: changeCell },

@@ -9,10 +9,9 @@ import { field, form, input } from "../../ui/forms.js";
 import { facts, progress } from "../../ui/layout.js";
 import { empty, load, notice, showError, toast } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
-import { displayName, nameCell } from "../files/names.js";
+import { displayName, nameCell, nameToType } from "../files/names.js";
 import { fileName } from "../objects/address.js";
 import { restoreObject } from "../objects/copy.js";
-import { nameToType } from "../objects/delete.js";
 import { keepTabOpen, PROPERTIES_KEPT } from "../objects/restore.js";
 
 /** @import { Plan, Step } from "./plan.js" */

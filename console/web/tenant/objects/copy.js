@@ -1,4 +1,4 @@
-// Restores an object by copying an earlier state onto its key. The data does not pass through the browser.
+// Copies objects, which is also how an earlier state is restored. The data does not pass through the browser.
 
 import { s3, s3Path, s3Xml } from "../../lib/aws.js";
 import { ApiError, hasCode, isDenied } from "../../lib/errors.js";
@@ -15,6 +15,7 @@ import { headObject, readTags, storedHeaders } from "./read.js";
  * @property {Address} source
  * @property {string} [replaces] The ETag that the user agreed to replace. Without it, nothing is overwritten.
  */
+/** @typedef {Restore & {target: {bucket: string, key: string}}} Copy */
 /** @typedef {{signal?: AbortSignal, onProgress?: (fraction: number) => void}} Control */
 
 const COPY_BYTES_MAX = 5 * 2 ** 30;
@@ -24,44 +25,54 @@ const PARTS_MAX = 10_000;
 const NOT_INHERITED = /^x-amz-(storage-class|website-redirect-location|server-side-encryption)/;
 
 /**
- * The signal never interrupts a write, so an aborted restore has not changed the object.
+ * Copies an earlier state of an object onto its key.
  * @param {Restore} restore
  * @param {Control} [control]
  */
 export async function restoreObject(restore, control = {}) {
+  const { bucket, key } = restore.source;
   const head = await headObject(restore.source, control.signal);
-  const isLarge = head.size > COPY_BYTES_MAX;
-  // A copy with the same parts keeps the ETag, by which the history page recognises identical content.
-  const hasParts = head.size > 0 && head.etag.includes("-");
-  try {
-    if (!isLarge && !hasParts) return await copyWhole(restore, head);
-    await copyInParts(restore, head, control).catch((error) => {
-      // A single copy needs fewer permissions.
-      if (isLarge || !isDenied(error)) throw error;
-      return copyWhole(restore, head);
-    });
-  } catch (error) {
+  await copyObject({ ...restore, target: { bucket, key } }, head, control).catch((error) => {
     if (!hasCode(error, "PreconditionFailed")) throw error;
     throw new ApiError(412, "PreconditionFailed", "A newer file with this name exists. It was not replaced.");
-  }
+  });
 }
 
 /**
- * @param {Restore} restore
- * @param {Head} head
- */
-async function copyWhole({ source, replaces }, head) {
-  const headers = { ...copySource(source, head), ...properties(head), ...condition(replaces) };
-  await s3Xml({ method: "PUT", bucket: source.bucket, key: source.key, headers });
-}
-
-/**
- * @param {Restore} restore
+ * Fails with `PreconditionFailed` if the source no longer matches `head`, or if the target may not be replaced. The
+ * signal never interrupts a write, so an aborted copy has not changed the target.
+ * @param {Copy} copy
  * @param {Head} head
  * @param {Control} control
  */
-async function copyInParts({ source, replaces }, head, { signal, onProgress }) {
-  const target = { bucket: source.bucket, key: source.key };
+export async function copyObject(copy, head, control) {
+  const isLarge = head.size > COPY_BYTES_MAX;
+  // A copy with the same parts keeps the ETag, by which the history page recognises identical content.
+  const hasParts = head.size > 0 && head.etag.includes("-");
+  if (!isLarge && !hasParts) return copyWhole(copy, head);
+
+  await copyInParts(copy, head, control).catch((error) => {
+    // A single copy needs fewer permissions.
+    if (isLarge || !isDenied(error)) throw error;
+    return copyWhole(copy, head);
+  });
+}
+
+/**
+ * @param {Copy} copy
+ * @param {Head} head
+ */
+async function copyWhole({ source, target, replaces }, head) {
+  const headers = { ...copySource(source, head), ...properties(head), ...condition(replaces) };
+  await s3Xml({ ...target, method: "PUT", headers });
+}
+
+/**
+ * @param {Copy} copy
+ * @param {Head} head
+ * @param {Control} control
+ */
+async function copyInParts({ source, target, replaces }, head, { signal, onProgress }) {
   const [tags, partBytes] = await Promise.all([readTags(source, signal), partSize(source, head, signal)]);
   const headers = { ...Object.fromEntries(storedHeaders(head)), ...properties(head) };
   if (Object.keys(tags).length > 0) headers["x-amz-tagging"] = queryString(tags);

@@ -7,16 +7,8 @@ import { bytes, dateTime } from "../../lib/format.js";
 import { formDialog } from "../../ui/dialog.js";
 import { facts } from "../../ui/layout.js";
 import { notice, toast } from "../../ui/states.js";
+import { nameToType } from "../files/names.js";
 import { fileName, locate } from "./address.js";
-
-/**
- * The file's name without the characters that a user can neither see nor type.
- * @param {string} key
- */
-export function nameToType(key) {
-  const visible = fileName(key).replace(/[\s\p{C}]+/gu, " ");
-  return visible.normalize().trim() || "confirm";
-}
 
 /**
  * @param {import("./address.js").Address} address

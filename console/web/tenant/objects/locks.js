@@ -11,8 +11,8 @@ import { formDialog } from "../../ui/dialog.js";
 import { field, input, select } from "../../ui/forms.js";
 import { card } from "../../ui/layout.js";
 import { notice, toast } from "../../ui/states.js";
+import { nameToType } from "../files/names.js";
 import { locate } from "./address.js";
-import { nameToType } from "./delete.js";
 import { loadIfAllowed } from "./optional.js";
 import { TIME_ZONE, timeInput } from "./time-input.js";
 

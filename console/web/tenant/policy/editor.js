@@ -70,7 +70,10 @@ export function policyEditor(policy) {
 /** @param {EditablePolicy} policy */
 function addStatement({ text, save, reload, templates, risk }) {
   const picker = templatePicker("Template", templates(), { offersJson: false });
-  const next = () => policyText([...statementsOf(text), ...picker.statements()], text);
+  const existing = statementsOf(text);
+  const known = new Set(existing.map((statement) => JSON.stringify(statement)));
+  const added = () => picker.statements().filter((statement) => !known.has(JSON.stringify(statement)));
+  const next = () => policyText([...existing, ...added()], text);
   const apply = () => runSteps([picker.preparation(), ["save the policy", () => save(next())]]);
   const labels = { title: "Add statement", submit: "Save policy", done: SAVED };
   changeDialog({ ...labels, apply, after: reload, preview: picker.preview, risk: () => risk?.(next()) }, picker.fields);

@@ -1,11 +1,12 @@
 // Ready-made statements for bucket policies and permission policies.
 
+import { queryApi } from "../../lib/aws.js";
 import { requireSession } from "../../lib/session.js";
 import { field, input, select } from "../../ui/forms.js";
 import { notice } from "../../ui/states.js";
-import { bucketChoices, iamChoices } from "../editing/choices.js";
+import { bucketChoices, iamChoices, shortName } from "../editing/choices.js";
 import { resourceField, sideBySide } from "../editing/controls.js";
-import { S3_ARN } from "./document.js";
+import { policyText, S3_ARN } from "./document.js";
 
 /** @import { Statement } from "./document.js" */
 /** @import { Template } from "./editor.js" */
@@ -22,6 +23,28 @@ const LEVELS = {
 const KEY_ACTIONS = ["ListAccessKeys", "GetAccessKeyLastUsed", "CreateAccessKey", "UpdateAccessKey", "DeleteAccessKey"];
 
 export const SHARE_LINKS = { Effect: "Allow", Action: "sts:GetShareCredentials", Resource: "*" };
+const LIST_BUCKETS = { Effect: "Allow", Action: "s3:ListAllMyBuckets", Resource: "*" };
+const LIST_BUCKETS_POLICY = "console-list-buckets";
+
+/** @param {string} [detail] */
+function bucketListField(detail = "") {
+  const box = input({ type: "checkbox", checked: true });
+  const hint = `The console's first page needs this. It reveals the names of the account's buckets. ${detail}`;
+  return { element: field("Show the list of buckets", box, hint), isChecked: () => box.checked };
+}
+
+/**
+ * A bucket policy cannot allow listing buckets, so the user or role needs a policy of its own.
+ * @param {"User" | "Role"} kind
+ * @param {string} arn
+ */
+async function allowListingBuckets(kind, arn) {
+  // This account may have a user or role with the same name as one in another account.
+  if (!arn.startsWith(`arn:aws:iam::${requireSession("tenant").account}:${kind.toLowerCase()}/`)) return;
+
+  const policy = { PolicyName: LIST_BUCKETS_POLICY, PolicyDocument: policyText([LIST_BUCKETS]) };
+  await queryApi("iam", `Put${kind}Policy`, { [`${kind}Name`]: shortName(arn), ...policy });
+}
 
 function folderField() {
   const folder = input({ pattern: "[^*?]*", title: "A folder name without * or ?" });
@@ -50,18 +73,17 @@ function folderAccess() {
 export function permissionTemplates() {
   const bucket = resourceField("Bucket", bucketChoices(), { typed: "name" });
   const access = folderAccess();
+  const bucketList = bucketListField();
   const users = `arn:aws:iam::${requireSession("tenant").account}:user`;
   const self = [`${users}/\${aws:username}`, `${users}/*/\${aws:username}`];
   return [
     {
       label: "Access to a bucket or folder",
-      fields: [bucket.element, access.element],
-      statements: () => (bucket.value() ? access.statements(bucket.value()) : []),
+      fields: [bucket.element, access.element, bucketList.element],
+      statements: () =>
+        bucket.value() ? [...access.statements(bucket.value()), ...(bucketList.isChecked() ? [LIST_BUCKETS] : [])] : [],
     },
-    {
-      label: "List all buckets",
-      statements: () => [{ Effect: "Allow", Action: "s3:ListAllMyBuckets", Resource: "*" }],
-    },
+    { label: "List all buckets", statements: () => [LIST_BUCKETS] },
     { label: "Create share links", statements: () => [SHARE_LINKS] },
     {
       label: "Manage own access keys",
@@ -85,10 +107,25 @@ export function bucketTemplates(bucket) {
     const granted = () => access.statements(bucket).map((statement) => ({ ...statement, Principal: { AWS: value() } }));
     return { label, fields: [element, access.element], statements: () => (value() ? granted() : []) };
   };
+  /** @type {(kind: "User" | "Role") => Template} */
+  const grantToIdentity = (kind) => {
+    const grantee = resourceField(kind, iamChoices(`${kind}s`));
+    const bucketList = bucketListField(`This adds the inline policy ${LIST_BUCKETS_POLICY}.`);
+    const template = grant(`Give a ${kind.toLowerCase()} access`, grantee);
+    return {
+      ...template,
+      fields: [template.fields, bucketList.element],
+      get prepare() {
+        /** @type {import("../editing/change.js").Step} */
+        const step = ["allow listing buckets", () => allowListingBuckets(kind, grantee.value())];
+        return bucketList.isChecked() ? step : undefined;
+      },
+    };
+  };
   const Condition = { Bool: { "aws:SecureTransport": "false" } };
   return [
-    grant("Give a user access", resourceField("User", iamChoices("Users"))),
-    grant("Give a role access", resourceField("Role", iamChoices("Roles"))),
+    grantToIdentity("User"),
+    grantToIdentity("Role"),
     grant("Give another account access", accountField),
     {
       label: "Let everyone download",
