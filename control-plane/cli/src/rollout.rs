@@ -8,7 +8,7 @@ use super::{
     prompt::Confirmation,
 };
 use crate::{
-    endpoints::{operations, rollouts},
+    endpoints::{hosts, operations, rollouts},
     limits::{DEFAULT_BAKE_REQUESTS, DEFAULT_BAKE_SECONDS},
     progress::{Progress, ProgressAmount},
 };
@@ -22,10 +22,12 @@ use bulkhead_hosting::{
     error::io_error_at,
     host_dir::HostDir,
     limits::REPORT_POLL_INTERVAL,
+    protocol::{Host, HostState},
 };
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
+    collections::BTreeMap,
     fs::File,
     path::{Path, PathBuf},
     time::Duration,
@@ -163,6 +165,15 @@ pub async fn start(
     let program = File::open(&path).map_err(io_error_at(&path))?;
     agent_service::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
 
+    let must_skip_trial = certify_in_new_cell && !initial_status.can_share_hosts && lacks_free_hosts(api).await?;
+    if must_skip_trial {
+        eprintln!(
+            "Continuing without a trial cell, because too few hosts are free and cells cannot share hosts until the \
+             upgrade is finished."
+        );
+    }
+
+    let certify_in_new_cell = certify_in_new_cell && !must_skip_trial;
     let is_already_deployed = initial_status.processes_by_build.len() == 1
         && initial_status.processes_by_build.contains_key(&build_info.build);
     api.call_with_body(rollouts::START, &StartRollout { build_info, criteria, certify_in_new_cell }).await?;
@@ -177,6 +188,29 @@ pub async fn start(
         }
         Some(_) | None => Ok(status),
     }
+}
+
+/// Returns whether the fleet runs on hosts, and has too few empty ones for a copy of one of its cells.
+async fn lacks_free_hosts(api: &Connection) -> Result<bool, CliError> {
+    let all_hosts = match api.call(hosts::LIST).await {
+        Ok(all_hosts) => all_hosts,
+        // A fleet without hosts rejects the request. In any case, the control plane still attempts the trial.
+        Err(CliError::Failed(_)) => return Ok(false),
+        Err(error) => return Err(error),
+    };
+
+    let mut required_hosts = BTreeMap::<_, usize>::new();
+    for host in &all_hosts {
+        for node in &host.nodes {
+            *required_hosts.entry((&node.cell, &host.az)).or_default() += 1;
+        }
+    }
+
+    let is_free = |host: &&Host| host.nodes.is_empty() && host.state == HostState::Serving;
+    let free_hosts: Vec<_> = all_hosts.iter().filter(is_free).collect();
+    Ok(required_hosts
+        .into_iter()
+        .any(|((_, az), count)| free_hosts.iter().filter(|host| host.az == *az).count() < count))
 }
 
 /// Resolves a path or a build name to an executable.

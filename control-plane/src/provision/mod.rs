@@ -12,6 +12,7 @@ pub mod local;
 pub mod long_poll;
 pub mod nodes;
 pub mod reports;
+pub mod restart_safety;
 pub mod rollout_provisioner;
 pub mod temporary;
 pub mod terraform;

@@ -9,7 +9,7 @@ use bulkhead_hosting::{
     process_record::ProcessInstance,
     protocol::{RunningProcess, node_name},
 };
-use bulkhead_model::{CellId, NodeId};
+use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{net::SocketAddr, path::PathBuf};
 
 #[async_trait]
@@ -30,8 +30,19 @@ pub trait RolloutProvisioner: Send + Sync {
     async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError>;
 }
 
+/// The temporary cell in which a rollout certifies its build.
+#[derive(Debug)]
+pub enum TrialCell {
+    /// A cell with the blueprint of an existing cell.
+    FullSize,
+    /// A cell with this blueprint, which runs beside other cells.
+    Small(Box<Blueprint>),
+    /// No cell fits on the hosts, for this reason.
+    NoRoom(String),
+}
+
 /// A set of processes that can take over each other's work.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProcessGroup {
     Cell(CellId),
     Routers,
@@ -61,7 +72,7 @@ pub struct Process {
     /// Whether the process's machine has the build of the rollout.
     pub has_rollout_build: bool,
     pub is_ready: bool,
-    /// Whether a node has all the chunk replicas that it should have.
+    /// Whether a node has all the chunk replicas that its cell needs while another AZ is stopped.
     pub has_all_chunk_replicas: bool,
     pub is_leader: bool,
 }
@@ -107,10 +118,14 @@ impl Process {
         self.running.as_ref().is_some_and(|running| running.build == build)
     }
 
-    pub fn unhealthy_reason(&self) -> Option<String> {
-        // A process whose host is being restarted or drained may keep responding for a moment.
-        let is_serving = self.is_ready && !self.is_expected_down;
-        let condition = if is_serving { "have all its copies" } else { "be ready" };
-        (!is_serving || !self.has_all_chunk_replicas).then(|| format!("waiting for {} to {condition}", self.name))
+    /// Returns false for a control plane node that is not among the `voters`, because it cannot stand in for one.
+    pub fn can_take_over(&self, voters: &[NodeId]) -> bool {
+        self.group != ProcessGroup::ControlPlane || voters.contains(&self.node_id)
+    }
+
+    /// Whether the process is ready and will stay up. One whose host is being restarted or drained may keep responding
+    /// for a moment.
+    pub fn is_serving(&self) -> bool {
+        self.is_ready && !self.is_expected_down
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     command::RolloutCommand,
     endpoints::{self, RolloutStatus, StartRollout},
-    plan::list_processes,
+    plan::{list_processes, plan_trial_cell},
     rules,
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         format, read,
         record::{
             Cell, CertificateStatus,
-            rollout::{BuildRollout, RolloutState},
+            rollout::{BuildProofs, BuildRollout, RolloutState, Wave},
         },
     },
     http::{
@@ -25,7 +25,10 @@ use crate::{
         hosts::FIRST_HOST_REPORT_TIMEOUT,
         rollouts::{INITIAL_RECORD_SIZE_PERCENT_MAX, RECORD_BYTES_PER_UPDATED_PROCESS, WAVE_REQUESTS_MAX},
     },
-    provision::rollout_provisioner::{Process, ProcessGroup},
+    provision::{
+        restart_safety::is_in_service,
+        rollout_provisioner::{Process, ProcessGroup, TrialCell},
+    },
 };
 use axum::{Json, extract::State};
 use bulkhead_hosting::{
@@ -35,7 +38,7 @@ use bulkhead_hosting::{
 use bulkhead_model::CellId;
 use futures::future::join_all;
 use http::StatusCode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::io::ReaderStream;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -94,6 +97,7 @@ async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
         proven_builds: proofs.0,
         unproven_cells: unproven,
         builds_parent_dir: provisioner.builds_parent_dir(),
+        can_share_hosts: cx.provisioner.host_provisioner().is_some_and(|hosts| hosts.can_share_hosts()),
     }))
 }
 
@@ -128,16 +132,22 @@ async fn start(
     let cells = read::cells(&view)?;
     let proofs = read::proven_builds(&view)?;
     let last_rollout = read::last_rollout(&view)?;
+
+    // A temporary cell gets no wave of its own, because it may be removed at any time.
+    let mut permanent_cells = Vec::new();
+    for (id, cell) in &cells {
+        if !read::placement::cell_purpose(&view, id)?.is_some_and(|purpose| purpose.is_temporary()) {
+            permanent_cells.push((id.clone(), cell.clone()));
+        }
+    }
     drop(view);
 
     let processes = wait_for_build(&cx, &cells, &build_info.build).await?;
     let has_new_data_format = has_new_data_format(&cx, &build_info, &cells).await?;
     let mut certification_cell_names = (last_rollout.map_or(0, |last_rollout| last_rollout.version) + 1..)
         .map(|number| format!("trial-{number}").parse());
-    let waves = rules::plan_waves(&cells, |cell| {
-        let is_certified = proofs
-            .find(&build_info.build, &cell.blueprint_hash)
-            .is_some_and(|proof| proof.certificate_digest.is_some());
+    let waves = rules::plan_waves(&permanent_cells, |cell| {
+        let is_certified = proofs.is_certified(&build_info.build, &cell.blueprint_hash);
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
         certification_cell_names
             .by_ref()
@@ -146,6 +156,7 @@ async fn start(
             .find(is_free)
             .filter(|_| certify_in_new_cell && !is_certified)
     });
+    let waves = check_trial_cells(&cx, waves, &cells, &proofs, &build_info.build)?;
 
     let rollout = BuildRollout {
         criteria,
@@ -167,6 +178,42 @@ async fn start(
 
     check_record_size(&rollout, &processes, cx.directory.raft_replica().format_version())?;
     Ok((StatusCode::ACCEPTED, propose_command(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
+}
+
+/// Rejects a rollout that has no room for a trial cell. Returns the waves without those that would certify the build
+/// for the same small blueprint again.
+fn check_trial_cells(
+    cx: &Context,
+    waves: Vec<Wave>,
+    cells: &[(CellId, Cell)],
+    proofs: &BuildProofs,
+    build: &str,
+) -> Result<Vec<Wave>, HttpError> {
+    let mut small_blueprints = BTreeSet::new();
+    let mut needed_waves = Vec::new();
+    for wave in waves {
+        if let Wave::NewCell { cell, template_cell } = &wave
+            && let Some(template) = cells.iter().find(|(id, _)| id == template_cell)
+        {
+            match plan_trial_cell(&cx.provisioner, cell, template)? {
+                TrialCell::FullSize => {}
+                TrialCell::Small(blueprint) => {
+                    if proofs.is_certified(build, &blueprint.hash()) || !small_blueprints.insert(blueprint.hash()) {
+                        continue;
+                    }
+                }
+                TrialCell::NoRoom(reason) => {
+                    return Err(HttpError::conflict(format!(
+                        "the hosts have no room for a trial cell; use --no-new-cell to upgrade without one. Nothing \
+                         was changed: {reason}"
+                    )));
+                }
+            }
+        }
+        needed_waves.push(wave);
+    }
+
+    Ok(needed_waves)
 }
 
 /// Rejects a rollout whose record would outgrow a Raft entry before every process is upgraded.
@@ -235,7 +282,7 @@ async fn has_new_data_format(
     };
     let mut is_newer =
         check("the control plane", build_info.directory_formats, cx.directory.raft_replica().format_version())?;
-    let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part_in_rollouts(cell)).collect();
+    let cells: Vec<_> = cells.iter().filter(|(_, cell)| is_in_service(cell)).collect();
     let formats = join_all(cells.iter().map(|(id, cell)| cx.cell_admin.index_format(id, &cell.nodes))).await;
 
     for ((id, _), format) in cells.iter().zip(formats) {

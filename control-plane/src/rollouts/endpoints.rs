@@ -52,4 +52,7 @@ pub struct RolloutStatus {
     /// The directory that contains `builds/` on the responding machine.
     #[serde(rename = "home")]
     pub builds_parent_dir: PathBuf,
+    /// Whether a trial cell can run on hosts that have other cells.
+    #[serde(default)]
+    pub can_share_hosts: bool,
 }

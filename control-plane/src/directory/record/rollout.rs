@@ -143,6 +143,10 @@ impl BuildProofs {
         self.0.iter().find(|proof| proof.build == build && proof.blueprint_hash == blueprint_hash)
     }
 
+    pub fn is_certified(&self, build: &str, blueprint_hash: &str) -> bool {
+        self.find(build, blueprint_hash).is_some_and(|proof| proof.certificate_digest.is_some())
+    }
+
     /// Returns whether `proof` is new, or adds a certificate to an existing proof that has none.
     pub fn is_new_or_adds_certificate(&self, proof: &BuildProof) -> bool {
         let existing = self.find(&proof.build, &proof.blueprint_hash);

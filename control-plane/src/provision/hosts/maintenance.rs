@@ -4,22 +4,28 @@
 //! A host gets a permit only while its peers in the other AZs are ready. A cell, the control plane and the routers
 //! therefore lose at most one AZ, and a bad configuration does not spread beyond one host.
 
-use super::rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost};
-use crate::directory::{
-    record::{Cell, hosts::MaintenanceState},
-    rules::cell,
+use super::{rollouts::host_processes, rules::ObservedHost};
+use crate::{
+    directory::{
+        record::{Cell, hosts::MaintenanceState},
+        rules::cell,
+    },
+    provision::{
+        restart_safety::{StopBlocker, blocking_work, find_stop_blocker, is_in_service},
+        rollout_provisioner::{Process, ProcessGroup},
+    },
 };
 use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, HostState, ROUTER_PROCESS};
 use bulkhead_model::CellId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+pub type ProcessesByGroup = BTreeMap<ProcessGroup, Vec<Process>>;
 
 /// The hosts and cells of a fleet, indexed so that the decision about one host does not scan all others.
 #[derive(Debug)]
 pub struct FleetState<'a> {
-    /// The hosts that are out of service or run a router or the control plane.
-    relevant_hosts: Vec<&'a ObservedHost>,
-    /// The names of the processes that are ready.
-    ready_processes: BTreeSet<&'a str>,
+    out_of_service_hosts: Vec<&'a ObservedHost>,
+    groups: ProcessesByGroup,
     cells: BTreeMap<&'a CellId, &'a Cell>,
     /// The number of voters in the control plane.
     voter_count: usize,
@@ -35,18 +41,17 @@ pub enum MaintenanceDecision {
 
 impl<'a> FleetState<'a> {
     pub fn new(hosts: &'a [ObservedHost], cells: &'a [(CellId, Cell)], voter_count: usize) -> Self {
-        let is_relevant = |host: &&ObservedHost| {
-            host.record.maintenance_state.is_out_of_service()
-                || host.record.runs_router
-                || host.record.control_plane_node_id.is_some()
-        };
-        let processes = hosts.iter().flat_map(|host| &host.report).flat_map(|report| &report.processes);
+        let mut groups = ProcessesByGroup::new();
+        for process in hosts.iter().flat_map(reported_processes) {
+            groups.entry(process.group.clone()).or_default().push(process);
+        }
+
         Self {
-            relevant_hosts: hosts.iter().filter(is_relevant).collect(),
-            ready_processes: processes
-                .filter(|process| process.is_ready)
-                .map(|process| process.name.as_str())
+            out_of_service_hosts: hosts
+                .iter()
+                .filter(|host| host.record.maintenance_state.is_out_of_service())
                 .collect(),
+            groups,
             cells: cells.iter().map(|(id, cell)| (id, cell)).collect(),
             voter_count,
         }
@@ -94,18 +99,33 @@ impl<'a> FleetState<'a> {
         }
     }
 
-    /// Returns the processes that a host should run.
+    /// Returns the groups to which the host's processes belong, as the hosts have reported them.
+    pub fn groups_of(&self, host: &ObservedHost) -> ProcessesByGroup {
+        let groups = reported_processes(host).filter_map(|process| self.groups.get_key_value(&process.group));
+        groups.map(|(group, processes)| (group.clone(), processes.clone())).collect()
+    }
+
+    /// Returns what prevents the host's processes from stopping, given the state of their `groups`. They all stop
+    /// together, but each belongs to a different group, so they can be checked separately.
+    pub fn stop_blocker(&self, host: &ObservedHost, groups: &ProcessesByGroup) -> Option<StopBlocker> {
+        reported_processes(host).find_map(|process| {
+            let group = groups.get(&process.group).map(Vec::as_slice).unwrap_or_default();
+            let cell = if let ProcessGroup::Cell(id) = &process.group { self.cells.get(id).copied() } else { None };
+            find_stop_blocker(&process, group, cell, self.voter_count)
+        })
+    }
+
+    /// Returns the processes that must be ready for a host to be in service.
     fn expected_processes(&self, host: &ObservedHost) -> Vec<String> {
         // A router cannot become ready until a cell exists.
         let runs_router = host.record.runs_router && self.cells.values().any(|cell| cell::is_routed(&cell.state));
         let roles =
             [host.record.control_plane_node_id.map(|_| CONTROL_PLANE_PROCESS), runs_router.then_some(ROUTER_PROCESS)];
-        roles
-            .into_iter()
-            .flatten()
-            .map(str::to_owned)
-            .chain(host.record.nodes_desired_to_run().map(|node| node.name()))
-            .collect()
+        let nodes = host
+            .record
+            .nodes_desired_to_run()
+            .filter(|node| self.cells.get(&node.cell).is_some_and(|cell| is_in_service(cell)));
+        roles.into_iter().flatten().map(str::to_owned).chain(nodes.map(|node| node.name())).collect()
     }
 
     /// Describes the condition that a restarting host is still waiting for, if any.
@@ -124,55 +144,66 @@ impl<'a> FleetState<'a> {
     /// restarts, because they happen without an operator. For drains it is not set, so several hosts of one AZ may be
     /// stopped together.
     fn wait_reason_before_stop(&self, host: &ObservedHost, one_host_at_a_time: bool) -> Option<String> {
-        let others = || self.relevant_hosts.iter().copied().filter(|other| other.name != host.name);
-        if let Some(out_of_service) = others().find(|other| {
-            other.record.maintenance_state.is_out_of_service()
-                && (one_host_at_a_time || other.record.az != host.record.az)
-        }) {
-            return Some(format!("host {} to return to service", out_of_service.name));
+        let mut others = self.out_of_service_hosts.iter().filter(|other| other.name != host.name);
+        if let Some(other) = others.find(|other| one_host_at_a_time || other.record.az != host.record.az) {
+            return Some(format!("host {} to return to service", other.name));
         }
 
-        if host.record.control_plane_node_id.is_some() {
-            if let Some((id, _)) = self.cells.iter().find(|(_, cell)| cell::is_being_stamped(&cell.state)) {
-                return Some(format!("cell {id} to be certified"));
-            }
-            let ready_peers = others().filter(|other| {
-                other.record.control_plane_node_id.is_some() && is_process_ready(other, CONTROL_PLANE_PROCESS)
-            });
-            if self.voter_count > 1 && ready_peers.count() + 1 < CONTROL_PLANE_NODE_COUNT {
-                return Some("the other nodes of the control plane to be ready".into());
-            }
+        // The control plane runs the load test of every certification.
+        if host.record.control_plane_node_id.is_some()
+            && let Some((id, cell)) = self.cells.iter().find(|(_, cell)| cell::is_being_stamped(&cell.state))
+        {
+            return blocking_work(id, cell);
         }
 
-        let mut routers = others().filter(|other| other.record.runs_router).peekable();
-        let is_serving = |other: &ObservedHost| {
-            !other.record.maintenance_state.is_out_of_service() && is_process_ready(other, ROUTER_PROCESS)
-        };
-        if is_process_ready(host, ROUTER_PROCESS) && routers.peek().is_some() && !routers.any(is_serving) {
-            return Some("another router to be ready".into());
-        }
-        host.record.nodes_desired_to_run().find_map(|node| self.wait_reason_for_cell(host, &node.cell))
+        let work =
+            host.record.nodes_desired_to_run().find_map(|node| blocking_work(&node.cell, self.cells.get(&node.cell)?));
+        work.or_else(|| self.stop_blocker(host, &self.groups).map(|blocker| blocker.to_string()))
     }
+}
 
-    fn wait_reason_for_cell(&self, host: &ObservedHost, id: &CellId) -> Option<String> {
-        let cell = self.cells.get(id)?;
-        if cell::is_being_stamped(&cell.state) {
-            return Some(format!("cell {id} to be certified"));
-        }
-        if cell.replacement.is_some() {
-            return Some(format!("a node replacement in cell {id} to finish"));
-        }
-
-        let other_az_node_names =
-            cell.nodes.iter().filter(|node| node.az != host.record.az).map(|node| format!("{id}-{}", node.node));
-        other_az_node_names
-            .into_iter()
-            .find(|name| !self.ready_processes.contains(name.as_str()))
-            .map(|name| format!("node {name} to be ready"))
-    }
+/// Returns a host's processes according to its report. A report does not show missing data, so the controller queries
+/// the nodes before it grants a permit.
+fn reported_processes(host: &ObservedHost) -> impl Iterator<Item = Process> {
+    host_processes(&host.name, &host.record, false).into_iter().map(move |(local_name, process)| Process {
+        is_ready: is_process_ready(host, &local_name),
+        is_expected_down: host.record.maintenance_state.is_out_of_service(),
+        has_all_chunk_replicas: true,
+        ..process
+    })
 }
 
 /// Whether a host reports that one of its processes is ready.
 pub fn is_process_ready(host: &ObservedHost, process: &str) -> bool {
     host.report.as_ref().and_then(|report| report.process(process)).is_some_and(|process| process.is_ready)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        directory::record::hosts::{DesiredState, PlacedNode},
+        hosts::apply::tests::{node, serving_hosts},
+    };
+    use bulkhead_api::CellState;
+
+    #[test]
+    fn failed_cell_on_the_same_hosts_delays_neither_restart_nor_return_to_service() {
+        let (mut hosts, cell) = serving_hosts();
+        for (host, n) in hosts.iter_mut().zip(1..) {
+            host.record.nodes.push(PlacedNode { node_ref: node("c2", n), desired: DesiredState::Run });
+        }
+        let decide = |hosts: &[ObservedHost], state: CellState| {
+            let cells = [("c1", cell.clone()), ("c2", Cell { state, ..cell.clone() })];
+            let cells = cells.map(|(id, cell)| (id.parse::<CellId>().expect("a valid name"), cell));
+            FleetState::new(hosts, &cells, 1).decide_maintenance(&hosts[0])
+        };
+        let failed = || CellState::Failed { reason: "too slow".into() };
+
+        assert_eq!(decide(&hosts, CellState::Active), MaintenanceDecision::Wait("node c2-2 to be ready".into()));
+        assert_eq!(decide(&hosts, failed()), MaintenanceDecision::ChangeTo(MaintenanceState::Restarting));
+
+        hosts[0].record.maintenance_state = MaintenanceState::Restarting;
+        assert_eq!(decide(&hosts, failed()), MaintenanceDecision::ChangeTo(MaintenanceState::None));
+    }
 }

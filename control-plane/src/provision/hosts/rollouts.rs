@@ -1,25 +1,33 @@
 //! Carries out rollouts on hosts. A host's desired state specifies a build for each process, and the host's agent
 //! installs that build.
 
-use super::{HostProvisioner, rules::ObservedHost};
+use super::{
+    HostProvisioner,
+    placement::{NodeRequest, choose_hosts},
+    rules::ObservedHost,
+};
 use crate::{
     directory::{
         read,
-        record::{hosts::HostRecord, rollout::BuildRollout},
+        record::{hosts::HostRecord, placement::CellPurpose, rollout::BuildRollout},
     },
     provision::{
         ProvisionError,
-        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner},
+        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner, TrialCell},
+        temporary,
     },
 };
 use async_trait::async_trait;
-use bulkhead_hosting::protocol::{BuildAssignments, CONTROL_PLANE_PROCESS, ROUTER_PROCESS, WORKER_PROCESS, ports};
-use bulkhead_model::{HostName, NodeId};
+use bulkhead_hosting::{
+    allocation::NodeKind,
+    protocol::{BuildAssignments, CONTROL_PLANE_PROCESS, ROUTER_PROCESS, WORKER_PROCESS, ports},
+};
+use bulkhead_model::{Blueprint, CellId, HostName, NodeId};
 use bulkhead_raft_store::StateReader;
 use std::{net::SocketAddr, path::PathBuf};
 
 /// Returns the processes of a host, each paired with the name that the host uses for it.
-fn host_processes(name: &HostName, host: &HostRecord, has_worker: bool) -> Vec<(String, Process)> {
+pub(super) fn host_processes(name: &HostName, host: &HostRecord, has_worker: bool) -> Vec<(String, Process)> {
     let address = |port| SocketAddr::new(host.address, port);
     let role_process = |local_name: &str, group, node, admin, s3| {
         (
@@ -73,6 +81,27 @@ pub fn build_assignments(
 }
 
 impl HostProvisioner {
+    /// Chooses the trial cell for a blueprint. It has the full size only if there are enough empty hosts, because its
+    /// load test would disturb other cells.
+    pub fn plan_trial_cell(&self, cell: &CellId, template: &Blueprint) -> Result<TrialCell, ProvisionError> {
+        let candidates = self.candidates()?;
+        let request = NodeRequest { cell, blueprint: template, kind: NodeKind::Permanent, can_share_hosts: false };
+        let count = template.topology.nodes_per_az as usize;
+        let azs = &template.topology.azs;
+        let Some(reason) = azs.iter().find_map(|az| choose_hosts(&candidates, az, request, count).err()) else {
+            return Ok(TrialCell::FullSize);
+        };
+        if !self.can_share_hosts() {
+            return Ok(TrialCell::NoRoom(reason));
+        }
+
+        let blueprint = temporary::blueprint(template, 0, 0);
+        Ok(match self.no_room_reason(cell, &blueprint, Some(&CellPurpose::Trial))? {
+            Some(reason) => TrialCell::NoRoom(reason),
+            None => TrialCell::Small(Box::new(blueprint)),
+        })
+    }
+
     /// Returns whether the host may be running a transfer worker. An older agent ignores the worker in its desired
     /// state, and a rollout must not wait for that worker. Such a host reports no worker process, and its worker has
     /// never registered in the directory.

@@ -6,7 +6,7 @@ mod cell_endpoints;
 
 use super::{
     command::RolloutCommand,
-    plan::list_processes,
+    plan::{list_processes, plan_trial_cell},
     rules::{self, FleetStatus, RolloutAction, comparison::Verdict},
 };
 use crate::{
@@ -14,26 +14,28 @@ use crate::{
     context::{Context, controller::Controller, observation::CellHealth},
     directory::{
         DirectoryError,
-        command::{Command, Proposal, SetSetting},
+        command::{Command, Proposal, SetSetting, placement::RequestCellForPurpose},
         read,
         record::{
             Cell,
+            placement::CellPurpose,
             rollout::{BuildProof, BuildRollout, RolloutState, Wave},
         },
-        rules::cell,
     },
     limits::{RECONCILE_INTERVAL, rollouts::PROGRESS_WRITE_INTERVAL},
     provision::{
         ProvisionError,
-        rollout_provisioner::{Process, ProcessGroup},
+        restart_safety::{blocking_work, is_in_service},
+        rollout_provisioner::{Process, ProcessGroup, TrialCell},
     },
     settings::{self, plan::cell_health, rules::value_for_cell},
 };
 use bake::Bake;
 use bulkhead_api::SettingTarget;
-use bulkhead_hosting::{protocol::node_name, readiness::is_ready};
+use bulkhead_hosting::{files::to_toml, protocol::node_name, readiness::is_ready};
 use bulkhead_model::{
     CellId, Timestamp,
+    api::control_plane::ResourceAmounts,
     settings::{COMPARE_NODE_PERFORMANCE, SettingValue, Value},
 };
 use bulkhead_service::jobs::Job;
@@ -114,9 +116,11 @@ impl RolloutController {
         let restarting = processes.iter().find(|process| rollout.is_restarting(&process.name));
         let disk_scan_time = restarting.and_then(|process| self.disk_scan_time(process, &cells)).unwrap_or_default();
 
+        let voters = self.cx.directory.raft_replica().status().voters;
         let fleet_status = FleetStatus {
             processes: &processes,
             cells: &cells,
+            voters: &voters,
             blocking_work: blocker.as_deref(),
             now,
             leader_since,
@@ -143,7 +147,7 @@ impl RolloutController {
                     .await?;
                 Err(error)
             }
-            (rollout_action, _) => Ok(self.execute_action(&rollout, &cells, rollout_action).await?),
+            (rollout_action, _) => self.execute_action(&rollout, &cells, rollout_action).await,
         }
     }
 
@@ -248,7 +252,7 @@ impl RolloutController {
         rollout: &BuildRollout,
         cells: &[(CellId, Cell)],
         rollout_action: RolloutAction,
-    ) -> Result<(), DirectoryError> {
+    ) -> Result<(), ProvisionError> {
         let now = self.cx.env.clock.now();
         let to_update_proposal =
             |next, step_description| Proposal::from(RolloutCommand::UpdateRollout { next, step_description });
@@ -271,21 +275,64 @@ impl RolloutController {
                 to_update_proposal(next, description)
             }
             RolloutAction::StampCell { cell, template: template_id } => {
-                let Some((_, template)) = cells.iter().find(|(id, _)| *id == template_id) else { return Ok(()) };
-                Command::RequestCell {
-                    cell,
-                    blueprint: template.blueprint.clone(),
-                    blueprint_hash: template.blueprint_hash.clone(),
-                    region: template.region_or(self.cx.provisioner.default_region()).into(),
-                    capacity: template.declared_capacity,
-                }
-                .into()
+                let Some(template) = cells.iter().find(|(id, _)| *id == template_id) else { return Ok(()) };
+                let Some(proposal) = self.trial_cell_proposal(rollout, cell, template).await? else { return Ok(()) };
+                proposal
             }
             RolloutAction::RemoveCell(cell) => Command::DismantleCell { cell, delete_record: true }.into(),
         };
 
         self.next_progress_write_at = now + PROGRESS_WRITE_INTERVAL;
-        self.cx.directory.propose(command).await.map(drop)
+        self.cx.directory.propose(command).await?;
+        Ok(())
+    }
+
+    /// Returns the command that requests a trial cell. If the hosts have lost the room for it since the rollout
+    /// started, the rollout waits, because that is no fault of the build.
+    async fn trial_cell_proposal(
+        &self,
+        rollout: &BuildRollout,
+        cell: CellId,
+        template: &(CellId, Cell),
+    ) -> Result<Option<Proposal>, ProvisionError> {
+        let record = &template.1;
+        let region: String = record.region_or(self.cx.provisioner.default_region()).into();
+        let trial_cell = plan_trial_cell(&self.cx.provisioner, &cell, template)?;
+
+        Ok(match trial_cell {
+            TrialCell::FullSize => Some(Proposal::from(Command::RequestCell {
+                cell,
+                blueprint: record.blueprint.clone(),
+                blueprint_hash: record.blueprint_hash.clone(),
+                region,
+                capacity: record.declared_capacity,
+            })),
+            TrialCell::Small(blueprint) => {
+                let store = Command::StoreBlueprint { hash: blueprint.hash(), text: to_toml(&*blueprint) };
+                self.cx.directory.propose(store).await?;
+
+                let capacity = &blueprint.capacity;
+                Some(Proposal::from(RequestCellForPurpose {
+                    cell,
+                    blueprint: blueprint.name.clone(),
+                    blueprint_hash: blueprint.hash(),
+                    region,
+                    capacity: ResourceAmounts {
+                        accounts: capacity.accounts,
+                        bytes: capacity.bytes,
+                        objects: capacity.objects,
+                        requests: capacity.requests_per_second(),
+                    },
+                    purpose: CellPurpose::Trial,
+                }))
+            }
+            TrialCell::NoRoom(reason) => {
+                let progress = format!("waiting for room for the new cell {cell}: {reason}");
+                let is_due = progress != rollout.progress && self.cx.env.clock.now() >= self.next_progress_write_at;
+                let next = Box::new(BuildRollout { progress, ..rollout.clone() });
+                is_due.then(|| Proposal::from(RolloutCommand::UpdateRollout { next, step_description: None }))
+            }
+        })
     }
 }
 
@@ -300,8 +347,7 @@ fn adjust_for_upgraded_cell_health(
 ) -> Verdict {
     let upgraded = rules::upgrade_order(rollout);
     let is_fully_upgraded = |(id, cell): &&(CellId, Cell)| {
-        rules::takes_part_in_rollouts(cell)
-            && cell.nodes.iter().all(|node| upgraded.contains_key(node_name(id, node.node).as_str()))
+        is_in_service(cell) && cell.nodes.iter().all(|node| upgraded.contains_key(node_name(id, node.node).as_str()))
     };
 
     let health_by_cell: Vec<_> =
@@ -315,17 +361,6 @@ fn adjust_for_upgraded_cell_health(
         (Verdict::Good(_), Some((id, _))) => Verdict::Undecided(format!("cell {id} has not been observed recently")),
         (verdict, _) => verdict,
     }
-}
-
-/// Describes the work on a cell that a rollout has to wait for, if any.
-fn blocking_work(id: &CellId, cell: &Cell) -> Option<String> {
-    if cell::is_being_stamped(&cell.state) {
-        return Some(format!("cell {id} to be certified"));
-    }
-    cell.replacement
-        .as_ref()
-        .filter(|_| rules::takes_part_in_rollouts(cell))
-        .map(|_| format!("a node replacement in cell {id} to finish"))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Plans the waves (stages) of a rollout and decides its next step, without I/O. After each wave, the upgraded
 //! processes are observed for a period called the *bake*.
 //!
-//! Processes restart one at a time, and only while their peers are ready and fully replicated, so no group loses two
-//! AZs.
+//! Processes restart one at a time, and only if [`find_stop_blocker`] allows it.
 
 pub mod comparison;
+mod rollback;
 
 use crate::{
     directory::{
@@ -18,13 +18,16 @@ use crate::{
         MEMORY_LEAK_FACTOR, MEMORY_LEAK_MARGIN_BYTES, RESTART_DURATIONS_KEPT, RESTART_TIMEOUT_FACTOR,
         RESTART_TIMEOUT_MAX, RESTART_TIMEOUT_MIN,
     },
-    provision::rollout_provisioner::{Process, ProcessGroup},
+    provision::{
+        restart_safety::find_stop_blocker,
+        rollout_provisioner::{Process, ProcessGroup},
+    },
     settings::rules::waves,
 };
 use bulkhead_api::CellState;
 use bulkhead_hosting::protocol::{RunningProcess, node_name};
 use bulkhead_model::{
-    CellId, Timestamp,
+    CellId, NodeId, Timestamp,
     text::{format_bytes, format_duration},
 };
 use std::{
@@ -36,6 +39,8 @@ use std::{
 pub struct FleetStatus<'a> {
     pub processes: &'a [Process],
     pub cells: &'a [(CellId, Cell)],
+    /// The voters of the control plane.
+    pub voters: &'a [NodeId],
     /// Describes other work that the rollout must wait for, because it is restarting processes or must not be
     /// interrupted.
     pub blocking_work: Option<&'a str>,
@@ -61,11 +66,6 @@ pub enum RolloutAction {
     RemoveCell(CellId),
     /// Every process in the wave is upgraded. Monitor them, using this cell for synthetic requests.
     Bake(Option<CellId>),
-}
-
-/// Whether a cell's nodes take part in rollouts.
-pub fn takes_part_in_rollouts(cell: &Cell) -> bool {
-    cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state)
 }
 
 /// Plans the waves for a fleet. Given a cell, `certification_cell_name` returns the name of a temporary cell in which
@@ -111,7 +111,7 @@ pub fn next_action(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Ro
         RolloutState::AwaitingFinish | RolloutState::Finished | RolloutState::RolledBack { .. } => {
             RolloutAction::Nothing
         }
-        RolloutState::RollingBack { reason } => next_rollback_step(rollout, fleet_status, reason),
+        RolloutState::RollingBack { reason } => rollback::next_rollback_step(rollout, fleet_status, reason),
         RolloutState::Running | RolloutState::Paused => {
             if let Some(reason) = detect_crash_or_leak(rollout, fleet_status) {
                 return start_rollback(rollout, reason);
@@ -165,26 +165,49 @@ impl FleetStatus<'_> {
         self.cells.iter().find(|(cell_id, _)| cell_id == id).map(|(_, cell)| cell)
     }
 
-    /// Returns the other processes in the same group, which must be healthy before `process` restarts. A worker has no
-    /// peers, because its jobs can resume later.
+    /// Returns the other processes in the same group. A worker has no peers, because its jobs can resume later.
     fn peers(&self, process: &Process) -> impl Iterator<Item = &Process> {
         self.processes.iter().filter(move |other| {
             process.group != ProcessGroup::Workers && other.group == process.group && other.name != process.name
         })
     }
 
-    /// Returns why a process cannot be restarted now, or `None` if it can.
-    fn restart_wait_reason(&self, process: &Process) -> Option<String> {
-        if process.is_expected_down {
-            return Some(format!("waiting for {}, which is stopped or on an unreachable machine", process.name));
-        }
-        self.peers(process).find_map(Process::unhealthy_reason)
+    /// Returns why a process cannot stop now, or `None` if it can. Data that is missing on peers with `ignored_build`
+    /// is not waited for.
+    fn stop_wait_reason(&self, process: &Process, ignored_build: Option<&str>) -> Option<String> {
+        let to_peer = |peer: &Process| Process {
+            has_all_chunk_replicas: peer.has_all_chunk_replicas
+                || ignored_build.is_some_and(|build| peer.runs_build(build)),
+            ..peer.clone()
+        };
+        let peers: Vec<_> = self.peers(process).filter(|peer| peer.can_take_over(self.voters)).map(to_peer).collect();
+        let cell = if let ProcessGroup::Cell(id) = &process.group { self.cell(id) } else { None };
+
+        find_stop_blocker(process, &peers, cell, self.voters.len()).map(|blocker| format!("waiting for {blocker}"))
+    }
+
+    /// Returns why a process cannot be upgraded to `build` now, or `None` if it can.
+    fn upgrade_wait_reason(&self, process: &Process, build: &str) -> Option<String> {
+        // Do not spread a build that may be the reason why a peer is not ready.
+        let unready_peer = self.peers(process).find(|peer| peer.runs_build(build) && !peer.is_serving());
+        expected_down_reason(process)
+            .or_else(|| self.stop_wait_reason(process, None))
+            .or_else(|| unready_peer.map(|peer| format!("waiting for {} to be ready", peer.name)))
+            .or_else(|| {
+                (!process.has_rollout_build).then(|| format!("waiting for the build to arrive at {}", process.name))
+            })
     }
 
     fn restart_record(&self, process: &Process) -> Option<Restart> {
         let instance = process.running.as_ref().map(|running| running.instance.clone());
         Some(Restart { process: process.name.clone(), instance, since: self.now })
     }
+}
+
+fn expected_down_reason(process: &Process) -> Option<String> {
+    process
+        .is_expected_down
+        .then(|| format!("waiting for {}, which is stopped or on an unreachable machine", process.name))
 }
 
 /// Detects a crash or a memory leak in an upgraded process. Either causes an immediate rollback, without any
@@ -361,9 +384,7 @@ fn next_upgrade_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> 
     if let Some(process) =
         remaining.min_by_key(|process| (is_unreachable_worker(process), process.is_ready, process.is_leader))
     {
-        let awaiting_build =
-            (!process.has_rollout_build).then(|| format!("waiting for the build to arrive at {}", process.name));
-        if let Some(reason) = fleet_status.restart_wait_reason(process).or(awaiting_build) {
+        if let Some(reason) = fleet_status.upgrade_wait_reason(process, &rollout.build) {
             return RolloutAction::Wait(reason);
         }
         let mut next = BuildRollout { restart: fleet_status.restart_record(process), ..rollout.clone() };
@@ -432,11 +453,7 @@ fn next_bake_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, wave: 
 
     // Wait only for processes that are intentionally down, and not for those that are merely not ready. The bake checks
     // readiness itself, so that a build that keeps its node from becoming ready is rejected for its errors.
-    if let Some(reason) = fleet_status
-        .peers(observed_process)
-        .chain([observed_process])
-        .find(|process| process.is_expected_down)
-        .and_then(|process| fleet_status.restart_wait_reason(process))
+    if let Some(reason) = fleet_status.peers(observed_process).chain([observed_process]).find_map(expected_down_reason)
     {
         return RolloutAction::Wait(reason);
     }
@@ -448,72 +465,6 @@ fn next_bake_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, wave: 
         }
         ProcessGroup::ControlPlane | ProcessGroup::Workers => None,
     })
-}
-
-/// Rolls back processes that are down first, and then the others in reverse order of their upgrade.
-fn next_rollback_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, reason: &str) -> RolloutAction {
-    if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
-        && fleet_status.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
-    {
-        return RolloutAction::RemoveCell(id.clone());
-    }
-
-    let order = upgrade_order(rollout);
-    let position = |process: &Process| order.get(process.name.as_str()).copied();
-    let has_new_build = |process: &&Process| {
-        let runs_new_build_unexpectedly = || {
-            process.runs_build(&rollout.build)
-                && !process.is_expected_down
-                && rollout.desired_build(&process.name, None) != rollout.build
-        };
-        position(process).is_some() || (runs_new_build_unexpectedly() && !rollout.is_restarting(&process.name))
-    };
-
-    let next_process = fleet_status
-        .processes
-        .iter()
-        .filter(has_new_build)
-        .max_by_key(|process| (!process.is_ready, !process.has_all_chunk_replicas, position(process)));
-
-    let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_updated(&restart.process));
-    if let Some(process) = restarting.and_then(|restart| fleet_status.process(&restart.process)) {
-        let has_old_build = process.runs_build(rollout.desired_build(&process.name, None));
-        // If another process is down, this one may be unable to become ready for lack of a majority.
-        let may_continue = process.is_ready || next_process.is_some_and(|next_process| !next_process.is_ready);
-        if !(process.is_expected_down || has_old_build && may_continue) {
-            return RolloutAction::Wait(format!("waiting for {} to be ready with its old build", process.name));
-        }
-    }
-
-    let mut next_rollout = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = next_process else {
-        next_rollout.updated_processes.clear();
-        next_rollout.state = RolloutState::RolledBack { reason: reason.into() };
-        let step = match fleet_status.processes.iter().find(|process| process.is_expected_down) {
-            Some(unreachable) => {
-                format!("rolled back all reachable processes; run the rollback again when {} is back", unreachable.name)
-            }
-            None => "rolled back every process".into(),
-        };
-
-        return update_record(next_rollout, step);
-    };
-
-    // Do not wait for ready peers that run the new build, because the build may be the reason why they are missing
-    // chunk replicas.
-    let must_wait_for = |peer: &&Process| !(peer.is_ready && !peer.is_expected_down && peer.runs_build(&rollout.build));
-    if let Some(reason) = fleet_status
-        .peers(process)
-        .filter(must_wait_for)
-        .find_map(Process::unhealthy_reason)
-        .filter(|_| process.is_ready)
-    {
-        return RolloutAction::Wait(reason);
-    }
-
-    next_rollout.updated_processes.retain(|updated_process| updated_process.process != process.name);
-    next_rollout.restart = fleet_status.restart_record(process);
-    update_record(next_rollout, format!("restarting {} with its old build", process.name))
 }
 
 #[cfg(test)]

@@ -121,6 +121,7 @@ impl SimulatedFleet {
             &FleetStatus {
                 processes,
                 cells,
+                voters: &[NodeId(1), NodeId(2), NodeId(3)],
                 blocking_work: None,
                 now: self.now,
                 leader_since: Timestamp(0),
@@ -174,7 +175,8 @@ impl SimulatedFleet {
                 restarted.is_some_and(|process| process.group == peer.group && process.name != peer.name)
             });
             assert!(
-                peers.all(|peer| peer.is_ready && peer.has_all_chunk_replicas),
+                peers.all(|peer| peer.is_ready
+                    && (peer.has_all_chunk_replicas || !matches!(peer.group, ProcessGroup::Cell(_)))),
                 "{restarted:?} was restarted while a peer was unhealthy"
             );
         }
@@ -298,6 +300,19 @@ fn control_plane_reverting_to_old_build_causes_rollback() {
 }
 
 #[test]
+fn control_plane_is_not_restarted_while_a_voter_has_no_host() {
+    let expected = RolloutAction::Wait("waiting for the other nodes of the control plane to be ready".into());
+    let mut fleet = SimulatedFleet::new();
+    fleet.run_until(|fleet| fleet.restarted.len() == 10 && fleet.rollout.restart.is_none());
+    fleet.processes.retain(|process| process.name != "p-3");
+    (0..5).for_each(|_| fleet.step());
+    assert_eq!(fleet.next_action(), expected);
+
+    fleet.rollout.state = RolloutState::RollingBack { reason: "requested".into() };
+    assert_eq!(fleet.next_action(), expected);
+}
+
+#[test]
 fn rollback_waits_for_drained_host_but_not_for_missing_replicas() {
     let mut fleet = SimulatedFleet::new();
     fleet.run_until(|fleet| fleet.restarted.len() == 3 && fleet.is_baking());
@@ -315,7 +330,7 @@ fn rollback_waits_for_drained_host_but_not_for_missing_replicas() {
     );
 
     fleet.process("c2-1").is_expected_down = true;
-    assert_eq!(fleet.next_action(), RolloutAction::Wait("waiting for c2-1 to be ready".into()));
+    assert_eq!(fleet.next_action(), RolloutAction::Wait("waiting for node c2-1 to be ready".into()));
 }
 
 #[test]
