@@ -63,6 +63,15 @@ pub struct Cell {
     #[serde(default)]
     #[serde(rename = "operation")]
     pub last_operation_id: Option<u64>,
+    /// Why the cell was created: `trial`, `drill` or `successor`. `None` for an ordinary cell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<String>,
+    /// The cell that this cell was created to replace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor_of: Option<CellId>,
+    /// The other cells that run on at least one of this cell's hosts.
+    #[serde(default)]
+    pub shares_hosts_with: Vec<CellId>,
 }
 
 /// The replacement of a node by a new one in the same AZ. Node ids are never reused.

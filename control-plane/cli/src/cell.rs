@@ -1,5 +1,8 @@
 //! `bulkhead cell`: creates, inspects and removes cells. Creating a cell from a blueprint is called stamping.
 
+mod blueprint_choice;
+mod replace;
+
 use super::{
     CliError, Connection, Output, cell_load, cell_recovery, cell_storage, damage, fleet, jobs, lifecycle, moves,
     operation::{self, WaitOption},
@@ -8,7 +11,7 @@ use super::{
     quarantine, replace_node, write_off,
 };
 use crate::endpoints::cells;
-use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
+use bulkhead_api::{Cell, CellState, CellStorage, Operation};
 use bulkhead_control_plane::http::endpoint::Endpoint;
 use bulkhead_hosting::protocol::node_name;
 use bulkhead_model::{AccountId, CellId};
@@ -22,20 +25,26 @@ pub enum Command {
     ///
     /// Starts the nodes, certifies the cell with a load test and opens it to accounts. Run the command again to keep
     /// waiting, or to retry after a failure.
-    #[command(after_help = "Example: bulkhead cell stamp --blueprint dev --region eu-west --name c3")]
+    #[command(after_help = "Example: bulkhead cell stamp --name c3 --region eu-west")]
     Stamp {
         /// Name of the new cell: up to 32 lowercase letters, digits and hyphens.
         #[arg(long)]
         name: CellId,
-        /// Name of a blueprint, or path to a .toml file.
-        #[arg(long, default_value = "dev")]
-        blueprint: String,
+        /// Name of a blueprint, or path to a .toml file. Default: on hosts, fitted to their spare disks; otherwise dev.
+        #[arg(long)]
+        blueprint: Option<String>,
         /// Region of the cell. Default: the control plane's region.
         #[arg(long)]
         region: Option<String>,
         #[command(flatten)]
         wait: WaitOption,
     },
+    /// Replace a cell with a larger or erasure-coded one.
+    ///
+    /// Checks the space, stamps and certifies a new cell, moves all accounts and standbys to it, and retires the old
+    /// cell. The accounts stay online. Run the command again to continue after an interruption.
+    #[command(after_help = "Example: bulkhead cell replace c1 --blueprint fit --erasure 5+4")]
+    Replace(replace::ReplaceCommand),
     /// Retry stamping a cell after a failure.
     #[command(after_help = "Example: bulkhead cell resume c3")]
     Resume {
@@ -223,12 +232,11 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Stamp { name, blueprint, region, wait } => {
-                let (blueprint, blueprint_text) = super::blueprint::resolve(&blueprint)?;
-                let started_operation = api
-                    .call_with_body(cells::STAMP, &StampCell { name: name.clone(), blueprint, region, blueprint_text })
-                    .await?;
+                let started_operation =
+                    Box::pin(blueprint_choice::stamp(api, &name, blueprint.as_deref(), region)).await?;
                 wait_until_stamped(api, &name, started_operation, wait).await
             }
+            Self::Replace(command) => Box::pin(command.run(api)).await,
             Self::Resume { cell, wait } => {
                 let started_operation = api.call(cells::RESUME.with_ids(&cell)).await?;
                 wait_until_stamped(api, &cell, started_operation, wait).await
@@ -345,7 +353,7 @@ fn format_cell_list(cells: &[Cell]) -> String {
     };
 
     let rows = cells.iter().map(format_row);
-    let empty_message = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
+    let empty_message = "There are no cells yet; stamp one with `bulkhead cell stamp --name c1`.";
     render_table(
         ["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"],
         rows,
@@ -365,6 +373,15 @@ pub fn format_cell(cell: &Cell) -> String {
         ("accepts accounts", cell.closed_reason.clone().map_or_else(|| "yes".into(), |reason| format!("no: {reason}"))),
         ("created", format_time(cell.created_at)),
     ];
+
+    if let Some(purpose) = &cell.purpose {
+        let predecessor = cell.successor_of.as_ref().map(|old| format!(" of {old}")).unwrap_or_default();
+        rows.push(("purpose", format!("{purpose}{predecessor}")));
+    }
+    if !cell.shares_hosts_with.is_empty() {
+        let names: Vec<_> = cell.shares_hosts_with.iter().map(CellId::as_str).collect();
+        rows.push(("shares hosts with", names.join(", ")));
+    }
 
     if let CellState::Failed { reason } = &cell.state {
         rows.push(("cause", reason.clone()));

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     account_names::AccountNames,
     endpoints::{cells, moves},
+    limits::PROGRESS_LINE_INTERVAL,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveRequest, MoveState, ProposedMove};
@@ -218,7 +219,8 @@ fn refresh_watched_move(watched: AccountMove, latest: AccountMove) -> Result<Acc
     )))
 }
 
-/// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move.
+/// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move, and
+/// anything else that delays the drain.
 pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<Cell, CliError> {
     let clock = Clock::system();
     let mut last_printed_reasons = BTreeMap::new();
@@ -227,6 +229,8 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
     let mut cell_status = api.call(moves::DRAIN.with_ids(&cell)).await?;
     let mut progress = Progress::start();
     let initial_account_count = cell_status.account_count;
+    let mut printed_blockers = Vec::<String>::new();
+    let mut next_blocker_check_at = clock.now();
 
     while matches!(cell_status.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
@@ -236,6 +240,17 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
                 "cell {cell} still has {remaining_accounts} (including copies) after {timeout}; the drain continues \
                  (see `bulkhead account moves`). It also waits for any restore into the cell"
             )));
+        }
+
+        if clock.now() >= next_blocker_check_at {
+            next_blocker_check_at = clock.now() + PROGRESS_LINE_INTERVAL;
+            // An older control plane does not have this route.
+            let blockers = api.call_optional(moves::DRAIN_BLOCKERS.with_ids(&cell)).await?.unwrap_or_default();
+            for blocker in blockers.iter().filter(|blocker| !printed_blockers.contains(*blocker)) {
+                let line = api.add_account_names(&format!("The drain is waiting: {blocker}")).await;
+                progress.log(clock.wall_time(), &line);
+            }
+            printed_blockers = blockers;
         }
 
         let moved_count = initial_account_count.saturating_sub(cell_status.account_count);

@@ -1,8 +1,12 @@
 //! Definitions of the API endpoints for managing cells. The server and the CLI share them.
 
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
+
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell};
 use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, RemoveDisk, ReplaceDisk};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 pub const STAMP: Endpoint<StampCell, Operation> =
     Endpoint::post("/v1/cells", "Stamp a cell from a blueprint. Safe to retry.").with_status(202);
@@ -56,3 +60,19 @@ pub const REPLACE_LOST_NODE: Endpoint<(), Cell, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node that has lost its data.")
         .require_admin()
         .with_status(202);
+pub const BLUEPRINT: Endpoint<(), CellBlueprint, 1> =
+    Endpoint::get("/v1/cells/{cell}/blueprint", "Get the blueprint from which the cell was stamped.");
+pub const PROVISIONER: Endpoint<(), ProvisionerInfo> =
+    Endpoint::get("/v1/provisioner", "Get the kind of machines on which new cells run.");
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CellBlueprint {
+    /// The blueprint, as TOML.
+    pub text: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProvisionerInfo {
+    /// Whether cells run on hosts, as in a fleet that was created with `bulkhead init`.
+    pub has_hosts: bool,
+}

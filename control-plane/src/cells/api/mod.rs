@@ -1,20 +1,22 @@
 //! `/v1/cells`: the cell management API. Handlers record requests in the directory, and [`super::controller`] executes
 //! them. The caller polls the resulting operation.
 
+pub mod blueprints;
 mod certification_trace;
 mod disks;
 mod expelled;
 pub mod lifecycle_rules;
 pub mod quarantine;
 
-use super::endpoints;
+use super::endpoints::{self, ProvisionerInfo};
 use crate::{
     cell_client::{CellError, disks::compare_disk_latencies},
     context::Context,
     directory::{
         DirectoryError,
         command::{Command, DisasterRecoveryCommand, Rejection},
-        read, record,
+        read,
+        record::{self, placement::CellPurpose},
         rules::cell,
     },
     http::{
@@ -28,7 +30,6 @@ use crate::{
         cells::{down_reason, new_account_rejection_reason, to_api_certificate},
         headroom,
     },
-    provision::ProvisionError,
 };
 use axum::{
     Json,
@@ -36,8 +37,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell};
-use bulkhead_hosting::files::to_toml;
-use bulkhead_model::{Blueprint, CellId, NodeId, text};
+use bulkhead_model::{CellId, NodeId, text};
+use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
 use http::{StatusCode, header};
 
@@ -67,6 +68,12 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::QUARANTINE, quarantine::list)
         .add(endpoints::LIFT_QUARANTINE, quarantine::lift)
         .add(endpoints::REPLACE_LOST_NODE, replace_lost_node)
+        .add(endpoints::BLUEPRINT, blueprints::show)
+        .add(endpoints::PROVISIONER, show_provisioner)
+}
+
+async fn show_provisioner(State(cx): State<Context>) -> Json<ProvisionerInfo> {
+    Json(ProvisionerInfo { has_hosts: cx.provisioner.host_provisioner().is_some() })
 }
 
 pub async fn stamp(
@@ -82,15 +89,10 @@ pub async fn stamp(
         return Err(HttpError::bad_request(message));
     }
 
-    let blueprint =
-        resolve_blueprint(&cx, &request.name, &request.blueprint, request.blueprint_text.as_deref()).await?;
-    if !cx.certificate_verifier.is_waived_for(&blueprint.name) && !blueprint.is_certifiable() {
-        return Err(HttpError::bad_request(format!(
-            "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] \
-             as in blueprints/dev.toml",
-            blueprint.name
-        )));
-    }
+    let resolved =
+        blueprints::resolve(&cx, &request.name, &request.blueprint, request.blueprint_text.as_deref()).await?;
+    blueprints::check_room(&cx, &request.name, &resolved.blueprint, None).await?;
+    let blueprint = resolved.store(&cx).await?;
 
     let command = Command::RequestCell {
         cell: request.name,
@@ -237,77 +239,6 @@ pub async fn read_cell_record(cx: &Context, id: &CellId) -> Result<record::Cell,
     Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
-/// Returns the blueprint for a new cell. If other cells already use a blueprint called `name`, that one is returned.
-/// Otherwise the submitted `text` is used, or else the blueprint file of that name.
-async fn resolve_blueprint(
-    cx: &Context,
-    cell: &CellId,
-    name: &str,
-    text: Option<&str>,
-) -> Result<Blueprint, HttpError> {
-    // Parse the name as a DNS label, so that it cannot be used for path traversal when the file is loaded.
-    let validated_name: CellId = name
-        .parse()
-        .map_err(|_| HttpError::bad_request(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
-    let view = cx.directory.linearizable_view().await?;
-    let existing = cx.provisioner.blueprints.find_in_use(name, &view, &read::cells(&view)?);
-
-    // When a failed cell is stamped again, reuse its stored blueprint. There may be no blueprint file, because the
-    // blueprint may have been submitted in the request.
-    let stored = read::cell(&view, cell)?.filter(|stored| {
-        stored.blueprint == name && !cx.provisioner.blueprints.names().iter().any(|file_name| file_name == name)
-    });
-
-    let stored = stored
-        .map(|stored| read::blueprint(&view, &stored.blueprint_hash))
-        .transpose()?
-        .flatten()
-        .map(|stored| stored.text);
-
-    drop(view);
-    let submitted = text.or(stored.as_deref()).map(Blueprint::parse).transpose().map_err(HttpError::bad_request)?;
-    match (existing.map_err(HttpError::conflict)?, submitted) {
-        (Some(existing), Some(submitted)) if text.is_some() && existing != submitted => {
-            return Err(HttpError::conflict(format!(
-                "existing cells use a different blueprint named {name}; give the changed blueprint a new name"
-            )));
-        }
-        (Some(existing), _) => return Ok(existing),
-        (None, Some(submitted)) if submitted.name != name => {
-            return Err(HttpError::bad_request(format!("the blueprint is named {}, not {name}", submitted.name)));
-        }
-        (None, Some(submitted)) => {
-            check_new_blueprint(cx, &submitted).await?;
-            cx.directory.propose(Command::StoreBlueprint { hash: submitted.hash(), text: to_toml(&submitted) }).await?;
-            return Ok(submitted);
-        }
-        (None, None) => {}
-    }
-
-    let from_file = cx.provisioner.blueprints.load_current(validated_name.as_str());
-    let from_file = from_file.map_err(|error| match error {
-        ProvisionError::NoBlueprint { .. } => HttpError::not_found(error),
-        other => HttpError::bad_request(other),
-    })?;
-
-    check_new_blueprint(cx, &from_file).await?;
-    Ok(from_file)
-}
-
-/// Checks a blueprint that no cell uses yet.
-async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), HttpError> {
-    blueprint.check_feasible().map_err(HttpError::bad_request)?;
-    if blueprint.requires_directory_format_12()
-        && !cx.directory.wait_until_format_supported(crate::directory::format::V12).await
-    {
-        return Err(HttpError::unavailable(format!(
-            "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
-            blueprint.name
-        )));
-    }
-    Ok(())
-}
-
 /// Starts a node replacement, which the controller then executes.
 pub async fn replace_node(
     State(cx): State<Context>,
@@ -397,12 +328,13 @@ async fn check_node_is_down(cx: &Context, id: &CellId, node: NodeId) -> Result<(
 
 pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Cell>> {
     let cells = read::cells(&cx.directory.linearizable_view().await?)?;
-    Ok(Json(cells.into_iter().map(|(id, record)| to_api_cell(&cx, id, record)).collect()))
+    let cells: Result<Vec<_>, _> = cells.into_iter().map(|(id, record)| to_api_cell(&cx, id, record)).collect();
+    Ok(Json(cells?))
 }
 
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Cell> {
     let record = read_cell_record(&cx, &id).await?;
-    Ok(Json(to_api_cell(&cx, id, record)))
+    Ok(Json(to_api_cell(&cx, id, record)?))
 }
 
 /// Returns the chunk storage reports of all nodes of a cell.
@@ -429,11 +361,19 @@ pub async fn list_jobs(State(cx): State<Context>, PathId(id): PathId<CellId>) ->
     Ok(Json(cx.cell_admin.jobs(&id, &record.nodes).await?))
 }
 
-fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
+fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Result<Cell, StoreError> {
     let capacity = record.capacity();
     let closed_reason = new_account_rejection_reason(cx, &id, &record);
     let reason_if_down = down_reason(cx, &id, &record);
-    Cell {
+    let neighbours = cx.provisioner.host_provisioner().map(|hosts| hosts.cells_sharing_hosts_with(&id)).transpose()?;
+    let (purpose, successor_of) = match read::placement::cell_purpose(&cx.directory.local_view(), &id)? {
+        None => (None, None),
+        Some(CellPurpose::Trial) => (Some("trial"), None),
+        Some(CellPurpose::Drill) => (Some("drill"), None),
+        Some(CellPurpose::SuccessorOf(old)) => (Some("successor"), Some(old)),
+    };
+
+    Ok(Cell {
         roles: cx.cell_monitor.member_roles(&id),
         cell: id,
         down_reason: reason_if_down,
@@ -450,7 +390,10 @@ fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
         account_count: record.account_count,
         created_at: record.created,
         state_entered_at: record.state_entered_at,
-    }
+        purpose: purpose.map(str::to_owned),
+        successor_of,
+        shares_hosts_with: neighbours.into_iter().flatten().collect(),
+    })
 }
 
 #[cfg(test)]

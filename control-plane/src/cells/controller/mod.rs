@@ -389,6 +389,16 @@ impl CellController {
                 self.commit_step(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
                 Ok(())
             }
+            Err(error) if error.is_load_test_failure() => {
+                let leader = self.directory.raft_replica().status().leader;
+                let node = leader.map_or_else(|| "the leader".to_owned(), |node| format!("node {node}"));
+                let reason = format!(
+                    "{error}. The report is cells/{id}/certification/{}/report.html in the control plane's data \
+                     directory on {node}. If the machines are too slow, lower the rates in the blueprint's [capacity]",
+                    cell.state_entered_at.0
+                );
+                self.mark_failed(id, cell, reason).await
+            }
             Err(error) => self.mark_failed(id, cell, error.to_string()).await,
         }
     }

@@ -11,7 +11,8 @@
 
 use crate::directory::record::CertificateSummary;
 use bulkhead_api::certificate::{
-    self, Certificate, CertificateStatement, ExpectedCertificate, ParseError, ReferenceCertificate, VerifyingKey,
+    self, Certificate, CertificateStatement, ExpectedCertificate, ParseError, ReferenceCertificate, Threshold,
+    VerifyError, VerifyingKey,
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -40,13 +41,43 @@ pub struct CertificateRequirements<'a> {
 pub enum CertificateRejection {
     #[error(transparent)]
     Unreadable(#[from] ParseError),
-    #[error("the certificate is not valid: {0}")]
-    Rejected(#[from] certificate::VerifyError),
+    #[error("{}", describe_verify_error(.0))]
+    Rejected(#[from] VerifyError),
     #[error(
         "its certificate is for another build, {found}; its nodes run {running}, which is not yet certified for this \
          blueprint; run `bulkhead rollout start --build {running}` or `bulkhead cell stamp`"
     )]
     UnprovenBuild { found: String, running: String },
+}
+
+impl CertificateRejection {
+    /// Whether the certificate is genuine, but shows that the cell did not pass the load test.
+    pub fn is_load_test_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Rejected(
+                VerifyError::Failed { .. } | VerifyError::MissingPhase { .. } | VerifyError::OutsideTolerance { .. }
+            )
+        )
+    }
+}
+
+fn describe_verify_error(error: &VerifyError) -> String {
+    match error {
+        VerifyError::Failed { quantity, threshold: Threshold::AtLeast(rate), .. } if quantity == "knee_per_second" => {
+            format!(
+                "the load test failed: the cell did not keep up with the {rate} requests per second that its blueprint \
+                 declares"
+            )
+        }
+        VerifyError::Failed { phase, quantity, actual, threshold } => {
+            format!("the load test failed in phase {phase}: {quantity} is {actual}, but must be {threshold}")
+        }
+        VerifyError::MissingPhase { .. } | VerifyError::OutsideTolerance { .. } => {
+            format!("the load test failed: {error}")
+        }
+        _ => format!("the load test certificate is not valid: {error}"),
+    }
 }
 
 /// A valid certificate.
@@ -111,9 +142,7 @@ pub fn check_still_valid(
         |build: &str| verify(document.as_bytes(), &CertificateRequirements { build, ..*requirements });
     let certified_build = match check_for_build(requirements.build) {
         Ok(_) => return Ok(()),
-        Err(CertificateRejection::Rejected(certificate::VerifyError::OtherBuild {
-            actual: certified_build, ..
-        })) => certified_build,
+        Err(CertificateRejection::Rejected(VerifyError::OtherBuild { actual: certified_build, .. })) => certified_build,
         Err(error) => return Err(error),
     };
 

@@ -211,3 +211,16 @@ fn tolerance_is_enforced_for_full_profile_and_only_reported_for_quick() {
         .to_string();
     assert!(error.contains("profile"), "{error}");
 }
+
+#[test]
+fn slow_cell_is_reported_as_a_failed_load_test() {
+    let rejection = super::CertificateRejection::Rejected(super::VerifyError::Failed {
+        phase: Phase::Ramp,
+        quantity: "knee_per_second".into(),
+        actual: 0,
+        threshold: Threshold::AtLeast(254),
+    });
+
+    assert!(rejection.is_load_test_failure());
+    assert!(rejection.to_string().starts_with("the load test failed: the cell did not keep up with the 254 requests"));
+}

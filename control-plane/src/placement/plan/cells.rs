@@ -2,19 +2,31 @@
 
 use crate::{
     context::Context,
-    directory::{record, rules::cell},
+    directory::{read, record, rules::cell},
 };
 use bulkhead_api::{CellCertificate, CellState, ClosedBy};
 use bulkhead_model::{CellId, api::control_plane::ResourceAmounts};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-/// Returns why a cell accepts no accounts at all: it is closed or down. For a full cell, the reason includes the
-/// current usage.
+/// Returns why a cell accepts no accounts at all: it is temporary, closed or down. For a full cell, the reason includes
+/// the current usage.
 pub fn closed_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+    let temporary = temporary_reason(&cx.directory.local_view(), id);
+    if let Some(reason) = temporary.unwrap_or_else(|error| Some(format!("its purpose cannot be read: {error}"))) {
+        return Some(reason);
+    }
+
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
         return Some(record.capacity_usage(cx.cell_monitor.used_capacity(id, record)).describe_reopen_condition());
     }
     let closed_reason = record.closed_reason(cx.env.clock.wall_time());
     closed_reason.or_else(|| down_reason(cx, id, record).map(|reason| format!("it is down: {reason}")))
+}
+
+/// Returns a reason if the cell must never receive an account, because it is removed after a test.
+pub fn temporary_reason(view: &dyn StateReader, id: &CellId) -> Result<Option<String>, StoreError> {
+    let is_temporary = read::placement::cell_purpose(view, id)?.is_some_and(|purpose| purpose.is_temporary());
+    Ok(is_temporary.then(|| "it is a temporary cell for a drill or a rollout".into()))
 }
 
 /// Returns why a cell that should be serving requests is down, with a hint on how to start it. Returns `None` if it is

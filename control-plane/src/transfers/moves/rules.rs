@@ -2,7 +2,10 @@
 
 use crate::directory::{
     record::{Account, Cell},
-    rules::{cell, load::CapacityUsage},
+    rules::{
+        cell,
+        load::{CapacityUsage, SOFT_LIMITS, format_amount},
+    },
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
@@ -39,6 +42,27 @@ pub fn required_capacity(account: &Account, stored_usage: ResourceAmounts) -> Re
 /// Whether a cell in this state should still be drained. Reopening a cell ends its drain.
 pub fn should_continue_drain(state: &CellState) -> bool {
     *state == CellState::Closed { by: ClosedBy::Operator }
+}
+
+/// Whether a successor in this state receives all accounts of its drained predecessor. An operator can send the
+/// accounts to other cells by closing the successor.
+pub fn is_drain_target(successor_state: &CellState) -> bool {
+    cell::is_routed(successor_state) && *successor_state != CellState::Closed { by: ClosedBy::Operator }
+}
+
+/// Returns why an empty cell with this `capacity` cannot accept `required`, or `None` if it can. Moves stop at a cell's
+/// soft limits, so everything must fit below them.
+pub fn successor_too_small_reason(capacity: ResourceAmounts, required: ResourceAmounts) -> Option<String> {
+    let usage = CapacityUsage { used: ResourceAmounts::default(), capacity, soft_limits: SOFT_LIMITS };
+    let exceeded = usage.remaining().find(|remaining| required.get(remaining.dimension) >= remaining.limit)?;
+
+    let dimension = exceeded.dimension;
+    Some(format!(
+        "it must take {}, but stops accepting accounts at {} (its capacity is {})",
+        format_amount(dimension, required.get(dimension)),
+        format_amount(dimension, exceeded.limit),
+        format_amount(dimension, capacity.get(dimension))
+    ))
 }
 
 /// A cell that is being considered as the target for one account.
@@ -116,7 +140,30 @@ pub fn rebalance_reason(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{directory::rules::load::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT_MAX};
+    use crate::limits::ACCOUNT_SHARE_PERCENT_MAX;
+
+    #[test]
+    fn successor_must_hold_everything_below_its_soft_limits() {
+        let capacity = ResourceAmounts { accounts: 100, bytes: 1_000, objects: 1_000, requests: 0 };
+        let required = ResourceAmounts { accounts: 69, bytes: 699, objects: 699, requests: 5 };
+        assert_eq!(successor_too_small_reason(capacity, required), None);
+
+        for too_much in [
+            ResourceAmounts { accounts: 70, ..required },
+            ResourceAmounts { bytes: 700, ..required },
+            ResourceAmounts { objects: 1_000, ..required },
+        ] {
+            assert!(successor_too_small_reason(capacity, too_much).is_some(), "{too_much:?}");
+        }
+    }
+
+    #[test]
+    fn drain_uses_other_cells_only_if_the_successor_is_not_in_service_or_an_operator_closed_it() {
+        assert!(is_drain_target(&CellState::Active));
+        assert!(is_drain_target(&CellState::Closed { by: ClosedBy::SoftLimit { reason: String::new() } }));
+        assert!(!is_drain_target(&CellState::Closed { by: ClosedBy::Operator }));
+        assert!(!is_drain_target(&CellState::Certifying));
+    }
 
     #[test]
     fn only_oversized_account_is_proposed_and_never_moved_back() {

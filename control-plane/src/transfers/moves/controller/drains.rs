@@ -58,7 +58,7 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
                 tokio::time::sleep(DRAIN_BATCH_PAUSE).await;
             }
             if should_start_move(cx, cell, *account)? {
-                start_move(cx, *account).await?;
+                start_move(cx, cell, *account).await?;
             }
         }
 
@@ -102,8 +102,12 @@ fn should_start_move(cx: &Context, cell: &CellId, account: AccountId) -> Result<
     Ok(is_draining && is_movable_from_cell && last_move_allows_new_move)
 }
 
-async fn start_move(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
-    match plan::start_move(cx, account, None).await {
+/// Moves an account to the successor of `cell` if there is one, and otherwise to the cell with the most free capacity.
+async fn start_move(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), DirectoryError> {
+    let successor = crate::transfers::moves::read::successor(&cx.directory.local_view(), cell)?;
+    let target = successor.filter(|(_, record)| rules::is_drain_target(&record.state)).map(|(id, _)| id);
+
+    match plan::start_move(cx, account, target).await {
         Ok(()) => Ok(()),
         Err(failure) => {
             propose(cx, MoveCommand::RecordMoveRejection { account, reason: failure.message().to_owned() }).await

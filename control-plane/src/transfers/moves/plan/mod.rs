@@ -1,5 +1,6 @@
 //! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
+pub mod drain_blockers;
 pub mod jobs;
 pub mod release;
 pub mod residency;
@@ -214,6 +215,10 @@ fn target_rejection_reason(
     (id, account, required): (AccountId, &Account, ResourceAmounts),
     (cell, record): (&CellId, &Cell),
 ) -> Result<Option<String>, StoreError> {
+    if let Some(reason) = cells::temporary_reason(view, cell)? {
+        return Ok(Some(reason));
+    }
+
     let default_region = cx.provisioner.default_region();
     let region = record.region_or(default_region);
     if !read::allowed_regions(view, account, default_region)?.iter().any(|allowed| allowed == region) {

@@ -1,6 +1,8 @@
 //! Handles `/v1/moves` and `/v1/accounts/{account}/move`. Moves are recorded here and carried out by
 //! [`super::controller`].
 
+mod successors;
+
 use super::{command::MoveCommand, endpoints, plan};
 use crate::{
     cells::{
@@ -20,7 +22,7 @@ use crate::{
         extract::{JsonBody, PathId, QueryParams},
         routes::Routes,
     },
-    limits::MOVES_LISTED_MAX,
+    limits::{EXCLUSION_REASONS_LISTED_MAX, MOVES_LISTED_MAX},
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{
@@ -41,6 +43,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RELEASE_COPIES, release_copies)
         .add(endpoints::LIST, list)
         .add(endpoints::LIST_PROPOSALS, list_proposals)
+        .add(endpoints::DRAIN_BLOCKERS, list_drain_blockers)
+        .add(endpoints::PLAN_SUCCESSOR, successors::plan)
+        .add(endpoints::STAMP_SUCCESSOR, successors::stamp)
 }
 
 async fn start(
@@ -302,4 +307,10 @@ pub async fn drain(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Api
 
     cx.controller_wakeup.notify_waiters();
     cells::api::show(State(cx), PathId(id)).await
+}
+
+async fn list_drain_blockers(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<String>> {
+    read_cell_record(&cx, &id).await?;
+    let blockers = plan::drain_blockers::list(&cx.directory.local_view(), &id)?;
+    Ok(Json(blockers.into_iter().take(EXCLUSION_REASONS_LISTED_MAX).map(|blocker| blocker.description).collect()))
 }
