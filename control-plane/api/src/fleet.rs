@@ -122,6 +122,9 @@ pub struct FleetCell {
     /// Whether a drain is moving the cell's accounts to other cells.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drain_running: bool,
+    /// The other cells that run on at least one of this cell's hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shares_hosts_with: Vec<CellId>,
     /// The next action for this cell, or the condition that it is waiting for.
     #[serde(rename = "next")]
     pub next_action: String,

@@ -1,6 +1,6 @@
 //! The fleet's health report for operators.
 
-use bulkhead_model::Timestamp;
+use bulkhead_model::{CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,29 @@ pub struct HealthReport {
     #[serde(default)]
     #[serde(rename = "backups")]
     pub backup_summary: String,
+    /// When each cell will be full. Empty if the control plane runs an older build.
+    #[serde(default)]
+    pub forecasts: Vec<CellForecast>,
+}
+
+/// An estimate of when a cell will be full, from its recent growth.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CellForecast {
+    pub cell: CellId,
+    /// The used share of the capacity in bytes or in objects, whichever is larger.
+    pub used_percent: u64,
+    /// Whether the cell has been observed for long enough to give an estimate.
+    pub has_enough_history: bool,
+    /// `null` without enough history, or if the stored bytes are not growing steadily.
+    pub bytes_full_at: Option<Timestamp>,
+    /// The same for the number of objects.
+    pub objects_full_at: Option<Timestamp>,
+}
+
+impl CellForecast {
+    pub fn full_at(&self) -> Option<Timestamp> {
+        self.bytes_full_at.into_iter().chain(self.objects_full_at).min()
+    }
 }
 
 impl HealthReport {
@@ -82,6 +105,7 @@ pub enum ProblemKind {
     CellClosed,
     CellDown,
     CellFailed,
+    CellFull,
     CertificateExpires,
     #[serde(rename = "clock-apart")]
     ClockSkew,
@@ -100,6 +124,7 @@ pub enum ProblemKind {
     HostDown,
     #[serde(rename = "host-waits")]
     HostNotReady,
+    HostsDiffer,
     IndexDamaged,
     #[serde(rename = "job-fails")]
     JobFailing,
@@ -121,7 +146,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [(Self, &'static str); 38] = [
+    pub const ALL: [(Self, &'static str); 40] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::DirectorySnapshotOld, "backup-old"),
@@ -132,6 +157,7 @@ impl ProblemKind {
         (Self::CellClosed, "cell-closed"),
         (Self::CellDown, "cell-down"),
         (Self::CellFailed, "cell-failed"),
+        (Self::CellFull, "cell-full"),
         (Self::CertificateExpires, "certificate-expires"),
         (Self::ClockSkew, "clock-apart"),
         (Self::ControlPlaneDown, "control-plane-down"),
@@ -146,6 +172,7 @@ impl ProblemKind {
         (Self::HealthUnknown, "health-unknown"),
         (Self::HostDown, "host-down"),
         (Self::HostNotReady, "host-waits"),
+        (Self::HostsDiffer, "hosts-differ"),
         (Self::IndexDamaged, "index-damaged"),
         (Self::JobFailing, "job-fails"),
         (Self::MessagesLost, "messages-lost"),

@@ -50,6 +50,9 @@ pub struct Standby {
     /// The reason that the standby is not receiving changes.
     #[serde(rename = "why")]
     pub stalled_reason: Option<String>,
+    /// Whether the standby's cell shares a host with the account's cell. Such a standby does not count as protection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_hosts: bool,
 }
 
 /// The last time that checksums showed an account and its standby to have the same contents. The directory stores this

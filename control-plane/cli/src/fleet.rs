@@ -36,12 +36,17 @@ fn format_fleet(fleet: &FleetOverview) -> String {
     };
 
     let rows: Vec<_> = fleet.cells.iter().map(cell_row).collect();
-    let empty_message = "There are no cells yet; create one with `bulkhead cell stamp --blueprint dev --name c1`.";
+    let empty_message = "There are no cells yet; create one with `bulkhead cell stamp --name c1`.";
     let mut text = render_table(
         ["cell", "state", "blueprint", "region", "certificate", "build", "nodes ready", "next step"],
         rows,
         empty_message,
     );
+
+    for cell in fleet.cells.iter().filter(|cell| !cell.shares_hosts_with.is_empty()) {
+        let others: Vec<_> = cell.shares_hosts_with.iter().map(ToString::to_string).collect();
+        text.push_str(&format!("Cell {} shares hosts with {}.\n", cell.cell, others.join(", ")));
+    }
 
     let usages = fleet.cells.iter().flat_map(|cell| cell.dimensions.iter().map(move |usage| (cell, usage)));
     let usages = usages.filter(|(cell, usage)| usage.capacity > 0 && !has_no_nodes(cell));
@@ -171,6 +176,7 @@ mod tests {
             nodes: 3,
             dimensions: vec![dimension(ResourceKind::Accounts, 10), dimension(ResourceKind::Requests, 0)],
             drain_running: false,
+            shares_hosts_with: vec!["c2".parse().expect("a valid cell name")],
             next_action: "take accounts".into(),
         };
 
@@ -194,6 +200,7 @@ mod tests {
             assert!(output.contains(part), "{part} is not in\n{output}");
         }
 
+        assert!(output.contains("Cell c1 shares hosts with c2."), "{output}");
         assert!(!output.contains("requests") && !output.contains("DOWN"), "{output}");
         assert!(!output.contains("HEADROOM"), "{output}");
         fleet.headroom.push(headroom("us-east", 114));

@@ -2,8 +2,12 @@
 
 use super::{CliError, Connection, Output, output::format_time};
 use crate::endpoints::monitoring;
-use bulkhead_api::health::{HealthReport, Problem, Severity};
-use bulkhead_model::text::format_count;
+use bulkhead_api::health::{CellForecast, HealthReport, Problem, Severity};
+use bulkhead_model::{
+    Timestamp,
+    text::{format_count, format_duration},
+};
+use std::{cmp::Reverse, time::Duration};
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as
 /// "critical".
@@ -24,6 +28,7 @@ fn format_health(health: &HealthReport) -> String {
     if !health.backup_summary.is_empty() {
         summary = format!("{summary}Backups: {}.\n", health.backup_summary);
     }
+    summary.push_str(&format_forecasts(health));
     if health.problems.is_empty() {
         return format!("No problems found. {summary}");
     }
@@ -41,6 +46,27 @@ fn format_health(health: &HealthReport) -> String {
 
     let problems_text: String = health.problems.iter().map(format_problem).collect();
     problems_text + &summary
+}
+
+/// Returns one line for each of the cells that will be full first.
+fn format_forecasts(health: &HealthReport) -> String {
+    const FORECASTS_MAX: usize = 10;
+    let format_forecast = |forecast: &CellForecast| {
+        let estimate = match forecast.full_at() {
+            Some(at) => {
+                let time_left = Duration::from_millis(at.0.saturating_sub(health.at.0));
+                format!("at its recent growth, it will be full in about {}", format_duration(time_left))
+            }
+            None if forecast.has_enough_history => "it is not growing steadily".into(),
+            None => "its growth is not known yet".into(),
+        };
+        format!("Capacity: cell {} is {}% full; {estimate}.\n", forecast.cell, forecast.used_percent)
+    };
+
+    let mut forecasts: Vec<_> = health.forecasts.iter().collect();
+    forecasts
+        .sort_by_key(|forecast| (forecast.full_at().unwrap_or(Timestamp(u64::MAX)), Reverse(forecast.used_percent)));
+    forecasts.into_iter().take(FORECASTS_MAX).map(format_forecast).collect()
 }
 
 /// Returns one line for each of the most severe problems, to append to the output of other commands.

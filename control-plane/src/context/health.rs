@@ -1,18 +1,22 @@
 //! The latest results of the health checks, and the in-memory lookup tables that the checks derive from the directory.
 
 use super::config::SnapshotConfig;
-use crate::directory::{
-    change_tracking::{CachedTable, ChangeTracker, TimeOrderedMap},
-    format, keys,
-    read::{moves::CopyId, parse_text_id},
-    record::backups::RestoreRecord,
+use crate::{
+    directory::{
+        change_tracking::{CachedTable, ChangeTracker, TimeOrderedMap},
+        format, keys,
+        read::{moves::CopyId, parse_text_id},
+        record::backups::RestoreRecord,
+    },
+    provision::hosts::{HostsRevision, rules::ObservedHost},
 };
 use bulkhead_api::health::HealthReport;
-use bulkhead_model::{AccountId, CellId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::control_plane::ResourceAmounts};
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 use tokio::time::Instant;
 
@@ -22,6 +26,7 @@ pub struct HealthState {
     pub started_at: Instant,
     pub snapshot_config: Option<Arc<SnapshotConfig>>,
     pub latest_report: Arc<Mutex<Option<HealthReport>>>,
+    pub history: Arc<Mutex<HealthHistory>>,
     pub data_protection_indexes: Arc<Mutex<DataProtectionIndexes>>,
     /// The retired cells whose nodes have contacted the control plane, with the time of the last contact.
     pub retired_cell_contacts: Arc<Mutex<BTreeMap<CellId, Instant>>>,
@@ -43,11 +48,64 @@ impl HealthState {
             started_at: now,
             snapshot_config: snapshot_config.map(Arc::new),
             latest_report: Arc::default(),
+            history: Arc::default(),
             data_protection_indexes: Arc::default(),
             retired_cell_contacts: Arc::default(),
             freshness_marker_failures: Arc::default(),
         }
     }
+}
+
+/// What the checks of hosts and of capacity remember from earlier checks.
+#[derive(Default)]
+pub struct HealthHistory {
+    pub conditions: ConditionAges,
+    pub capacity: BTreeMap<CellId, CapacityHistory>,
+    /// All hosts, with the revision at which they were read.
+    pub hosts: (Option<HostsRevision>, Arc<Vec<ObservedHost>>),
+}
+
+/// The start times of conditions that are problems only if they persist.
+#[derive(Default)]
+pub struct ConditionAges {
+    previous_check: BTreeMap<String, Instant>,
+    current_check: BTreeMap<String, Instant>,
+}
+
+impl ConditionAges {
+    /// Starts a health check. A condition that the last check did not record has ended.
+    pub fn start_check(&mut self) {
+        self.previous_check = std::mem::take(&mut self.current_check);
+    }
+
+    /// Records that a condition holds, and returns for how long it has held.
+    pub fn age(&mut self, condition: String, now: Instant) -> Duration {
+        let since = self.previous_check.get(&condition).copied().unwrap_or(now);
+        self.current_check.insert(condition, since);
+        now.saturating_duration_since(since)
+    }
+}
+
+#[derive(Default)]
+pub struct CapacityHistory {
+    /// The cell's usage at regular intervals, oldest first.
+    pub samples: VecDeque<(Timestamp, ResourceAmounts)>,
+    pub refused_upload: Option<RefusedUpload>,
+    pub successor_advice: Option<SuccessorAdvice>,
+}
+
+/// The last time that a cell refused an upload for lack of space, and the least space that it had at a recent refusal.
+#[derive(Clone, Copy)]
+pub struct RefusedUpload {
+    pub at: Timestamp,
+    pub free_bytes: u64,
+}
+
+/// How to replace a cell with a larger one, as computed for one revision of the hosts.
+pub struct SuccessorAdvice {
+    pub revision: HostsRevision,
+    pub computed_at: Instant,
+    pub text: String,
 }
 
 /// In-memory lookup tables derived from the directory's records of account backups, copies and restores. They let a

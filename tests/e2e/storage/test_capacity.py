@@ -42,13 +42,18 @@ def test_copies_take_no_capacity_and_a_full_cell_is_an_outage(fleet, account):
 
     def outage():
         assert writer.put() == "507 InsufficientStorage"
-        return problems(fleet).get("requests-fail")
+        return problems(fleet).get("cell-full")
 
     problem = wait("the outage", outage)
-    assert problem["severity"] == "outage" and "InsufficientStorage" in problem["what"]
+    assert problem["severity"] == "outage" and "InsufficientStorage" in problem["tenants"]
+    assert "bulkhead cell replace c1" in problem["help"]
+    assert not {"requests-fail", "headroom-low"} & set(problems(fleet))
+
+    health = fleet.run("health", check=False)
+    assert health.returncode == 2 and "Capacity: cell c1 is" in health.stdout
 
     account.s3.delete_object(Bucket="data", Key="unique0")
-    wait("the recovery", lambda: writer.succeeds() and "requests-fail" not in problems(fleet))
+    wait("the recovery", lambda: writer.succeeds() and not {"cell-full", "requests-fail"} & set(problems(fleet)))
 
 
 @pytest.mark.shared

@@ -2,9 +2,7 @@
 
 use super::slo;
 use crate::{
-    context::Context,
-    directory::{read, rules::cell},
-    limits::OPERATIONS_PER_HEALTH_CHECK,
+    context::Context, directory::read, limits::OPERATIONS_PER_HEALTH_CHECK, monitoring::read::cells_with_objectives,
 };
 use bulkhead_api::OperationState;
 use bulkhead_raft_store::StoreError;
@@ -22,8 +20,7 @@ pub fn with_fleet_gauges(metrics: Metrics, cx: Context) -> Metrics {
 fn update_gauges(cx: &Context) -> Result<(), StoreError> {
     let view = cx.directory.local_view();
     let now = cx.env.clock.wall_time();
-    let mut cells = read::cells(&view)?;
-    cells.retain(|(_, record)| cell::is_routed(&record.state));
+    let cells = cells_with_objectives(&view)?;
     for (cell_slo, (id, record)) in slo::cell_slos(&view, &cells, now)?.into_iter().zip(cells) {
         let cell_label = ("cell", id.to_string());
         let is_down = cx.cell_monitor.outage(&id).is_some();

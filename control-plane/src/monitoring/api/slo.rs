@@ -4,7 +4,10 @@ use crate::{
     context::Context,
     directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{error::ApiResult, extract::PathId},
-    monitoring::{read::objectives, record::slo_window_start},
+    monitoring::{
+        read::{cells_with_objectives, objectives},
+        record::slo_window_start,
+    },
 };
 use axum::{Json, extract::State};
 use bulkhead_api::slo::{AccountSlo, CellSlo, ErrorBudget, SloReport};
@@ -15,7 +18,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 pub async fn get_fleet_slo(State(cx): State<Context>) -> ApiResult<SloReport> {
     let view = cx.directory.linearizable_view().await?;
     let now = cx.env.clock.wall_time();
-    let cells = cell_slos(&view, &read::cells(&view)?, now)?;
+    let cells = cell_slos(&view, &cells_with_objectives(&view)?, now)?;
     Ok(Json(SloReport { from: slo_window_start(now), to: now, cells, account: None }))
 }
 

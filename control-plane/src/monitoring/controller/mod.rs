@@ -38,6 +38,7 @@ impl Job for HealthCheckJob {
                 checked_summary: String::new(),
                 problems: with_start_times(vec![problem], None, now),
                 backup_summary: String::new(),
+                forecasts: Vec::new(),
             });
         })?;
 

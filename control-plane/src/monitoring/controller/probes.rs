@@ -19,7 +19,7 @@ use crate::{
         rules::cell,
     },
     limits::{PROBE_RECORD_INTERVAL, PROBE_TIMEOUT, RECONCILE_INTERVAL, ROUTERS_PER_PROBE, SLO_BREACH_TEXT_CHARS_MAX},
-    monitoring::read::objectives,
+    monitoring::read::{has_objectives, objectives},
     rollouts::synthetic_load::TestObject,
     s3::{Signer, responses},
 };
@@ -62,9 +62,14 @@ impl TaskPool for ProbeController {
             return Ok(Vec::new());
         }
         let cells = cx.directory.local_cells()?;
-        let unprobed_cells =
-            cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
-        Ok(unprobed_cells.map(|(id, _)| id.clone()).collect())
+        let view = cx.directory.local_view();
+        let mut unprobed_cells = Vec::new();
+        for (id, record) in cells.iter() {
+            if !running.contains(id) && has_objectives(&view, id, record)? {
+                unprobed_cells.push(id.clone());
+            }
+        }
+        Ok(unprobed_cells)
     }
 
     fn create_task(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
@@ -356,7 +361,7 @@ fn likely_cause(health: &HealthReport, cell: &CellId, has_failed: bool) -> Optio
     };
 
     let can_explain_bad_probes = |problem: &&Problem| match problem.kind {
-        ProblemKind::RouterDown => has_failed,
+        ProblemKind::RouterDown | ProblemKind::HostDown => has_failed,
         ProblemKind::CellDown
         | ProblemKind::NodeDown
         | ProblemKind::NodeNotReady

@@ -117,7 +117,7 @@ async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
         mock_nodes.lock().calls.sort();
         assert_eq!(mock_nodes.lock().calls.join(", "), calls);
 
-        let detected = cells::cell_problems(&fixture.cx, &cell, &record, true);
+        let detected = cells::cell_problems(&fixture.cx, &cell, &record, true, false);
         let count = |kind| detected.iter().filter(|problem| problem.kind == kind).count();
         assert_eq!(
             (count(ProblemKind::NodeDown), count(ProblemKind::CellDown) == 1),

@@ -11,7 +11,7 @@ use crate::{
     directory::{read, record::Cell, rules::cell},
     monitoring::rules::{self, DetectedProblem, NodeReports},
 };
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, api::cell::RequestCounts};
 use futures::future::join;
 use std::sync::Arc;
 
@@ -51,7 +51,28 @@ pub fn current_report(cx: &Context, id: &CellId, record: &Cell) -> Option<Arc<Ce
         .filter(|report| report.nodes.iter().map(|node| node.node).eq(record.nodes.iter().map(|node| node.node)))
 }
 
-pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up: bool) -> Vec<DetectedProblem> {
+/// Returns the request counts of the ready nodes. Routers retry the requests that the other nodes reject.
+pub fn request_counts(report: &CellReport) -> Vec<RequestCounts> {
+    let ready_nodes =
+        report.nodes.iter().filter(|node_report| node_report.status.as_ref().is_ok_and(|status| status.ready));
+    ready_nodes.flat_map(|node_report| node_report.request_counts.clone()).collect()
+}
+
+fn request_failure_problem(id: &CellId, report: &CellReport, is_full: bool) -> Option<DetectedProblem> {
+    let mut counts = request_counts(report);
+    if is_full {
+        rules::ignore_refusals_of_full_cell(&mut counts);
+    }
+    rules::request_failure_problem(id, &Vec::from_iter(&counts))
+}
+
+pub fn cell_problems(
+    cx: &Context,
+    id: &CellId,
+    record: &Cell,
+    is_any_router_up: bool,
+    is_full: bool,
+) -> Vec<DetectedProblem> {
     let outage_reason = cx.cell_monitor.outage(id).map(|outage| outage.reason);
     let differing_builds = cx.cell_monitor.recent_observation(id).and_then(|observation| observation.build.err());
     let mut all_problems = rules::check_cell(id, record, outage_reason.as_deref(), differing_builds.as_deref());
@@ -135,14 +156,7 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up:
         );
     }
 
-    // Count only ready nodes, because routers retry the requests that a node rejects while it is not ready.
-    let ready_nodes =
-        report.nodes.iter().filter(|node_report| node_report.status.as_ref().is_ok_and(|status| status.ready));
-    all_problems.extend(rules::request_failure_problem(
-        id,
-        &Vec::from_iter(ready_nodes.flat_map(|node_report| &node_report.request_counts)),
-    ));
-
+    all_problems.extend(request_failure_problem(id, &report, is_full));
     all_problems.extend(
         report
             .latest_recovery()

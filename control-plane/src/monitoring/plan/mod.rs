@@ -1,8 +1,12 @@
 //! Lists the fleet's problems, based on the directory and on the status that each cell last reported.
 
 mod backups_and_copies;
+mod capacity;
 pub mod cells;
+mod hosts;
+mod purposes;
 
+use self::{capacity::CapacityCheck, purposes::CellPurposes};
 use super::rules::{self, DetectedProblem};
 use crate::{
     context::Context,
@@ -14,7 +18,7 @@ use crate::{
         DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK,
         RETIRED_CELL_CONTACT_REPORT_DURATION, UNOBSERVED_CELLS_QUERIED_MAX,
     },
-    placement::plan::headroom,
+    provision::hosts::rules::ObservedHost,
     recovery,
     transfers::{backups::plan::IMPORT_RESTRICTIONS_JOB_NAME, moves},
 };
@@ -51,11 +55,15 @@ pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> 
 fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     // Hold this lock throughout, so that an older result cannot replace a newer one.
     let mut protection_indexes = cx.health.data_protection_indexes.lock();
+    let mut history = cx.health.history.lock();
+    history.conditions.start_check();
+
     let view = cx.directory.local_view();
     let now = cx.env.clock.wall_time();
     let all_cells = read::cells(&view)?;
     let running_cells: Vec<_> = all_cells.iter().filter(|(_, record)| cells::should_observe(record)).collect();
-    let mut detected_problems = control_plane_problems(cx, &running_cells, &last_report_times(cx, &view)?, now);
+    let report_times = last_report_times(cx, &view, &hosts::all_hosts(cx, &mut history)?)?;
+    let mut detected_problems = control_plane_problems(cx, &running_cells, &report_times, now);
     let conflict_count = cx.directory_verification.conflicts(&view)?.len();
 
     detected_problems.extend(rules::directory_recovery_problem(
@@ -63,19 +71,6 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         read::has_unreviewed_token_misuse(&view)?,
         conflict_count,
     ));
-
-    if let Some(host_provisioner) = cx.provisioner.host_provisioner() {
-        let problem_hosts = crate::hosts::plan::hosts_with_problems(cx, host_provisioner)?;
-        let mut problems = problem_hosts.iter().filter_map(rules::host_problem);
-        if host_provisioner.reports.has_waited_for_first_reports() {
-            detected_problems.extend(problems);
-        } else if problems.next().is_some() {
-            detected_problems.push(rules::health_unknown_problem(
-                "hosts",
-                "the control plane has just started, and not all hosts have reported yet",
-            ));
-        }
-    }
 
     for (id, operation) in read::recent_operations(&view, OPERATIONS_PER_HEALTH_CHECK)? {
         detected_problems.extend(rules::operation_problem(id, &operation, now));
@@ -97,31 +92,27 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let moves = moves::read::running_moves(&view)?;
     detected_problems.extend(moves.iter().filter_map(|(account, record)| rules::move_problem(*account, record, now)));
     detected_problems.extend(backups_and_copies::account_copy_problems(&mut protection_indexes, &cx.directory, now)?);
+    detected_problems.extend(hosts::shared_standby_problems(cx, &protection_indexes.copies.1)?);
     detected_problems.extend(written_off_cell_problems(cx, &view)?);
 
     let (backup_problems, backup_coverage) =
         backups_and_copies::backup_problems(&mut protection_indexes, &cx.directory, now)?;
     detected_problems.extend(backup_problems);
-    let (_, headroom) = headroom::fleet_headroom(cx, &view, &all_cells)?;
+
+    let purposes = CellPurposes::read(&view, &all_cells)?;
+    let capacity = CapacityCheck { cx, view: &view, cells: &all_cells, purposes: &purposes }.run(&mut history)?;
     let unobserved_cells = all_cells.iter().filter(|(_, record)| !cells::should_observe(record));
     detected_problems.extend(unobserved_cells.flat_map(|(id, record)| rules::check_cell(id, record, None, None)));
 
     let is_any_router_up = !detected_problems
         .iter()
         .any(|problem| problem.kind == ProblemKind::RouterDown && problem.severity == Severity::Outage);
-    detected_problems
-        .extend(running_cells.iter().flat_map(|(id, record)| cells::cell_problems(cx, id, record, is_any_router_up)));
+    for (id, record) in &running_cells {
+        let problems = cells::cell_problems(cx, id, record, is_any_router_up, capacity.full_cells.contains(id));
+        detected_problems.extend(problems.into_iter().filter(|problem| !purposes.is_expected(id, problem)));
+    }
 
-    detected_problems.extend(headroom.iter().filter_map(|region_headroom| {
-        rules::check_headroom(
-            &region_headroom.region,
-            region_headroom.percent,
-            cx.headroom_config.floor_percent,
-            &region_headroom.next_action,
-        )
-    }));
-
-    for (id, _) in &running_cells {
+    for (id, _) in running_cells.iter().filter(|(id, _)| !purposes.temporary.contains(id)) {
         detected_problems.extend(rules::check_probes(
             id,
             &super::read::probe_history(&view, id)?,
@@ -129,6 +120,9 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
             now,
         ));
     }
+
+    detected_problems.extend(capacity.problems);
+    hosts::add_host_problems(cx, &view, &mut history, &mut detected_problems)?;
 
     let failover_candidates = backups_and_copies::failover_candidates(
         &protection_indexes,
@@ -157,6 +151,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         checked_summary,
         problems: with_start_times(detected_problems, latest.as_ref(), now),
         backup_summary: backup_coverage.summary(),
+        forecasts: capacity.forecasts,
     };
 
     *latest = Some(health.clone());
@@ -189,17 +184,22 @@ fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec
     Ok(detected_problems)
 }
 
-/// Returns the time at which each router and control plane node last sent a report. Omits the routers of removed hosts.
-fn last_report_times(cx: &Context, view: &dyn StateReader) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
+/// Returns the time at which each router and control plane node last sent a report. Omits the routers of hosts that
+/// have been removed or no longer have that role.
+fn last_report_times(
+    cx: &Context,
+    view: &dyn StateReader,
+    hosts: &[ObservedHost],
+) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
     let removed_hosts = read::hosts::removed_hosts(view)?;
-    let hosts = cx.provisioner.host_provisioner().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
-    let mut last_report_times = cx.process_reports.last_report_times();
-    let is_removed_host_address = |address| {
-        removed_hosts.iter().any(|(_, host)| host.address == address)
-            && !hosts.routers.iter().any(|(_, host)| host.address == address)
-    };
+    let mut runs_router: BTreeMap<_, _> = removed_hosts.iter().map(|(_, host)| (host.address, false)).collect();
+    runs_router.extend(hosts.iter().map(|host| (host.record.address, host.record.runs_router)));
 
-    last_report_times.retain(|(process, _)| !matches!(process, FleetProcess::Router { admin_address } if is_removed_host_address(admin_address.ip())));
+    let mut last_report_times = cx.process_reports.last_report_times();
+    last_report_times.retain(|(process, _)| match process {
+        FleetProcess::Router { admin_address } => runs_router.get(&admin_address.ip()) != Some(&false),
+        FleetProcess::Node { .. } | FleetProcess::ControlPlane { .. } => true,
+    });
     Ok(last_report_times)
 }
 
@@ -300,8 +300,13 @@ mod tests {
             first,
         );
 
-        let previous =
-            HealthReport { at: first, checked_summary: String::new(), problems, backup_summary: String::new() };
+        let previous = HealthReport {
+            at: first,
+            checked_summary: String::new(),
+            problems,
+            backup_summary: String::new(),
+            forecasts: Vec::new(),
+        };
         let current_problems = vec![
             problem(Severity::Warning, ProblemKind::CopiesMissing, "5 copies are missing"),
             problem(Severity::Outage, ProblemKind::DataUnreadable, "it is gone"),

@@ -57,6 +57,16 @@ pub fn lost_standby_problem(account: AccountId, cell: &CellId) -> DetectedProble
     )
 }
 
+pub fn shared_standby_problem(account: AccountId, cell: &CellId, serving_cell: &CellId) -> DetectedProblem {
+    warning(
+        ProblemKind::StandbyBehind,
+        &format!("standby of account {account} in {cell}"),
+        format!("it is no protection, because its cell shares a host with cell {serving_cell}"),
+        "none, unless those hosts are lost",
+        format!("add a standby on other hosts, then run `bulkhead account standby remove {account} {cell}`"),
+    )
+}
+
 /// Reports repeated failures of `job`, which reads restrictions (records of revoked access) from the backup target
 /// after a recovery.
 pub fn restriction_import_problem(job: &JobStatus) -> Option<DetectedProblem> {

@@ -1,10 +1,10 @@
-//! Detects problems that affect a whole cell, and low capacity in a region.
+//! Detects problems that affect a whole cell.
 
 use super::{DetectedProblem, outage, warning};
 use crate::{
     context::health::FreshnessMarkerFailures,
     directory::{record::Cell, rules::cell::format_time},
-    limits::{DISK_ROLLBACK_REPORT_DURATION, HEADROOM_LOW_PERCENT, JOB_FAILURES_BEFORE_REPORT},
+    limits::{DISK_ROLLBACK_REPORT_DURATION, JOB_FAILURES_BEFORE_REPORT},
     monitoring::record::ProbeHistory,
 };
 use bulkhead_api::{
@@ -188,16 +188,6 @@ pub fn check_probes(
     ))
 }
 
-/// Reports a region that will soon have no capacity for new accounts. `percent` is its free capacity as a percentage of
-/// one cell. `floor_percent` is the level at which another cell is created automatically, or 0 if that is disabled.
-pub fn check_headroom(region: &str, percent: u64, floor_percent: u64, next_action: &str) -> Option<DetectedProblem> {
-    let description = format!("free capacity is down to {percent}% of one cell");
-    let impact = if percent == 0 { "new accounts are refused" } else { "none yet" };
-    let remediation = if floor_percent == 0 { "bulkhead cell stamp --name NAME" } else { next_action };
-    (percent < floor_percent.max(HEADROOM_LOW_PERCENT))
-        .then(|| warning(ProblemKind::HeadroomLow, &format!("region {region}"), description, impact, remediation))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -225,16 +215,5 @@ mod tests {
                 .map(|problem| problem.kind)
         };
         assert_eq!((with_outage_of("cell c1"), with_outage_of("cell c2")), (None, Some(ProblemKind::ProbesFailing)));
-    }
-
-    #[test]
-    fn low_headroom_is_reported_before_it_reaches_zero() {
-        assert_eq!(check_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
-        let low = check_headroom("eu", 40, 50, "stamp another cell now").expect("the headroom is below the floor");
-        assert_eq!((low.tenant_impact.as_str(), low.remediation.as_str()), ("none yet", "stamp another cell now"));
-        assert_eq!(
-            check_headroom("eu", 0, 0, "").expect("zero headroom is a problem").tenant_impact,
-            "new accounts are refused"
-        );
     }
 }

@@ -8,6 +8,8 @@ use bulkhead_model::{
 };
 use std::time::Duration;
 
+pub(super) const SHARD_DISK_SHORTAGE_IMPACT: &str = "none yet; new data is not coded, so the cell fills up faster";
+
 /// Returns the storage problems of the node named `node`. `slow_operations` lists the disk operations that are much
 /// slower on this node than on the others.
 pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operations: &[String]) -> Vec<DetectedProblem> {
@@ -81,9 +83,14 @@ fn shard_disk_shortage_problem(node: &str, disks: ShardDiskCounts) -> Option<Det
     } else {
         (ProblemKind::DiskFull, "free disk space")
     };
-    let tenant_impact = "none yet; new data is not coded, so the cell fills up faster";
     let remediation = format!("{first_action}, or run bulkhead disk add {node} MOUNT_POINT");
-    Some(warning(kind, &format!("node {node}"), describe_shard_disk_shortage(disks)?, tenant_impact, remediation))
+    Some(warning(
+        kind,
+        &format!("node {node}"),
+        describe_shard_disk_shortage(disks)?,
+        SHARD_DISK_SHORTAGE_IMPACT,
+        remediation,
+    ))
 }
 
 /// Describes the remaining repair work, with the time until full redundancy.

@@ -3,12 +3,15 @@
 //! A process that does not respond is never considered healthy.
 
 pub mod action_needed;
+pub mod capacity;
 mod cell_endpoints;
 mod cells;
 mod damage;
 pub mod data_protection;
 pub mod disks;
 mod failover;
+pub mod host_differences;
+pub mod hosts;
 mod nodes;
 mod operations;
 mod processes;
@@ -19,16 +22,16 @@ mod workers;
 
 pub use cell_endpoints::check_endpoint;
 pub use cells::{
-    annotate_down_voters, check_cell, check_disk_rollback, check_freshness_marker_writes, check_headroom, check_probes,
+    annotate_down_voters, check_cell, check_disk_rollback, check_freshness_marker_writes, check_probes,
     unfinished_recovery_problem,
 };
 pub use damage::replace_counts_with_damaged_objects;
 pub use failover::{FailoverCandidate, down_cell, suggest_failover};
 pub use nodes::{NodeReports, index_damage_problem, node_problems};
 pub use operations::{leftover_copy_problem, move_problem, operation_problem, rollout_problem};
-pub use processes::{directory_snapshot_problem, host_problem, process_problems, tls_certificate_problems};
+pub use processes::{directory_snapshot_problem, process_problems, tls_certificate_problems};
 pub use queues::queue_problems;
-pub use requests::request_failure_problem;
+pub use requests::{ignore_refusals_of_full_cell, is_refusing_uploads, request_failure_problem};
 pub use workers::{stalled_replication_problems, worker_problem};
 
 use bulkhead_api::health::{ProblemKind, Severity};

@@ -10,7 +10,8 @@ use bulkhead_model::{
     text,
 };
 
-const WRITES_MISSING_IMPACT: &str = "writes that only this node has are missing, including any from after the recovery";
+pub(super) const WRITES_MISSING_IMPACT: &str =
+    "writes that only this node has are missing, including any from after the recovery";
 
 /// The status reports of one node.
 pub struct NodeReports {

@@ -1,9 +1,8 @@
-//! Detects problems with routers, hosts, the control plane's own nodes, and TLS certificates.
+//! Detects problems with routers, the control plane's own nodes, and TLS certificates.
 
-use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown_problem, outage, warning};
+use super::{DetectedProblem, health_unknown_problem, outage, warning};
 use crate::limits::PROCESS_DOWN_AFTER;
 use bulkhead_api::{TlsStatus, health::ProblemKind};
-use bulkhead_hosting::protocol::{Host, HostState};
 use bulkhead_model::{NodeId, Timestamp, api::control_plane::FleetProcess, text};
 use std::time::Duration;
 
@@ -87,39 +86,6 @@ pub fn process_problems(
     }
 
     problems
-}
-
-/// Reports a host that has stopped sending reports, is out of service, or has errors while running its assigned
-/// processes.
-pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
-    let name = &host.name;
-    let details = host.blockers.join("; ");
-    let has_errors = host.report.as_ref().is_some_and(|report| !report.errors.is_empty());
-    let (kind, description, remediation) = match host.state {
-        HostState::Unreachable => (
-            ProblemKind::HostDown,
-            "its agent is not reporting".into(),
-            format!(
-                "run `systemctl status bulkhead-host` on the host; if the host is lost: bulkhead host remove {name}"
-            ),
-        ),
-        HostState::Drained | HostState::Stopping => (
-            ProblemKind::HostNotReady,
-            "drained for maintenance".into(),
-            format!("reboot the host, or run: bulkhead host resume {name}"),
-        ),
-        HostState::Starting => (
-            ProblemKind::HostNotReady,
-            format!("starting: {details}"),
-            "wait; if this persists, check `bulkhead host list`".into(),
-        ),
-        HostState::Serving | HostState::AwaitingPermission if has_errors => {
-            (ProblemKind::HostNotReady, details, "run `journalctl -u bulkhead-host` on the host".into())
-        }
-        HostState::Serving | HostState::AwaitingPermission => return None,
-    };
-
-    Some(warning(kind, &format!("host {name}"), description, NO_IMPACT_WHILE_OTHERS_RUN, remediation))
 }
 
 /// Reports TLS certificates that expire soon or have expired.

@@ -7,7 +7,10 @@ use bulkhead_model::{
     CellId,
     api::cell::{RequestCounts, RequestGroup},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The S3 error code with which a full cell refuses a request.
+const CELL_FULL_CODE: &str = "InsufficientStorage";
 
 const REQUEST_GROUP_NAMES: [(RequestGroup, &str); 3] =
     [(RequestGroup::Reads, "reads"), (RequestGroup::Uploads, "uploads"), (RequestGroup::Others, "other requests")];
@@ -23,6 +26,26 @@ pub fn request_failure_problem(cell: &CellId, counts: &[&RequestCounts]) -> Opti
     let tenant_impact = "requests within the accounts' limits fail";
     let remediation = format!("check the other problems, `bulkhead fleet` and `bulkhead cell load {cell}`");
     Some(outage(ProblemKind::RequestsFailing, &format!("cell {cell}"), failures.join("; "), tenant_impact, remediation))
+}
+
+/// Returns whether the cell has refused an upload for lack of storage in one of the last intervals that had uploads.
+pub fn is_refusing_uploads(counts: &[RequestCounts]) -> bool {
+    let uploads = || counts.iter().filter(|counts| counts.group == RequestGroup::Uploads);
+    let intervals: BTreeSet<_> = uploads().map(|counts| counts.interval_number).collect();
+    let first_interval = intervals.into_iter().rev().take(OUTAGE_INTERVALS).min().unwrap_or(0);
+    uploads().any(|counts| counts.interval_number >= first_interval && is_refused_as_full(counts))
+}
+
+/// Stops counting the refusals as failures, for a cell that is already reported as full.
+pub fn ignore_refusals_of_full_cell(counts: &mut [RequestCounts]) {
+    for refused in counts.iter_mut().filter(|counts| is_refused_as_full(counts)) {
+        refused.failed = 0;
+        refused.error = None;
+    }
+}
+
+fn is_refused_as_full(counts: &RequestCounts) -> bool {
+    counts.error.as_deref() == Some(CELL_FULL_CODE)
 }
 
 fn describe_failures(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {

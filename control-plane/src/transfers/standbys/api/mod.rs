@@ -2,6 +2,7 @@
 //! failovers. `super::controller` maintains the standbys.
 
 pub mod copies;
+mod target;
 pub mod unsent;
 mod written_off;
 
@@ -179,6 +180,11 @@ async fn add(
     };
 
     let rejection = |reason| HttpError::from(Rejection::StandbyConflict { account: id, reason });
+    let shared_cells = target::cells_sharing_hosts(&cx, &record.cell)?;
+    if let Some(cell) = request.cell.as_ref().filter(|cell| shared_cells.contains(*cell)) {
+        return Err(target::shared_host_rejection(id, cell, &record.cell));
+    }
+
     if region == current_region {
         return Err(rejection(format!(
             "the account is served from {current_region}, so its standby must be in another region"
@@ -198,15 +204,16 @@ async fn add(
     for (cell, _) in
         read::moves::account_copies(&view, id)?.into_iter().filter(|(_, copy)| copy.standby_phase().is_some())
     {
-        has_standby |= request
-            .cell
-            .as_ref()
-            .map_or(region_of(&cx, &view, &cell)? == region, |requested_cell| *requested_cell == cell);
+        has_standby |= !shared_cells.contains(&cell)
+            && request
+                .cell
+                .as_ref()
+                .map_or(region_of(&cx, &view, &cell)? == region, |requested_cell| *requested_cell == cell);
     }
 
     drop(view);
     if !has_standby {
-        let plan = moves::plan::plan_move_in_regions(&cx, id, request.cell, &|other| other == region).await?;
+        let plan = target::plan_copy(&cx, id, request.cell, &region, &shared_cells).boxed().await?;
         // Check that both cells support standbys, with a call that older builds reject.
         for cell in [&plan.source_cell, &plan.target_cell] {
             if let Some(cell_client) = cx.cell_admin.transfer_client(cell, id).await? {
@@ -280,6 +287,8 @@ async fn describe_standbys(
 
         let current_cell = read::account(&view, account_id)?.map(|record| record.cell);
         let region = region_of(cx, &view, &cell)?;
+        let shared_cells = current_cell.as_ref().map(|cell| target::cells_sharing_hosts(cx, cell)).transpose()?;
+        let shares_hosts = shared_cells.is_some_and(|cells| cells.contains(&cell));
         let sync_point = copy.standby.and_then(|standby| standby.sync_point);
         let reason = copy.last_error;
         standbys.push(Standby {
@@ -292,6 +301,7 @@ async fn describe_standbys(
             lag_ms: None,
             last_sync_point: sync_point,
             stalled_reason: reason,
+            shares_hosts,
         });
     }
 
