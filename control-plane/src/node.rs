@@ -42,6 +42,7 @@ use crate::{
     transfers::{
         backups::controller::{
             BackupController, damage::ObjectRepairController, restriction_import::RestrictionImporter,
+            target_checks::TargetCheckJob,
         },
         moves::controller::MoveController,
         replication,
@@ -380,6 +381,7 @@ fn start_jobs(
     job_runner.start(RoutingTableJob(publisher, directory.clone()));
     job_runner.start(CellObserverJob::new(cx.clone()));
     job_runner.start(HealthCheckJob(cx.clone()));
+    job_runner.start(TargetCheckJob::new(cx.clone()));
     job_runner.start(HeadroomGaugeJob(headroom_controller.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
         job_runner.start(SnapshotJob(cx.clone(), config));

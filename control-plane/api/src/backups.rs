@@ -96,6 +96,9 @@ pub struct BackupOverview {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "read_only")]
     pub read_only_reason: Option<String>,
+    /// The problems that control plane nodes and workers have found with the target or its key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The backups of an account that are stored in the target.

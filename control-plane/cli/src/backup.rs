@@ -89,8 +89,8 @@ pub enum Command {
     Restore(Restore),
     /// Test that an account's latest backup can be restored.
     ///
-    /// Restores the backup into another cell, verifies its checksums, reads it and then deletes the test copy. Requires
-    /// an admin token.
+    /// Restores the backup into another cell, verifies its checksums, reads it and then deletes the test copy. On
+    /// hosts, a temporary cell is used if no other cell has room. Requires an admin token.
     #[command(after_help = "Example: bulkhead backup drill team-a")]
     Drill {
         /// Account name, email address or id.
@@ -262,13 +262,7 @@ impl Command {
             }
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
-                let request = BackupRestoreRequest {
-                    at: None,
-                    kind: RestoreKind::Drill { to },
-                    skip_damaged: false,
-                    keep_locks: false,
-                };
-                let restore = api.call_with_body(backups::START_RESTORE.with_ids(&account), &request).await?;
+                let restore = start_drill(api, &account, to).await?;
                 wait_and_report(api, vec![restore], String::new(), wait).await
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
@@ -472,6 +466,25 @@ impl Restore {
     }
 }
 
+/// Starts a drill. If no cell is specified and a drill of the account is already running, returns that drill instead.
+async fn start_drill(api: &Connection, account: &AccountRef, to: Option<CellId>) -> Result<BackupRestore, CliError> {
+    let accepts_any_cell = to.is_none();
+    let request =
+        BackupRestoreRequest { at: None, kind: RestoreKind::Drill { to }, skip_damaged: false, keep_locks: false };
+    let error = match api.call_with_body(backups::START_RESTORE.with_ids(account), &request).await {
+        Err(error) if accepts_any_cell => error,
+        result => return result,
+    };
+
+    let is_running_drill = |restore: &BackupRestore| {
+        let is_running = restore.finished_at.is_none() && restore.outcome.failure_reason.is_none();
+        is_running && matches!(restore.kind, RestoreKind::Drill { .. })
+    };
+    let drill = api.call(backups::LAST_RESTORE.with_ids(account)).await.ok().filter(is_running_drill).ok_or(error)?;
+    eprintln!("A drill of this account is already running, so no other was started.");
+    Ok(drill)
+}
+
 /// Starts a restore. If the request is rejected because an interrupted run of this command already started the same
 /// restore, returns that restore instead.
 async fn start_restore(
@@ -515,10 +528,11 @@ fn format_backup_overview(overview: &BackupOverview, names: &AccountNames) -> St
         ("last successful drill", drill.unwrap_or_else(|| "none".into())),
     ]);
 
-    match &overview.read_only_reason {
+    let text = match &overview.read_only_reason {
         Some(reason) => format!("{summary}\nThe target is read-only: {reason}.\n"),
         None => format!("{summary}\n{}", format_backup_statuses(&overview.accounts, names)),
-    }
+    };
+    overview.warnings.iter().fold(text, |text, warning| format!("{text}\nWarning: {warning}\n"))
 }
 
 fn format_backup_statuses(accounts: &[AccountBackupStatus], names: &AccountNames) -> String {

@@ -19,7 +19,7 @@ pub struct HeadroomConfig {
     pub floor_percent: u64,
     /// Maximum number of cells in all regions, failed ones included.
     pub cells_max: u64,
-    /// Blueprint for automatically stamped cells.
+    /// Blueprint for automatically stamped cells. On hosts, `dev` stands for the blueprint of the newest cell.
     pub blueprint: String,
 }
 

@@ -24,9 +24,10 @@ use bulkhead_service::Env;
 use bulkhead_transfer::{InFlightWindow, call::TransferFailure, response::FailureWithCode};
 use bulkhead_worker::{
     execute::{self, TaskKind},
+    messages::{JobOrder, JobState},
     task::Task,
 };
-use connections::WorkerConnections;
+use connections::{ConnectionTable, WorkerConnection, WorkerConnections};
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{marker::PhantomData, sync::Arc};
@@ -73,6 +74,37 @@ impl Dispatcher {
     /// The number of connected worker processes.
     pub fn worker_count(&self) -> usize {
         self.connections.all().len()
+    }
+
+    /// Runs a task that calls no cell and reports no progress on one particular worker. Returns `None` if the worker
+    /// disconnects or cannot run the task, for example because it has an older build.
+    pub async fn run_on_worker<T: Task>(&self, worker: &WorkerConnection, task: &T) -> Option<T::Report> {
+        let (sender, mut states) = watch::channel(None);
+        let mut connections = self.connections.subscribe();
+        let job_id = self.env.rng.u64();
+        let _assignment = worker.assign(job_id, sender);
+        worker.send(JobOrder::Start {
+            job: job_id,
+            kind: T::KIND.to_owned(),
+            task: execute::encode(task),
+            cells: Vec::new(),
+            bytes_per_second: self.bytes_per_second,
+            sent_at: None,
+        });
+
+        let is_connected =
+            |table: &ConnectionTable| table.workers.get(&worker.name).is_some_and(|current| current.id == worker.id);
+        while is_connected(&connections.borrow_and_update()) {
+            tokio::select! {
+                biased;
+                _ = states.changed() => break,
+                _ = connections.changed() => {}
+            }
+        }
+
+        let state = states.borrow().clone();
+        let Some(JobState::Done(report)) = state else { return None };
+        serde_json::from_str(&report).ok()
     }
 
     /// Creates a job that handles the data of `account`. Workers in the region of the last cell in `accesses` are

@@ -27,3 +27,25 @@ pub const RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A restored account's epoch is this much higher than that of its backup, because the account may have moved since the
 /// backup.
 pub const EPOCHS_SKIPPED_ON_RESTORE: u64 = 1_000;
+
+/// The number of accounts that a scheduled drill tries, in search of one for which there is room.
+pub const DRILL_CANDIDATES: usize = 8;
+/// A drill fails if its temporary cell is not ready after this time.
+pub const DRILL_CELL_READY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a new drill waits for the removal of the previous drill's temporary cell.
+pub const DRILL_CELL_REMOVAL_WAIT: Duration = Duration::from_secs(10);
+
+/// The interval at which each control plane node and worker checks the backup target.
+pub const TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failed check doubles from the first value to the second.
+pub const TARGET_CHECK_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+pub const TARGET_CHECK_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// A check that takes longer than this counts as failed until it finishes.
+pub const TARGET_CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+/// A check looks for this many of the newest backups, and for as many others.
+pub const TARGET_CHECK_SAMPLE: usize = 32;
+/// If a process does not find this many backups, it counts as unable to use the target.
+pub const MISSING_BACKUPS_MAX: usize = 128;
+pub const TARGET_CHECK_ERROR_CHARS_MAX: usize = 500;
+/// How long a request that sets the target waits for its files to reach this host, and then for the checks.
+pub const NEW_TARGET_WAIT: Duration = Duration::from_secs(5);

@@ -20,5 +20,6 @@ pub const KINDS: &[TaskKind] = &[
     TaskKind::for_task::<backups::task::RestoreObjects>(),
     TaskKind::for_task::<backups::task::RestoreLockedObjects>(),
     TaskKind::for_task::<backups::task::RepairChunks>(),
+    TaskKind::for_task::<backups::repository::CheckTarget>(),
     TaskKind::for_task::<replication::task::Replicate>(),
 ];

@@ -3,13 +3,20 @@
 //!
 //! Users follow the progress through an operation record. Each state change and its entry in that record are written in
 //! one batch.
+//!
+//! A temporary cell is never opened, and so never receives accounts, moves, standbys or restores. A trial cell is
+//! removed when it is certified. The cell of a drill skips certification and enters `Draining`, the state in which a
+//! cell runs but is not in service.
 
 use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection, placement::RequestCellForPurpose},
         keys, read,
-        record::{Cell, CertificateStatus, CertificateSummary, placement::StoredCellPurpose},
+        record::{
+            Cell, CertificateStatus, CertificateSummary,
+            placement::{CellPurpose, StoredCellPurpose},
+        },
         rules::cell,
     },
     limits::CELLS_MAX,
@@ -66,6 +73,13 @@ pub fn request_cell(
 /// Like [`request_cell`], for a cell that has a special purpose.
 pub fn request_cell_for_purpose(changes: &mut ChangeSet<'_>, request: RequestCellForPurpose) -> ApplyResult {
     let RequestCellForPurpose { cell: id, blueprint, blueprint_hash, region, capacity, purpose } = request;
+    if purpose == CellPurpose::Drill
+        && let Some((other, _)) = read::placement::drill_cell(changes.view)?
+    {
+        let reason = format!("another drill is using the temporary cell {other}; try again when it has been removed");
+        return Err(Rejection::Conflict { reason }.into());
+    }
+
     match read::cell(changes.view, &id)? {
         None => {
             let stored = StoredCellPurpose { cell_created: changes.command_time(), purpose };
@@ -106,6 +120,11 @@ pub fn advance_state(
         return Err(Rejection::CellStateChanged { cell: id, state: cell::state_name(&record.state).into() }.into());
     }
 
+    if to == CellState::Active && read::placement::is_temporary_cell(changes.view, &id)? {
+        let reason = format!("cell {id} is temporary, so it cannot be opened; add a cell with `bulkhead cell stamp`");
+        return Err(Rejection::Conflict { reason }.into());
+    }
+
     if !cell::is_valid_transition(&record.state, &to) {
         let from = cell::state_name(&record.state).into();
         let to = cell::state_name(&to).into();
@@ -118,6 +137,12 @@ pub fn advance_state(
     if let Some(reason) = record.invalid_certificate_reason(changes.command_time()).filter(|_| to == CellState::Active)
     {
         return Err(Rejection::CellNotCertified { cell: id, reason }.into());
+    }
+
+    if to == CellState::Certifying && read::placement::cell_purpose(changes.view, &id)? == Some(CellPurpose::Drill) {
+        changes.update_operation(record.last_operation_id, Some(note), OperationState::Succeeded)?;
+        enter_state(changes, &id, record, CellState::Draining)?;
+        return Ok(CommandResult::Ok);
     }
 
     let state = match &to {
@@ -178,13 +203,14 @@ pub fn waive_certification(
 }
 
 fn open_if_allowed(changes: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> ApplyResult {
-    if !cell::is_opened_by_certificate(&record.state) {
+    let is_temporary = read::placement::is_temporary_cell(changes.view, id)?;
+    if !cell::is_opened_by_certificate(&record.state) || is_temporary && record.state != CellState::Certifying {
         changes.put_cell(id, &record)?;
         return Ok(CommandResult::Ok);
     }
 
     if record.state == CellState::Certifying
-        && rollouts::apply::finish_certification_cell_wave(changes, id, record.build_proof(id))?
+        && (rollouts::apply::finish_certification_cell_wave(changes, id, record.build_proof(id))? || is_temporary)
     {
         changes.update_operation(record.last_operation_id, Some(note), OperationState::Running)?;
         enter_state(changes, id, record, CellState::Dismantling { release_name: true })?;
@@ -201,7 +227,7 @@ fn open_if_allowed(changes: &mut ChangeSet<'_>, id: &CellId, record: Cell, note:
     Ok(CommandResult::Ok)
 }
 
-/// Starts removing a cell.
+/// Starts removing a cell. A temporary cell can also be removed while it runs, and its record is always deleted.
 pub fn start_removal(changes: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> ApplyResult {
     let mut record = changes.require_cell(&id)?;
     if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.last_operation_id) {
@@ -211,7 +237,10 @@ pub fn start_removal(changes: &mut ChangeSet<'_>, id: CellId, delete_record: boo
         return Err(Rejection::CellHasAccounts { cell: id, accounts: record.account_count }.into());
     }
 
-    if !cell::may_be_dismantled(&record.state, delete_record) {
+    let is_temporary = read::placement::is_temporary_cell(changes.view, &id)?;
+    let delete_record = delete_record || is_temporary;
+    let is_running_temporary_cell = is_temporary && cell::should_run(&record.state);
+    if !cell::may_be_dismantled(&record.state, delete_record) && !is_running_temporary_cell {
         let accepted_states = if delete_record { "failed, or being stamped" } else { "draining (bulkhead cell drain)" };
         return reject_wrong_state(id, &record, accepted_states);
     }
@@ -226,6 +255,19 @@ pub fn start_removal(changes: &mut ChangeSet<'_>, id: CellId, delete_record: boo
     record.replacement = None;
     enter_state(changes, &id, record, CellState::Dismantling { release_name: delete_record })?;
     Ok(CommandResult::OperationStarted { operation })
+}
+
+/// Starts removing the cell that a finished drill has used, if it is temporary. Leaves a cell that has accounts or has
+/// been written off.
+pub fn remove_if_drill_cell(changes: &mut ChangeSet<'_>, id: &CellId) -> ApplyResult<()> {
+    let is_removable =
+        |record: Cell| record.account_count == 0 && !matches!(record.state, CellState::Lost | CellState::Retired);
+    if read::placement::cell_purpose(changes.view, id)? == Some(CellPurpose::Drill)
+        && read::cell(changes.view, id)?.is_some_and(is_removable)
+    {
+        start_removal(changes, id.clone(), true)?;
+    }
+    Ok(())
 }
 
 /// Deletes the record of a cell whose processes and data were removed. Idempotent.

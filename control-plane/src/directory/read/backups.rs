@@ -3,7 +3,7 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord},
+    record::backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord, TargetChecks},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -16,6 +16,10 @@ pub fn backup_config(view: &dyn StateReader) -> Result<BackupConfig, StoreError>
 pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
     let BackupTargetChangedAt(changed_at) = get(view, keys::META, keys::BACKUP_TARGET_CHANGED_KEY)?.unwrap_or_default();
     Ok(changed_at.max(backup_config(view)?.target_set_at))
+}
+
+pub fn target_checks(view: &dyn StateReader) -> Result<TargetChecks, StoreError> {
+    Ok(get(view, keys::META, TargetChecks::KEY)?.unwrap_or_default())
 }
 
 /// Returns the account's restore or restore drill that is in progress.

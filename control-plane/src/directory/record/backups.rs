@@ -2,9 +2,10 @@
 
 use crate::directory::format::{Record, V11, V13};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
-use bulkhead_model::{CellId, Epoch, Timestamp};
-use bulkhead_raft_store::fields_added_later;
+use bulkhead_model::{AccountId, CellId, Epoch, HostName, NodeId, Timestamp};
+use bulkhead_raft_store::{fields_added_later, records};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// When the backup target or one of its options was last set. Since directory format 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,3 +51,62 @@ impl Record for RestoreRecord {
 
     fields_added_later! { |_| V11; preserves_object_locks: V13 }
 }
+
+/// A process that may need the backup target.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TargetChecker {
+    ControlPlane(NodeId),
+    Worker(String),
+}
+
+/// The result of one process's latest check of the backup target. It is written only when it changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetCheck {
+    pub checker: TargetChecker,
+    /// The name of the process in messages.
+    pub process_name: String,
+    /// Why the process cannot use the target or the key.
+    pub error: Option<String>,
+    /// The accounts whose latest backup the process did not find.
+    pub missing_backups: BTreeSet<AccountId>,
+    /// For a failed check, the time of the fleet's newest backup. The failure does not apply to later backups.
+    pub newest_backup_at: Option<Timestamp>,
+    /// The host of this fleet on which the target is stored.
+    pub fleet_host: Option<HostName>,
+}
+
+impl TargetCheck {
+    pub fn has_failed(&self) -> bool {
+        self.error.is_some() || !self.missing_backups.is_empty()
+    }
+}
+
+/// The checks of the current backup target by the processes that are running.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetChecks(pub Vec<TargetCheck>);
+
+impl TargetChecks {
+    pub const KEY: &'static [u8] = b"target-checks";
+
+    pub fn get(&self, checker: &TargetChecker) -> Option<&TargetCheck> {
+        self.0.iter().find(|check| check.checker == *checker)
+    }
+
+    /// Returns the checks of the control plane nodes. Only they have the key, so a restore needs one of them.
+    pub fn of_nodes(&self) -> impl Iterator<Item = &TargetCheck> {
+        self.0.iter().filter(|check| matches!(check.checker, TargetChecker::ControlPlane(_)))
+    }
+
+    /// Returns the time of the newest backup that may be unreadable, or `None` unless every node's check has failed.
+    pub fn unreadable_until(&self) -> Option<Timestamp> {
+        self.of_nodes().map(|check| check.newest_backup_at).min().flatten()
+    }
+
+    /// Returns whether no node can read the account's latest backup, which was taken at `at`.
+    pub fn is_unreadable(&self, account: AccountId, at: Timestamp) -> bool {
+        Some(at) <= self.unreadable_until()
+            && self.of_nodes().all(|check| check.error.is_some() || check.missing_backups.contains(&account))
+    }
+}
+
+records! { V13; TargetChecks => "checks of the backup target"; }

@@ -9,7 +9,7 @@ use crate::{
         format, read,
         record::{
             Account,
-            backups::BackupConfig,
+            backups::{BackupConfig, TargetChecks},
             moves::{CopyRecord, CopyState, StandbyPhase},
         },
     },
@@ -68,7 +68,19 @@ pub fn backup_problems(
     );
 
     problems.extend(coverage.problem());
-    Ok((problems, coverage))
+
+    // Unreadable backups are reported once, as a problem of the target.
+    let checks = read::backups::target_checks(&view)?;
+    problems.extend(data_protection::backup_target_problems(&checks));
+    Ok((problems, coverage.without_unreadable(count_unreadable_backups(index, &checks))))
+}
+
+fn count_unreadable_backups(index: &BackupIndex, checks: &TargetChecks) -> usize {
+    let Some(until) = checks.unreadable_until() else { return 0 };
+    let accounts = index.last_backup_at.due_items(until);
+    accounts
+        .filter(|&&account| index.backed_up_accounts.contains(&account) && checks.is_unreadable(account, until))
+        .count()
 }
 
 fn update_backup_index(

@@ -4,13 +4,13 @@ use super::DetectedProblem;
 use crate::{
     directory::{
         record::{
-            backups::BackupConfig,
+            backups::{BackupConfig, TargetChecks},
             moves::{CopyRecord, StandbyPhase},
         },
         rules::cell::format_time,
     },
     limits::{OPERATION_STUCK_AFTER, standbys::STANDBY_OUT_OF_SYNC_REPORT_AFTER},
-    transfers::backups::record::BackupRecord,
+    transfers::backups::{record::BackupRecord, rules::target_problems},
 };
 use bulkhead_api::{
     BackupRestore,
@@ -180,6 +180,12 @@ impl BackupCoverage {
         Some(protection_warning(ProblemKind::AccountBackupMissing, "backups".into(), description, remediation))
     }
 
+    /// Stops counting the accounts whose backups no node can read.
+    #[must_use]
+    pub fn without_unreadable(self, unreadable: usize) -> Self {
+        Self { backed_up: self.backed_up.saturating_sub(unreadable as u64), ..self }
+    }
+
     pub fn summary(self) -> String {
         if self.has_target {
             // Cap the count at the number of accounts, because the backup record of a purged account stays until its
@@ -193,6 +199,14 @@ impl BackupCoverage {
             "no account is backed up, because no target is set".into()
         }
     }
+}
+
+/// Reports a backup target that a running process cannot use, or that is stored on one of the fleet's own hosts.
+pub fn backup_target_problems(checks: &TargetChecks) -> Vec<DetectedProblem> {
+    target_problems(checks)
+        .into_iter()
+        .map(|problem| protection_warning(problem.kind, "backup target".into(), problem.description, &problem.remedy))
+        .collect()
 }
 
 /// Reports that the latest restore drill (a test restore of a backup) failed, or that a successful drill is more than a

@@ -5,7 +5,10 @@ mod tests;
 
 use super::{
     endpoints,
-    plan::{cells, headroom::fleet_headroom},
+    plan::{
+        cells,
+        headroom::{blueprint_to_stamp, fleet_headroom},
+    },
     rules::regions,
 };
 use crate::{
@@ -25,7 +28,7 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
     let view = cx.directory.linearizable_view().await?;
     let cell_records = read::cells(&view)?;
     let (regions, headroom) = fleet_headroom(&cx, &view, &cell_records)?;
-    let configured_blueprint = &cx.headroom_config.blueprint;
+    let configured_blueprint = blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, &cell_records);
     let least_headroom_and_action =
         regions::region_with_least_headroom(&regions, configured_blueprint).map(|(region, percent)| {
             let (deciding_blueprint, _) = region.blueprint_for_stamp_decision(configured_blueprint);
@@ -38,7 +41,16 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
     let floor_percent = Some(cx.headroom_config.floor_percent).filter(|floor| *floor > 0);
     let drains = read::moves::drains(&view)?;
     let is_draining = |id: &CellId| drains.iter().any(|(draining_cell, _)| draining_cell == id);
-    let cells = cell_records.into_iter().map(|(id, record)| to_fleet_cell(&cx, is_draining(&id), id, record)).collect();
+
+    let mut cells = Vec::new();
+    for (id, record) in cell_records {
+        let mut fleet_cell = to_fleet_cell(&cx, is_draining(&id), id, record);
+        if fleet_cell.state == CellState::Draining && read::placement::is_temporary_cell(&view, &fleet_cell.cell)? {
+            fleet_cell.next_action = "remove this temporary cell when its drill has finished".into();
+        }
+        cells.push(fleet_cell);
+    }
+
     Ok(Json(FleetOverview { cells, headroom_percent, headroom_floor_percent: floor_percent, next_action, headroom }))
 }
 

@@ -7,8 +7,8 @@ mod tests;
 
 use super::{
     plan::headroom::{
-        count_cells_towards_limit, count_stamp_attempts, declared_capacity, headroom_by_region,
-        record_blocked_stamp_metric,
+        blueprint_to_stamp, count_cells_towards_limit, count_stamp_attempts, declared_capacity, headroom_by_region,
+        is_dev_blueprint_on_hosts, record_blocked_stamp_metric,
     },
     rules::{
         headroom::{self, CellHeadroom, StampDecision},
@@ -137,7 +137,7 @@ impl HeadroomController {
             &self.cell_monitor,
             self.clock.wall_time(),
             self.provisioner.default_region(),
-            &self.config.blueprint,
+            blueprint_to_stamp(&self.provisioner, &self.config, cells),
         )
     }
 
@@ -293,7 +293,7 @@ impl HeadroomController {
 
     /// Stamps the next cell if a region is short of headroom.
     async fn stamp_cell_if_needed(&self) -> Result<(), DirectoryError> {
-        let HeadroomConfig { floor_percent, cells_max, blueprint } = &self.config;
+        let HeadroomConfig { floor_percent, cells_max, .. } = &self.config;
         if *floor_percent == 0 {
             return Ok(());
         }
@@ -307,7 +307,7 @@ impl HeadroomController {
         let all_regions = self.region_headrooms(&view, &cells)?;
         for (region, stamp_decision) in regions::stamp_decisions(
             &all_regions,
-            blueprint,
+            blueprint_to_stamp(&self.provisioner, &self.config, &cells),
             *floor_percent,
             count_cells_towards_limit(&cells) < *cells_max,
         ) {
@@ -360,8 +360,13 @@ impl HeadroomController {
     ) -> Option<Command> {
         let name = next_cell_name(cells);
         let blueprints = &self.provisioner.blueprints;
-        let blueprint_name = &self.config.blueprint;
+        let blueprint_name = blueprint_to_stamp(&self.provisioner, &self.config, cells);
         let existing_blueprint = blueprints.find_in_use(blueprint_name, view, cells);
+        if matches!(existing_blueprint, Ok(None)) && is_dev_blueprint_on_hosts(&self.provisioner, blueprint_name) {
+            tracing::warn!("headroom is low, but there is no blueprint to stamp; set headroom.blueprint");
+            return None;
+        }
+
         let result = existing_blueprint.and_then(|existing_blueprint| {
             existing_blueprint.map_or_else(|| blueprints.load_feasible(blueprint_name), Ok)
         });
@@ -406,6 +411,7 @@ impl HeadroomController {
             let retry_at = cell.state_entered_at.plus(headroom::retry_backoff(attempts));
             if headroom::headroom_after_failed_stamps(attempts) == CellHeadroom::StampFailed
                 && retry_at <= self.clock.wall_time()
+                && !read::placement::is_temporary_cell(view, id)?
             {
                 return Ok(Some(id.clone()));
             }

@@ -13,9 +13,14 @@ use crate::{
         headroom::{CellHeadroom, StampDecision},
         regions::{self, RegionCell, RegionHeadroom},
     },
+    provision::Provisioner,
 };
 use bulkhead_api::{BlueprintHeadroom, CellState, OperationKind};
-use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, blueprint::Capacity};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::control_plane::ResourceAmounts,
+    blueprint::{Capacity, DEV_BLUEPRINTS},
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the regions, and the headroom and next automatic step for each region and blueprint.
@@ -24,7 +29,8 @@ pub fn fleet_headroom(
     view: &dyn StateReader,
     cell_records: &[(CellId, record::Cell)],
 ) -> Result<(Vec<RegionHeadroom>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent, cells_max, blueprint: configured_blueprint } = &cx.headroom_config;
+    let HeadroomConfig { floor_percent, cells_max, .. } = &cx.headroom_config;
+    let configured_blueprint = blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, cell_records);
     let regions = headroom_by_region(
         view,
         cell_records,
@@ -74,6 +80,26 @@ pub fn fleet_headroom(
     Ok((regions, blueprint_headrooms))
 }
 
+/// Returns whether `blueprint` is a development blueprint in a fleet on hosts, where it must not be used as a default.
+pub fn is_dev_blueprint_on_hosts(provisioner: &Provisioner, blueprint: &str) -> bool {
+    provisioner.host_provisioner().is_some() && DEV_BLUEPRINTS.contains(&blueprint)
+}
+
+/// Returns the name of the blueprint for automatically stamped cells. On hosts, the blueprint of the newest cell in
+/// service takes the place of a development blueprint.
+pub fn blueprint_to_stamp<'a>(
+    provisioner: &Provisioner,
+    config: &'a HeadroomConfig,
+    cells: &'a [(CellId, Cell)],
+) -> &'a str {
+    if !is_dev_blueprint_on_hosts(provisioner, &config.blueprint) {
+        return &config.blueprint;
+    }
+
+    let in_service = cells.iter().map(|(_, record)| record).filter(|record| cell::is_routed(&record.state));
+    in_service.max_by_key(|record| record.created).map_or(&config.blueprint, |record| &record.blueprint)
+}
+
 /// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the
 /// configuration.
 pub fn headroom_by_region(
@@ -84,10 +110,16 @@ pub fn headroom_by_region(
     default_region: &str,
     blueprint: &str,
 ) -> Result<Vec<RegionHeadroom>, StoreError> {
+    let successors = read::placement::open_successors(view, cells, now)?;
     let mut region_cells = Vec::new();
     for (id, cell) in
         cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && cell.state != CellState::Draining)
     {
+        // Neither a temporary cell nor one that has been replaced will take accounts.
+        if successors.contains_key(id) || read::placement::is_temporary_cell(view, id)? {
+            continue;
+        }
+
         let cell_headroom = match &cell.state {
             CellState::Failed { .. } => {
                 rules::headroom::headroom_after_failed_stamps(count_stamp_attempts(view, id, cell)?)

@@ -152,6 +152,8 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
     let regions = allowed_regions(cx, request, &cell_records)?;
     reject_oversized_reservation(&cell_records, required)?;
 
+    let successors = read::placement::open_successors(&view, &cell_records, cx.env.clock.wall_time())?;
+
     let partition_cells = || {
         let mut eligible = Vec::new();
         let mut excluded_cells = Vec::new();
@@ -166,6 +168,7 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
             };
 
             let reason = cells::closed_reason(cx, id, cell)
+                .or_else(|| successors.get(id).map(|successor| format!("cell {successor} replaces it")))
                 .or_else(|| region_mismatch(cell.region_or(cx.provisioner.default_region()), &regions, request))
                 .or(group_conflict)
                 .or_else(|| {

@@ -3,13 +3,17 @@
 
 use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
+    cells::apply::lifecycle,
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         format::V13,
         keys, read,
         record::{
-            backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord},
+            backups::{
+                BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord, TargetCheck,
+                TargetChecker, TargetChecks,
+            },
             disaster_recovery::ReservedBucketName,
         },
     },
@@ -34,6 +38,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
 
             if changes.format_version >= V13 {
                 changes.put(keys::META, keys::BACKUP_TARGET_CHANGED_KEY.into(), &BackupTargetChangedAt(now));
+                changes.put_or_delete_meta::<TargetChecks>(TargetChecks::KEY.into(), None);
             }
 
             config.target = Some(target);
@@ -99,6 +104,17 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
                 changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(account));
             }
         }
+        BackupCommand::BeginDrillInTemporaryCell { restore, copy_epoch, cell } => {
+            let destination = Some((cell.cell.clone(), copy_epoch));
+            start_restore(changes, RestoreRecord { restore, destination, preserves_object_locks: false })?;
+            lifecycle::request_cell_for_purpose(changes, *cell)?;
+        }
+        BackupCommand::RecordTargetCheck { target_changed_at, check } => {
+            if read::backups::target_changed_at(changes.view)? == target_changed_at {
+                replace_target_check(changes, &check.checker.clone(), Some(check))?;
+            }
+        }
+        BackupCommand::DeleteTargetCheck(checker) => replace_target_check(changes, &checker, None)?,
     }
 
     if config != old_config {
@@ -113,6 +129,20 @@ fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
     if changes.format_version >= V13 {
         changes.put(keys::META, key.into(), &BackupScheduleChangedAt(changes.command_time()));
     }
+}
+
+fn replace_target_check(
+    changes: &mut ChangeSet<'_>,
+    checker: &TargetChecker,
+    check: Option<TargetCheck>,
+) -> Result<(), StoreError> {
+    let TargetChecks(mut checks) = read::backups::target_checks(changes.view)?;
+    checks.retain(|existing| existing.checker != *checker);
+    checks.extend(check);
+    checks.sort_by(|a, b| a.checker.cmp(&b.checker));
+
+    changes.put(keys::META, TargetChecks::KEY.into(), &TargetChecks(checks));
+    Ok(())
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
@@ -194,6 +224,9 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Appl
         (_, Some((cell, _))) if cell_has_account(cell)? => {
             format!("cell {cell} already has account {id} or a copy of it")
         }
+        (_, Some((cell, _))) if read::placement::is_temporary_cell(changes.view, cell)? => {
+            format!("cell {cell} is temporary; choose another cell")
+        }
         _ => {
             record.restore.started_at = changes.command_time();
             let audit_label = if record.preserves_object_locks { "restore with locks" } else { "restore" };
@@ -217,7 +250,7 @@ fn record_restore_progress(
     (account, started_at): (AccountId, Timestamp),
     mut outcome: RestoreOutcome,
     is_final: bool,
-) -> Result<(), StoreError> {
+) -> ApplyResult<()> {
     let existing = read::backups::running_restore(changes.view, account)?;
     let Some(mut record) = existing.filter(|record| record.restore.started_at == started_at) else { return Ok(()) };
     let restore = &mut record.restore;
@@ -237,6 +270,10 @@ fn record_restore_progress(
             config.last_successful_drill = Some(restore.clone());
         }
         config.last_drill = Some((changes.command_time(), failure));
+    }
+
+    if let Some((cell, _)) = &record.destination {
+        lifecycle::remove_if_drill_cell(changes, cell)?;
     }
 
     changes.put_or_delete_meta::<RestoreRecord>(running_key, None);

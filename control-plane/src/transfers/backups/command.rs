@@ -1,8 +1,9 @@
 //! Directory commands for backups and restores. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{
-    command::DirectoryCommand,
+    command::{DirectoryCommand, placement::RequestCellForPurpose},
     format::{V11, V12, V13},
+    record::backups::{TargetCheck, TargetChecker},
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
@@ -86,6 +87,20 @@ pub enum BackupCommand {
     /// Like `BeginRestore`, but restores selected objects together with their Object Lock retention periods and legal
     /// holds.
     BeginRestoreWithLocks(BackupRestore),
+    /// Starts a drill and requests the temporary cell for its copy. The command that finishes the drill also starts the
+    /// removal of the cell.
+    BeginDrillInTemporaryCell {
+        restore: BackupRestore,
+        copy_epoch: Epoch,
+        cell: Box<RequestCellForPurpose>,
+    },
+    /// Records a check of the target that was set at `target_changed_at`. Ignored if the target has changed since.
+    RecordTargetCheck {
+        target_changed_at: Timestamp,
+        check: TargetCheck,
+    },
+    /// Deletes the check of a process that is no longer running.
+    DeleteTargetCheck(TargetChecker),
 }
 
 impl DirectoryCommand for BackupCommand {
@@ -93,7 +108,11 @@ impl DirectoryCommand for BackupCommand {
 
     fn min_format_version(&self) -> u8 {
         match self {
-            Self::ReserveBucketNames { .. } | Self::BeginRestoreWithLocks(_) => V13,
+            Self::ReserveBucketNames { .. }
+            | Self::BeginRestoreWithLocks(_)
+            | Self::BeginDrillInTemporaryCell { .. }
+            | Self::RecordTargetCheck { .. }
+            | Self::DeleteTargetCheck(_) => V13,
             Self::MarkBackupUnusable { .. } | Self::PreserveLastDrill { .. } => V12,
             _ => V11,
         }

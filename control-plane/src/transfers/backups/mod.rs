@@ -9,5 +9,8 @@ mod error;
 pub(crate) mod plan;
 pub mod read;
 pub mod record;
+pub mod rules;
+#[cfg(test)]
+mod temporary_cell_tests;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,8 @@ pub mod damage;
 use super::{
     command::BackupCommand,
     endpoints,
-    plan::{self, history, open_repository, propose, start_backups, target},
+    plan::{self, history, open_repository, propose, start_backups, target, target_check},
+    rules,
 };
 use crate::{
     accounts::api::identities::record_audit_entry,
@@ -16,7 +17,12 @@ use crate::{
         extract::{JsonBody, PageQuery, PathId, QueryParams},
         routes::Routes,
     },
-    limits::backups::{BACKED_UP_ACCOUNTS_PER_RESPONSE, BACKUP_ACCOUNTS_PER_COMMAND},
+    limits::{
+        RECONCILE_INTERVAL,
+        backups::{
+            BACKED_UP_ACCOUNTS_PER_RESPONSE, BACKUP_ACCOUNTS_PER_COMMAND, NEW_TARGET_WAIT, TARGET_CHECK_INTERVAL,
+        },
+    },
     transfers::moves::rules::transfer_rejection_reason,
 };
 use axum::{Json, extract::State};
@@ -28,6 +34,7 @@ use bulkhead_model::AccountId;
 use bulkhead_worker::backups::repository::{BackupError, BackupListing, BackupRepository};
 use futures::future::try_join_all;
 use http::StatusCode;
+use std::path::Path;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -65,12 +72,25 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let view = cx.directory.linearizable_view().await?;
     let config = read::backups::backup_config(&view)?;
     let records = super::read::all_backups(&view)?;
-    let accounts =
+    let mut accounts: Vec<_> =
         records.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
+
+    // Clients take an error as the result of a backup that is due, so do not add one while they may be waiting.
+    let checks = read::backups::target_checks(&view)?;
+    let due_soon = cx.env.clock.wall_time().plus(TARGET_CHECK_INTERVAL);
+    for backup in accounts.iter_mut().filter(|backup| backup.last_error.is_none() && backup.due_at > due_soon) {
+        if backup.last_backup.as_ref().is_some_and(|last| checks.is_unreadable(backup.account_id, last.at)) {
+            backup.last_error = Some("not backed up: no control plane node can read the latest backup".into());
+        }
+    }
+
+    let problems = rules::target_problems(&checks);
+    let warnings =
+        problems.iter().map(|problem| format!("{}. To fix this: {}", problem.description, problem.remedy)).collect();
     let target = config.target;
     let scopes = config.scopes;
     let last_successful_drill = config.last_successful_drill;
-    Ok(Json(BackupOverview { target, scopes, accounts, last_successful_drill, read_only_reason: None }))
+    Ok(Json(BackupOverview { target, scopes, accounts, last_successful_drill, read_only_reason: None, warnings }))
 }
 
 async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {
@@ -79,7 +99,7 @@ async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<Backup
             .ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
     }
 
-    let mut repository = BackupRepository::create(target, &cx.env).await?;
+    let mut repository = create_repository(&cx, target).await?;
     propose(&cx, BackupCommand::SetBackupTarget(repository.target.clone())).await?;
     let read_only_reason = match target::claim_ownership(&cx, &mut repository).await {
         Ok(()) => None,
@@ -89,7 +109,30 @@ async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<Backup
         }
     };
 
+    // The checks are read from the local replica, which must first have the new target.
+    drop(cx.directory.linearizable_view().await?);
+    target_check::wait_for_checks(&cx).await?;
     Ok(Json(BackupOverview { read_only_reason, ..overview(State(cx)).await?.0 }))
+}
+
+/// Opens a new target. Retries briefly if the target uses files of the hosts' configuration, which may not have reached
+/// this host yet.
+async fn create_repository(cx: &Context, target: BackupTarget) -> Result<BackupRepository, BackupError> {
+    let uses_distributed_files = cx.provisioner.host_provisioner().is_some_and(|hosts| {
+        let dir = hosts.config.dir.join(bulkhead_hosting::host_config::DIR_NAME);
+        let mut files = target.credentials_file.iter().chain(&target.ca_file).chain([&target.key_file]);
+        files.any(|file| Path::new(file).starts_with(&dir))
+    });
+
+    let deadline = cx.env.clock.now() + NEW_TARGET_WAIT;
+    loop {
+        let result = BackupRepository::create(target.clone(), &cx.env).await;
+        if result.is_ok() || !uses_distributed_files || cx.env.clock.now() >= deadline {
+            return result;
+        }
+
+        tokio::time::sleep(RECONCILE_INTERVAL).await;
+    }
 }
 
 async fn take_over_target(State(cx): State<Context>) -> ApiResult<BackupOverview> {

@@ -8,6 +8,7 @@ mod jobs;
 mod restores;
 pub mod restriction_import;
 mod schedule;
+pub mod target_checks;
 
 use super::{
     command::BackupCommand,

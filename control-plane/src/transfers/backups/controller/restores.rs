@@ -26,7 +26,7 @@ use crate::{
     transfers::{
         backups::{
             command::BackupCommand,
-            plan::{history, propose, target},
+            plan::{drill_cell, history, propose, target},
         },
         moves::plan::move_throttle,
         standbys::{
@@ -133,6 +133,19 @@ async fn attempt_restore(
         None if has_failed => None,
         None => read::account(&cx.directory.local_view(), account)?.map(|record| record.cell),
     };
+
+    let temporary_cell = match &cell {
+        Some(cell) => read::placement::is_temporary_cell(&cx.directory.local_view(), cell)?.then_some(cell),
+        None => None,
+    };
+    match temporary_cell {
+        // The copy is removed with its cell.
+        Some(_) if has_failed => return Ok(()),
+        Some(cell) => {
+            unless_cancelled(cx, account, drill_cell::wait_until_ready(cx, cell, restore.started_at).boxed()).await?
+        }
+        None => {}
+    }
 
     let cell_client = match cell {
         Some(cell) => cx.cell_admin.transfer_client(&cell, account).await?,

@@ -8,7 +8,7 @@ use crate::{
         format, keys, read,
         record::{Account, backups::BackupConfig},
     },
-    limits::backups::DRILL_RETRY_PAUSE,
+    limits::backups::{DRILL_CANDIDATES, DRILL_RETRY_PAUSE},
     transfers::{
         backups::{
             self,
@@ -19,7 +19,7 @@ use crate::{
         moves::rules::transfer_rejection_reason,
     },
 };
-use bulkhead_api::{BackupRestoreRequest, BackupScope, RestoreKind};
+use bulkhead_api::{BackupPoint, BackupRestoreRequest, BackupScope, RestoreKind};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 use bulkhead_worker::{
@@ -133,7 +133,16 @@ impl BackupMaintenance {
         let accounts_without_backup_record = self.accounts_without_backup_record(&cx.directory, &config.scopes)?;
         plan::start_backups(cx, &accounts_without_backup_record).await.inspect_err(|_| self.account_tracker.reset())?;
 
-        let Some(account) = self.select_account_for_drill(cx, config)? else { return Ok(()) };
+        let drill_cell = config.target.as_ref().and_then(|target| target.drill_cell.clone());
+        let candidates = self.select_drill_candidates(cx, config)?;
+        let Some(mut account) = candidates.first().map(|(account, _)| *account) else { return Ok(()) };
+        for (candidate, backup_point) in &candidates {
+            if plan::has_room_for_drill(cx, *candidate, backup_point, drill_cell.clone()).await {
+                account = *candidate;
+                break;
+            }
+        }
+
         let request = BackupRestoreRequest {
             at: None,
             kind: RestoreKind::Drill { to: None },
@@ -194,17 +203,17 @@ impl BackupMaintenance {
         Ok(accounts_without_backup_record)
     }
 
-    /// Selects a random account if a drill is due.
-    fn select_account_for_drill(
+    /// If a drill is due, returns the latest backups of a few random accounts, followed by the smallest one.
+    fn select_drill_candidates(
         &mut self,
         cx: &Context,
         config: BackupConfig,
-    ) -> Result<Option<AccountId>, StoreError> {
+    ) -> Result<Vec<(AccountId, BackupPoint)>, StoreError> {
         let running_restores = read::backups::running_restores(&cx.directory.local_view())?;
         let is_drill_running =
             running_restores.iter().any(|(_, record)| matches!(record.restore.kind, RestoreKind::Drill { .. }));
         let Some(target) = config.target.filter(|target| target.drill_interval_days > 0 && !is_drill_running) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let drill_interval = |failure: &Option<String>| {
             if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_interval_days) }
@@ -213,23 +222,32 @@ impl BackupMaintenance {
             cx.env.clock.wall_time() < last_drill_at.plus(drill_interval(&failure))
         });
         if is_before_next_drill || !self.backup_tracker.take_has_changed(&cx.directory) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
 
-        let mut records =
+        let records =
             backups::read::all_backups(&cx.directory.local_view()).inspect_err(|_| self.backup_tracker.reset())?;
-        records.retain(|(_, record)| {
-            record.backup.last_backup.as_ref().is_some_and(|last| last.at >= config.target_set_at)
-        });
-        if records.is_empty() {
-            return Ok(None);
+        let mut latest_backups: Vec<_> = records
+            .into_iter()
+            .filter_map(|(account, record)| Some((account, record.backup.last_backup?)))
+            .filter(|(_, last)| last.at >= config.target_set_at)
+            .collect();
+        if latest_backups.is_empty() {
+            return Ok(Vec::new());
         }
 
         // Reset the tracker, so that the backup records are read again when the next drill is due. The early return
         // above does not reset it, so that when no account has a backup, the records are not read again until one of
         // them changes.
         self.backup_tracker.reset();
-        Ok(Some(records[usize::try_from(cx.env.rng.below(records.len() as u64)).unwrap_or(0)].0))
+
+        let mut candidates = Vec::new();
+        while candidates.len() + 1 < DRILL_CANDIDATES && !latest_backups.is_empty() {
+            let position = usize::try_from(cx.env.rng.below(latest_backups.len() as u64)).unwrap_or(0);
+            candidates.push(latest_backups.swap_remove(position));
+        }
+        candidates.extend(latest_backups.into_iter().min_by_key(|(_, last)| last.bytes));
+        Ok(candidates)
     }
 }
 

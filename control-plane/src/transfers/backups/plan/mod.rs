@@ -1,15 +1,23 @@
 //! Selects the backup and the destination cell for a restore or a drill (a test restore), and records the operation in
 //! the directory.
 
+pub mod drill_cell;
 pub mod history;
 mod locks;
 pub mod target;
+pub mod target_check;
 
 use super::command::BackupCommand;
 use crate::{
     accounts::plan::restrictions,
     context::Context,
-    directory::{DirectoryError, command::Rejection, read, record::backups::RestoreRecord, rules::cell},
+    directory::{
+        DirectoryError,
+        command::Rejection,
+        read,
+        record::{Account, backups::RestoreRecord},
+        rules::cell,
+    },
     http::error::HttpError,
     limits::{
         EXCLUSION_REASONS_LISTED_MAX,
@@ -22,6 +30,7 @@ use bulkhead_api::{BackupPoint, BackupRestore, BackupRestoreRequest, CellState, 
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::AccountPresence;
 use bulkhead_worker::backups::repository::{BackupListing, BackupRepository};
+use drill_cell::DrillCell;
 
 /// The name of the job that imports restrictions from the backup target after a recovery.
 pub const IMPORT_RESTRICTIONS_JOB_NAME: &str = "restrictions in backups";
@@ -73,6 +82,7 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     };
 
     let backup_point = latest_backup_point(stored_backups.points, at).ok_or_else(not_found_error)?;
+    let mut temporary_cell = None;
     let destination_copy = match &mut kind {
         RestoreKind::Objects { bucket, destination_bucket, .. } => {
             if let Some(account) = account.filter(|_| bucket != destination_bucket) {
@@ -101,7 +111,10 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
                 }
             };
 
-            let (cell, last_epoch) = choose_cell(cx, (id, &backup_point), requested_cell, &regions).await?;
+            let Destination { cell, last_epoch, new_cell } =
+                Box::pin(choose_destination(cx, (id, &backup_point), requested_cell, &regions, account.as_ref()))
+                    .await?;
+            temporary_cell = new_cell;
             *to = Some(cell.clone());
             // A purged account must be restored at a higher epoch than that of its tombstone.
             let view = cx.directory.linearizable_view().await?;
@@ -125,13 +138,53 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     let outcome = RestoreOutcome::default();
     let restore =
         BackupRestore { account_id: id, backup_point, kind, skip_damaged, started_at, finished_at: None, outcome };
-    let command = if keep_locks {
-        BackupCommand::BeginRestoreWithLocks(restore)
-    } else {
-        BackupCommand::BeginRestore { restore, destination: destination_copy }
+    let command = match (temporary_cell, destination_copy) {
+        (Some(cell), Some((_, copy_epoch))) => {
+            let cell = Box::new(cell.store_blueprint(cx).await?);
+            BackupCommand::BeginDrillInTemporaryCell { restore, copy_epoch, cell }
+        }
+        _ if keep_locks => BackupCommand::BeginRestoreWithLocks(restore),
+        (_, destination) => BackupCommand::BeginRestore { restore, destination },
     };
 
     Ok(propose(cx, command).await?)
+}
+
+/// The cell that receives a restored copy.
+struct Destination {
+    cell: CellId,
+    /// The account's last epoch in that cell.
+    last_epoch: Epoch,
+    /// Set if the cell must first be created.
+    new_cell: Option<DrillCell>,
+}
+
+/// Selects the cell for a restored copy. For a drill, `account` is the account's record, and a temporary cell is the
+/// last resort.
+async fn choose_destination(
+    cx: &Context,
+    (id, backup_point): (AccountId, &BackupPoint),
+    requested_cell: Option<CellId>,
+    regions: &[String],
+    account: Option<&Account>,
+) -> Result<Destination, HttpError> {
+    let hosts = cx.provisioner.host_provisioner().filter(|hosts| hosts.can_share_hosts() && requested_cell.is_none());
+    let existing_cell = choose_cell(cx, (id, backup_point), requested_cell, regions).await?;
+    match (existing_cell, hosts.zip(account)) {
+        (Ok((cell, last_epoch)), _) => Ok(Destination { cell, last_epoch, new_cell: None }),
+        (Err(_), Some((hosts, account))) => {
+            let new_cell = DrillCell::plan(cx, hosts, account, backup_point).await?;
+            Ok(Destination { cell: new_cell.id.clone(), last_epoch: Epoch(0), new_cell: Some(new_cell) })
+        }
+        (Err(reasons), None) => Err(HttpError::conflict(format!("no cell can accept the restored account: {reasons}"))),
+    }
+}
+
+/// Returns whether a cell is known to have room for a drill of this backup.
+pub async fn has_room_for_drill(cx: &Context, id: AccountId, point: &BackupPoint, drill_cell: Option<CellId>) -> bool {
+    let account = read::account(&cx.directory.local_view(), id);
+    let Ok(Some(account)) = account else { return false };
+    Box::pin(choose_destination(cx, (id, point), drill_cell, &account.allowed_regions, Some(&account))).await.is_ok()
 }
 
 /// Returns the latest backup that was taken at or before `at`. Backups are ordered by chain, not by time, because after
@@ -153,11 +206,7 @@ async fn last_recorded_backup_point(cx: &Context, id: AccountId) -> Result<Optio
 }
 
 /// Checks that the restore is possible. Returns the account's record if the restore needs the account to exist.
-async fn check_preconditions(
-    cx: &Context,
-    id: AccountId,
-    kind: &RestoreKind,
-) -> Result<Option<crate::directory::record::Account>, HttpError> {
+async fn check_preconditions(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<Option<Account>, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let account = read::account(&view, id)?;
     match (kind, &account) {
@@ -191,12 +240,13 @@ async fn check_preconditions(
 
 /// Selects a cell that has enough capacity and none of the account's data. Also returns the account's last epoch in
 /// that cell. A cell is accepted for a drill even if it is closed, provided that it was explicitly requested.
+/// If no cell qualifies, the inner error lists the reasons.
 async fn choose_cell(
     cx: &Context,
     (id, backup_point): (AccountId, &BackupPoint),
     requested_cell: Option<CellId>,
     regions: &[String],
-) -> Result<(CellId, Epoch), HttpError> {
+) -> Result<Result<(CellId, Epoch), String>, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let default_region = cx.provisioner.default_region();
     let all_cells = read::cells(&view)?;
@@ -259,7 +309,7 @@ async fn choose_cell(
         let usages: Vec<_> = candidates.iter().map(|(_, usage)| *usage).collect();
         let (cell, _) = candidates.swap_remove(headroom::choose_cell(&usages, required).unwrap_or(0));
         match moves::plan::fetch_account_status(cx, &cell, id).await.map(|status| status.presence) {
-            Ok(AccountPresence::Absent { last_epoch }) => return Ok((cell, last_epoch)),
+            Ok(AccountPresence::Absent { last_epoch }) => return Ok(Ok((cell, last_epoch))),
             Ok(presence) => rejection_reasons.push(format!("cell {cell}: {presence}")),
             Err(reason) => rejection_reasons.push(reason),
         }
@@ -267,7 +317,7 @@ async fn choose_cell(
 
     rejection_reasons.truncate(EXCLUSION_REASONS_LISTED_MAX);
     rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
-    Err(HttpError::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
+    Ok(Err(rejection_reasons.join("; ")))
 }
 
 /// Returns the capacity that running restores will still use in a cell. If it were not counted, concurrent restores

@@ -24,6 +24,7 @@ pub mod reader;
 pub mod repair;
 mod restrictions;
 mod store;
+mod target_check;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -33,6 +34,7 @@ pub use chain::{Chain, ChainMarker, IndexFileSummary};
 pub use handle::{ChainHandle, MissingFiles, SecretsKey};
 pub use history::HistoryEvent;
 pub use listing::{BackupListing, LastBackup};
+pub use target_check::CheckTarget;
 
 use crate::{
     backups::repository::{
@@ -96,6 +98,13 @@ impl From<bulkhead_raft_store::StoreError> for BackupError {
     }
 }
 
+fn missing_target_info_error(target_url: &str) -> BackupError {
+    BackupError::Unavailable(format!(
+        "{TARGET_INFO_FILE} was not found in {target_url}; check that the target is mounted on every control plane \
+         machine and worker"
+    ))
+}
+
 pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
@@ -156,11 +165,7 @@ impl BackupRepository {
         if self.has_target_info_file().await? {
             return Ok(());
         }
-        let target_url = &self.target.location;
-        Err(BackupError::Unavailable(format!(
-            "{TARGET_INFO_FILE} was not found in {target_url}; check that the target is mounted on every control plane \
-             machine and worker"
-        )))
+        Err(missing_target_info_error(&self.target.location))
     }
 
     async fn open_unchecked(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
