@@ -193,6 +193,7 @@ pub async fn replace_and_wait(
 pub fn describe_progress(cell: &CellId, replacement: &NodeReplacement) -> String {
     let NodeReplacement { old, new, step, .. } = replacement;
     let step = match step {
+        ReplaceStep::Joining if replacement.planned_node.is_none() => "is waiting for a machine to run on",
         ReplaceStep::Joining => "is catching up",
         ReplaceStep::TakingOver => "is taking over",
         ReplaceStep::Repairing => "is serving requests while its data is copied",

@@ -260,6 +260,21 @@ impl<'a> ChangeSet<'a> {
     pub fn remove_host(&mut self, name: &HostName, record: &HostRecord) {
         self.audit_change(format!("host {name}"), Some(&redact_token_digest(record.clone())), None);
         self.delete(keys::META, keys::host(name));
+        self.revoke_host_token(record);
+
+        // Older formats have none of these records, and every replica must produce the same mutations.
+        if self.format_version >= format::V13 {
+            self.delete(keys::META, keys::removed_roles(name));
+            self.delete(keys::META, keys::host_replacement(name));
+            for placed_node in &record.nodes {
+                self.delete(keys::META, keys::allocation(&placed_node.node_ref.name()));
+            }
+        }
+    }
+
+    /// Records that the host's token is no longer valid. This also imposes a restriction, which survives a recovery of
+    /// the directory.
+    pub fn revoke_host_token(&mut self, record: &HostRecord) {
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
     }
 

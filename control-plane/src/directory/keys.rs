@@ -140,6 +140,11 @@ pub const PRESERVED_DRILL_PREFIX: &str = "drilled/";
 pub const HOST_PREFIX: &str = "host/";
 pub const INVITATION_PREFIX: &str = "invitation/";
 pub const REMOVED_HOST_PREFIX: &str = "removed-host/";
+/// Prefixes of the keys of [`removed_roles`] and [`host_replacement`]. Since directory format 13.
+pub const REMOVED_ROLES_PREFIX: &str = "removed-roles/";
+pub const HOST_REPLACEMENT_PREFIX: &str = "host-replacement/";
+/// The key in [`META`] of [`super::record::hosts::HighestRetiredNodeId`]. Since directory format 13.
+pub const RETIRED_NODE_ID_KEY: &[u8] = b"retired-node-id";
 /// The keys in [`META`] of the records of [`super::record::host_config`]. Since directory format 13.
 pub const HOST_CONFIG_KEY: &[u8] = b"host-config";
 pub const HOST_CONFIG_CHANGED_KEY: &[u8] = b"host-config-changed";
@@ -286,7 +291,12 @@ pub fn worker_role(name: &HostName) -> Vec<u8> {
 
 /// Key in [`META`] of the roles that were removed from a host. Since directory format 13.
 pub fn removed_roles(name: &HostName) -> Vec<u8> {
-    format!("removed-roles/{name}").into()
+    format!("{REMOVED_ROLES_PREFIX}{name}").into()
+}
+
+/// Key in [`META`] of the replacement of a host, by the name of the old host. Since directory format 13.
+pub fn host_replacement(name: &HostName) -> Vec<u8> {
+    format!("{HOST_REPLACEMENT_PREFIX}{name}").into()
 }
 
 /// Key in [`META`] of a node's share of its host, by the node's name. Since directory format 13.

@@ -19,6 +19,17 @@ pub const LIST: Endpoint<(), Vec<Host>> = Endpoint::get("/v1/hosts", "List hosts
 pub const SHOW: Endpoint<(), Host, 1> = Endpoint::get("/v1/hosts/{host}", "Get a host.");
 pub const REMOVE: Endpoint<(), (), 1> =
     Endpoint::delete("/v1/hosts/{host}", "Remove a host that runs no cell nodes.").require_admin();
+pub const REPLACE: Endpoint<ReplaceHostRequest, InviteResponse, 1> = Endpoint::post(
+    "/v1/hosts/{host}/replace",
+    "Invite a machine to take over the host's roles and nodes. The token is shown only once.",
+)
+.require_admin()
+.with_status(201);
+pub const ADD_ROLE: Endpoint<(), Host, 2> =
+    Endpoint::post("/v1/hosts/{host}/roles/{role}", "Give a host the role control-plane, router or worker.")
+        .require_admin();
+pub const REMOVE_ROLE: Endpoint<(), Host, 2> =
+    Endpoint::delete("/v1/hosts/{host}/roles/{role}", "Remove a role from a host.").require_admin();
 pub const DRAIN: Endpoint<(), Host, 1> = Endpoint::post(
     "/v1/hosts/{host}/drain",
     "Stop the host's processes as soon as it is safe. They start again after a reboot.",
@@ -60,4 +71,12 @@ pub struct InviteRequest {
     /// Also run a transfer worker. Control plane hosts always run one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerRole>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceHostRequest {
+    /// How long the token is valid.
+    #[serde(rename = "seconds")]
+    pub lifetime_seconds: u64,
 }

@@ -1,4 +1,5 @@
-//! Hosts, which are the operator's own servers that have joined the fleet: enrolment, drains and removal.
+//! Hosts, which are the operator's own servers that have joined the fleet: enrolment, roles, drains, replacement and
+//! removal.
 
 pub(crate) mod api;
 pub mod apply;

@@ -18,6 +18,9 @@ pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
+/// The highest number in `NAME-old2`, which is the name of a replaced host whose successor has taken `NAME`.
+pub const FORMER_NAME_SUFFIX_MAX: u8 = 9;
+
 /// The maximum size of the configuration that all hosts share, including its files.
 pub const HOST_CONFIG_BYTES_MAX: usize = 256 << 10;
 

@@ -37,7 +37,13 @@ pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStat
 
     // Omit the counts of accounts, buckets and cells if this node has no data or cannot reach a majority, because they
     // could be zero or too low.
-    let unavailable_reason = if raft_status.must_be_replaced {
+    let unavailable_reason = if raft_status.must_be_replaced && cx.provisioner.host_provisioner().is_some() {
+        Some(format!(
+            "node {} has lost its data; run `bulkhead host remove-role HOST control-plane` and then `add-role` for its \
+             host, or `bulkhead host replace HOST`",
+            cx.node_id
+        ))
+    } else if raft_status.must_be_replaced {
         Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node_id, cx.node_id))
     } else if raft_status.members.is_empty() {
         Some("this node has no directory yet".to_owned())

@@ -3,7 +3,10 @@
 
 use super::GlobalOptions;
 use crate::{
-    CliError, Output, endpoints::membership, limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS, prompt::Confirmation,
+    CliError, Output,
+    endpoints::{hosts, membership},
+    limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS,
+    prompt::Confirmation,
 };
 use bulkhead_api::ControlPlaneStatus;
 use bulkhead_control_plane::config::Config;
@@ -23,6 +26,10 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+
+pub(super) const MANAGED_BY_HOSTS_MESSAGE: &str = "this control plane runs on hosts. To move a node to a new \
+    machine, run `bulkhead host replace HOST`. To rebuild it on the same machine, run `bulkhead host remove-role \
+    HOST control-plane` and then `bulkhead host add-role HOST control-plane`";
 
 #[derive(Debug, Args)]
 pub struct ReplaceNode {
@@ -52,6 +59,13 @@ fn parse_node_number(text: &str) -> Result<u64, &'static str> {
 
 impl ReplaceNode {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        // Only a fleet that runs on hosts can list them. Any other error recurs below.
+        if let Ok(api) = options.connect()
+            && api.call(hosts::LIST).await.is_ok()
+        {
+            return Err(CliError::Failed(MANAGED_BY_HOSTS_MESSAGE.into()));
+        }
+
         let old = NodeId(self.node);
         self.yes.confirm(&format!("This permanently replaces control-plane-{old} with a new node."))?;
         let new = match (self.new, self.az, self.peer) {

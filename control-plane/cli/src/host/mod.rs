@@ -1,26 +1,30 @@
-//! `bulkhead host`: adds, drains and removes the servers of a self-hosted fleet.
+//! `bulkhead host`: adds, drains, replaces and removes the servers of a self-hosted fleet, and changes their roles.
 
 pub(super) mod agent_service;
 pub mod init;
 mod join;
+mod removal;
+mod roles;
 
 use super::{
     CliError, Connection, GlobalOptions, Output,
     operation::WaitOption,
     output::{format_time, render_table},
     prompt::Confirmation,
-    replace_node,
 };
 use crate::{
-    endpoints::{cells, hosts},
+    endpoints::hosts,
     limits::INVITATION_VALIDITY_SECONDS,
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::InviteRequest};
+use bulkhead_control_plane::{
+    directory::record::hosts::{HostRole, WorkerRole},
+    hosts::endpoints::{InviteRequest, ReplaceHostRequest},
+};
 use bulkhead_hosting::{
     host_dir::HostDir,
     limits::REPORT_POLL_INTERVAL,
-    protocol::{Host, HostRoles, HostState, InviteResponse, WORKER_PROCESS},
+    protocol::{DiskReport, Host, HostRoles, HostState, InviteResponse, WORKER_PROCESS},
 };
 use bulkhead_model::{
     Az, HostName,
@@ -92,10 +96,46 @@ pub enum Command {
         #[command(flatten)]
         wait: WaitOption,
     },
+    /// Print the command with which a new machine replaces a host.
+    ///
+    /// Nothing changes until the machine joins. It then takes over the host's roles and nodes, and the old host is
+    /// removed. If the old host is down, the machine may have its name and address.
+    #[command(after_help = "Example: bulkhead host replace a1")]
+    Replace {
+        /// Name of the host, as shown by `bulkhead host list`.
+        host: HostName,
+        /// Seconds until the token expires.
+        #[arg(long, default_value_t = INVITATION_VALIDITY_SECONDS)]
+        seconds: u64,
+    },
+    /// Run a control plane node, a router or a transfer worker on a host.
+    ///
+    /// Waits until the process is ready. A control plane host receives the fleet's keys.
+    #[command(after_help = "Example: bulkhead host add-role a1 router")]
+    AddRole {
+        /// Name of the host, as shown by `bulkhead host list`.
+        host: HostName,
+        /// Role to add: control-plane, router or worker.
+        role: HostRole,
+        #[command(flatten)]
+        wait: WaitOption,
+    },
+    /// Stop running a control plane node, a router or a transfer worker on a host.
+    ///
+    /// Waits until the process is gone. A control plane host deletes its copy of the directory and the fleet's keys.
+    #[command(after_help = "Example: bulkhead host remove-role a1 router")]
+    RemoveRole {
+        /// Name of the host, as shown by `bulkhead host list`.
+        host: HostName,
+        /// Role to remove: control-plane, router or worker.
+        role: HostRole,
+        #[command(flatten)]
+        wait: WaitOption,
+    },
     /// Remove a host from the fleet.
     ///
-    /// The host does not need to be reachable. Its cell node is first replaced on an unused host in the same
-    /// availability zone.
+    /// The host does not need to be reachable. Its cell nodes are first replaced on other hosts in the same
+    /// availability zone. To put a new machine in its place, use `bulkhead host replace` instead.
     #[command(after_help = "Example: bulkhead host remove a1")]
     Remove {
         /// Name of the host, as shown by `bulkhead host list`.
@@ -128,17 +168,18 @@ impl Command {
                 let request =
                     InviteRequest { az, roles: HostRoles { control_plane, router }, lifetime_seconds: seconds, worker };
                 let invitation = options.connect()?.call_with_body(hosts::INVITE, &request).await?;
-                let command_line = join_command(&invitation);
-                let expiry = format_time(invitation.expires_at);
-
-                Ok(Output::new(
-                    format!(
-                        "Install the package on the new machine, then run this there before {expiry}:\n\n  \
-                         {command_line}\n"
-                    ),
-                    &invitation,
-                ))
+                Ok(invitation_output(&invitation))
             }
+            Self::Replace { host, seconds } => {
+                let request = ReplaceHostRequest { lifetime_seconds: seconds };
+                let invitation = options.connect()?.call_with_body(hosts::REPLACE.with_ids(&host), &request).await?;
+                Ok(invitation_output(&invitation).append_text(&format!(
+                    "\nThe machine then takes over the roles and nodes of {host}, and {host} is removed. If you move \
+                     data disks from {host}, mount them first.\nFollow the progress with `bulkhead host list`.\n"
+                )))
+            }
+            Self::AddRole { host, role, wait } => roles::add(&options.connect()?, &host, role, wait).await,
+            Self::RemoveRole { host, role, wait } => roles::remove(&options.connect()?, &host, role, wait).await,
             Self::List => Ok(hosts_output(&options.connect()?.call(hosts::LIST).await?)),
             Self::Drain { host, until_back, wait } => drain(&options.connect()?, &host, until_back, wait).await,
             Self::Resume { host, wait } => {
@@ -152,10 +193,18 @@ impl Command {
                 ))
             }
             Self::Remove { host, yes: confirmation, wait } => {
-                remove(&options.connect()?, &host, confirmation, wait).await
+                removal::remove(&options.connect()?, &host, confirmation, wait).await
             }
         }
     }
+}
+
+fn invitation_output(invitation: &InviteResponse) -> Output {
+    let command_line = join_command(invitation);
+    let expiry = format_time(invitation.expires_at);
+    let text =
+        format!("Install the package on the new machine, then run this there before {expiry}:\n\n  {command_line}\n");
+    Output::new(text, invitation)
 }
 
 fn join_command(invitation: &InviteResponse) -> String {
@@ -177,6 +226,15 @@ fn state_label(state: HostState) -> &'static str {
     }
 }
 
+/// Returns the number of a host's disks and their total size, such as `3 (12.0 TiB)`. Older agents report no size.
+fn describe_disks(disks: &[DiskReport]) -> String {
+    match (disks.len(), disks.iter().map(|disk| disk.total_bytes).sum::<u64>()) {
+        (0, _) => String::new(),
+        (count, 0) => count.to_string(),
+        (count, total_bytes) => format!("{count} ({})", format_bytes(total_bytes)),
+    }
+}
+
 fn hosts_output(hosts: &[Host]) -> Output {
     let format_row = |host: &Host| {
         let worker = host.report.as_ref().and_then(|report| report.process(WORKER_PROCESS)).map(|_| WORKER_PROCESS);
@@ -191,13 +249,14 @@ fn hosts_output(hosts: &[Host]) -> Output {
             host.address.to_string(),
             state_label(host.state).into(),
             processes.join(", "),
+            host.report.as_ref().map(|report| describe_disks(&report.disks)).unwrap_or_default(),
             host.report.as_ref().map(|report| format_bytes(report.free_bytes)).unwrap_or_default(),
             host.build.clone(),
             host.blockers.join("; "),
         ]
     };
 
-    let headings = ["host", "az", "address", "state", "runs", "free", "build", "details"];
+    let headings = ["host", "az", "address", "state", "runs", "disks", "free", "build", "details"];
     Output::new(
         render_table(
             headings,
@@ -276,29 +335,4 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: WaitOp
     eprintln!("{drained_message}");
     poll_hosts_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Serving])).await?;
     Ok(Output::message(format!("{name} is back, and all its processes are ready.")))
-}
-
-async fn remove(
-    api: &Connection,
-    name: &HostName,
-    confirmation: Confirmation,
-    wait: WaitOption,
-) -> Result<Output, CliError> {
-    let host = api.call(hosts::SHOW.with_ids(name)).await?;
-    let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
-    confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet."))?;
-    for node in &host.nodes {
-        let cell = api.call(cells::SHOW.with_ids(&node.cell)).await?;
-        if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
-            let replace_output =
-                replace_node::replace_and_wait(api, &node.cell, node.node.node, false, wait.wait).await?;
-            eprint!("{}", replace_output.render(false));
-        }
-    }
-
-    api.call(hosts::REMOVE.with_ids(name)).await?;
-    let control_plane_hint =
-        format!(" Replace its control plane node with `bulkhead host invite --az {} --control-plane`.", host.az);
-    let control_plane_hint = if host.roles.control_plane { &control_plane_hint } else { "" };
-    Ok(Output::message(format!("Removed {name}. If it is running, it will stop its processes.{control_plane_hint}")))
 }

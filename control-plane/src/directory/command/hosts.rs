@@ -2,11 +2,11 @@
 
 use super::{DirectoryCommand, variant_name};
 use crate::directory::{
-    format::{V10, V12},
-    record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
+    format::{V10, V12, V13},
+    record::hosts::{DesiredState, HostRecord, HostRole, MaintenanceState, WorkerRole},
 };
 use bulkhead_hosting::protocol::{HostRoles, NodeRef};
-use bulkhead_model::{Az, HostName};
+use bulkhead_model::{Az, HostName, NodeId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +61,25 @@ pub enum HostCommand {
         name: HostName,
         record: Box<HostRecord>,
     },
+    /// Invites a machine to take over the roles and nodes of host `name`, and cancels any earlier such invitation. This
+    /// and the following commands were added in directory format 13.
+    InviteReplacement {
+        invitation_digest: String,
+        name: HostName,
+        lifetime_seconds: u64,
+    },
+    /// Gives a host a role, unless it has the role. A control plane node gets an id above `highest_member_id`, which is
+    /// the highest id in the control plane's Raft group.
+    AddHostRole {
+        name: HostName,
+        role: HostRole,
+        highest_member_id: NodeId,
+    },
+    /// Takes a role from a host, and tells its agent to stop the process.
+    RemoveHostRole {
+        name: HostName,
+        role: HostRole,
+    },
 }
 
 impl DirectoryCommand for HostCommand {
@@ -74,6 +93,7 @@ impl DirectoryCommand for HostCommand {
             | Self::PlaceNode { .. }
             | Self::SetMaintenanceState { .. } => V10,
             Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
+            Self::InviteReplacement { .. } | Self::AddHostRole { .. } | Self::RemoveHostRole { .. } => V13,
         }
     }
 

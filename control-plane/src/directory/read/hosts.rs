@@ -3,9 +3,9 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::hosts::{HostRecord, RemovedHost, RemovedRoles, WorkerRole},
+    record::hosts::{HighestRetiredNodeId, HostRecord, HostReplacement, RemovedHost, RemovedRoles, WorkerRole},
 };
-use bulkhead_model::HostName;
+use bulkhead_model::{HostName, NodeId};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub fn host(view: &dyn StateReader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
@@ -16,13 +16,44 @@ pub fn hosts(view: &dyn StateReader) -> Result<Vec<(HostName, HostRecord)>, Stor
     scan_prefix(view, keys::HOST_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
 }
 
-/// Returns the host's role as a transfer worker, if its invitation gave it one.
+/// Returns the host's role as a transfer worker, if it was given that role.
 pub fn worker_role(view: &dyn StateReader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
     get(view, keys::META, &keys::worker_role(name))
 }
 
 pub fn removed_roles(view: &dyn StateReader, name: &HostName) -> Result<Option<RemovedRoles>, StoreError> {
     get(view, keys::META, &keys::removed_roles(name))
+}
+
+pub fn all_removed_roles(view: &dyn StateReader) -> Result<Vec<(HostName, RemovedRoles)>, StoreError> {
+    scan_prefix(view, keys::REMOVED_ROLES_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
+}
+
+pub fn highest_retired_node_id(view: &dyn StateReader) -> Result<Option<NodeId>, StoreError> {
+    Ok(get::<HighestRetiredNodeId>(view, keys::META, keys::RETIRED_NODE_ID_KEY)?.map(|record| record.0))
+}
+
+pub fn replacement(view: &dyn StateReader, name: &HostName) -> Result<Option<HostReplacement>, StoreError> {
+    get(view, keys::META, &keys::host_replacement(name))
+}
+
+/// Returns all replacements, each with the name of the old host.
+pub fn replacements(view: &dyn StateReader) -> Result<Vec<(HostName, HostReplacement)>, StoreError> {
+    scan_prefix(view, keys::HOST_REPLACEMENT_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
+}
+
+/// Returns the names of the old and the new host of each replacement whose new host has joined and still exists.
+pub fn running_replacements(view: &dyn StateReader) -> Result<Vec<(HostName, HostName)>, StoreError> {
+    let mut names = Vec::new();
+    for (old, replacement) in replacements(view)? {
+        if let HostReplacement::Joined { successor } = replacement
+            && host(view, &successor)?.is_some()
+        {
+            names.push((old, successor));
+        }
+    }
+
+    Ok(names)
 }
 
 /// The removed host that had the token with this digest.

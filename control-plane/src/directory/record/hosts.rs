@@ -3,11 +3,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use bulkhead_hosting::protocol::{HostRoles, MachineHardware, NodeRef};
-use bulkhead_model::{Az, CellId, NodeId};
+use bulkhead_hosting::protocol::{
+    CONTROL_PLANE_PROCESS, HostRoles, MachineHardware, NodeRef, ROUTER_PROCESS, WORKER_PROCESS,
+};
+use bulkhead_model::{Az, CellId, HostName, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::net::IpAddr;
+use std::{fmt, net::IpAddr, str::FromStr};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRecord {
@@ -34,6 +36,11 @@ pub struct HostRecord {
 impl HostRecord {
     pub fn roles(&self) -> HostRoles {
         HostRoles { control_plane: self.control_plane_node_id.is_some(), router: self.runs_router }
+    }
+
+    /// Whether both records have the same `/etc/machine-id`.
+    pub fn has_machine_id_of(&self, other: &Self) -> bool {
+        self.machine.machine_id_digest.is_some() && self.machine.machine_id_digest == other.machine.machine_id_digest
     }
 
     pub fn placed_node(&self, cell: &CellId, node: NodeId) -> Option<&PlacedNode> {
@@ -133,4 +140,67 @@ pub struct RemovedRoles {
     pub worker: bool,
 }
 
-bulkhead_raft_store::records! { crate::directory::format::V13; RemovedRoles => "removed roles of a host"; }
+impl RemovedRoles {
+    #[must_use]
+    pub fn with(self, role: HostRole, is_removed: bool) -> Self {
+        match role {
+            HostRole::ControlPlane => Self { control_plane: is_removed, ..self },
+            HostRole::Router => Self { router: is_removed, ..self },
+            HostRole::Worker => Self { worker: is_removed, ..self },
+        }
+    }
+}
+
+/// A role that can be added to a host or removed from it. It has the name of its process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostRole {
+    ControlPlane,
+    Router,
+    Worker,
+}
+
+impl HostRole {
+    pub fn process(self) -> &'static str {
+        match self {
+            Self::ControlPlane => CONTROL_PLANE_PROCESS,
+            Self::Router => ROUTER_PROCESS,
+            Self::Worker => WORKER_PROCESS,
+        }
+    }
+}
+
+impl fmt::Display for HostRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.process())
+    }
+}
+
+impl FromStr for HostRole {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let role = [Self::ControlPlane, Self::Router, Self::Worker].into_iter().find(|role| role.process() == text);
+        role.ok_or("the role must be control-plane, router or worker")
+    }
+}
+
+/// The replacement of a host by another machine. The record is deleted together with the old host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostReplacement {
+    /// Nothing changes until a machine joins with this invitation.
+    Invited { invitation_digest: String },
+    /// The host `successor` is taking over.
+    Joined { successor: HostName },
+}
+
+/// The highest id of a control plane node whose host has lost that role. Ids are not reused, because Raft votes may
+/// have been cast under them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HighestRetiredNodeId(pub NodeId);
+
+bulkhead_raft_store::records! {
+    crate::directory::format::V13;
+    RemovedRoles => "removed roles of a host",
+    HostReplacement => "replacement of a host",
+    HighestRetiredNodeId => "highest retired node id";
+}

@@ -1,17 +1,18 @@
 //! The HTTP routes through which machines join the fleet as hosts. They have no TLS certificate yet, so they
 //! authenticate with an invitation.
 
-use super::require_host_provisioner;
+use super::{highest_member_id, require_host_provisioner};
 use crate::{
     context::Context,
     directory::{
         caller::{self, Caller},
         command::hosts::HostCommand,
-        format, read,
+        format,
         record::hosts::{HostRecord, MaintenanceState},
     },
     hosts::{
         endpoints::{ENROL, JOIN_REQUIREMENTS},
+        read,
         record::Invitation,
         rules::check_invitation,
     },
@@ -31,7 +32,7 @@ use bulkhead_api::Role;
 use bulkhead_hosting::protocol::{
     EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, Secret,
 };
-use bulkhead_model::NodeId;
+use bulkhead_model::HostName;
 use bulkhead_service::{auth::Token, build};
 use std::collections::BTreeMap;
 
@@ -48,10 +49,7 @@ impl Context {
 }
 
 async fn invitation(cx: &Context, invitation: &Secret, host_token: Option<&Secret>) -> Result<Invitation, HttpError> {
-    let record = crate::hosts::read::invitation(
-        &cx.directory.linearizable_view().await?,
-        &token_digest(invitation.0.as_bytes()),
-    )?;
+    let record = read::invitation(&cx.directory.linearizable_view().await?, &token_digest(invitation.0.as_bytes()))?;
     let token_digest = host_token.map(|host_token| token_digest(host_token.0.as_bytes()));
     check_invitation(record, token_digest.as_deref(), cx.env.clock.wall_time()).map_err(HttpError::forbidden)
 }
@@ -85,12 +83,8 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
         hardware: machine,
         control_plane_node_id: existing_node_id,
     } = request;
-    let raft_status = cx.directory.raft_replica().status();
-    let recorded_ids =
-        read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane_node_id);
-    let highest_id =
-        raft_status.members.iter().chain(&raft_status.learners).map(|member| member.node).chain(recorded_ids).max();
-    let node = existing_node_id.unwrap_or(NodeId(highest_id.map_or(1, |highest_id| highest_id.0 + 1)));
+    let unused_node_id = read::unused_node_id(&cx.directory.local_view(), highest_member_id(&cx))?;
+    let node = existing_node_id.unwrap_or(unused_node_id);
 
     let record = HostRecord {
         az: az.clone(),
@@ -106,6 +100,9 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
         version: 1,
     };
 
+    let invitation_digest = token_digest(invitation.0.as_bytes());
+    check_identity_is_free(&cx, &invitation_digest, &name, &record)?;
+
     // Do everything that can fail before the invitation is consumed.
     let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, host_provisioner.secret(*secret)?)));
     let enrol_response = EnrolResponse {
@@ -119,7 +116,6 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
     };
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
-    let invitation_digest = token_digest(invitation.0.as_bytes());
     let record = Box::new(record);
     let command = match cx.directory.raft_replica().format_version() >= format::V12 {
         true => HostCommand::EnrolHostV12 { invitation_digest, name, record },
@@ -128,6 +124,25 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
 
     caller::run_as(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrol_response))
+}
+
+/// Fails if the machine has the name, address or machine id of a host that it replaces, and that host may be running.
+fn check_identity_is_free(cx: &Context, digest: &str, name: &HostName, new: &HostRecord) -> Result<(), HttpError> {
+    let reports = &require_host_provisioner(cx)?.reports;
+    for (old_name, old) in read::predecessors(&cx.directory.local_view(), digest)? {
+        let shares_identity = old_name == *name || old.address == new.address || old.has_machine_id_of(new);
+        let may_be_running = reports.get(&old_name).is_some() || !reports.has_waited_for_first_reports();
+
+        // The machine retries after this status, so it can join a few seconds after the old host has stopped.
+        if shares_identity && may_be_running {
+            return Err(HttpError::unavailable(format!(
+                "this machine has the name, address or /etc/machine-id of host {old_name}, which is still reporting. \
+                 Shut that host down and run the command again, or use another name, address and machine id"
+            )));
+        }
+    }
+
+    Ok(())
 }
 
 fn validate_request(request: &EnrolRequest) -> Result<(), String> {

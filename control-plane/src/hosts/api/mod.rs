@@ -1,6 +1,7 @@
 //! The handlers of `/v1/hosts`, which operators call, and of `/v1/host`, which each host's agent calls.
 
 mod enrolment;
+mod roles;
 pub mod supervisors;
 
 use super::{endpoints, plan::describe_hosts};
@@ -12,7 +13,7 @@ use crate::{
         format, read,
         record::hosts::MaintenanceState,
     },
-    hosts::endpoints::InviteRequest,
+    hosts::endpoints::{InviteRequest, ReplaceHostRequest},
     http::{
         access::{HOST_CALLER_PREFIX, token_digest},
         error::{ApiResult, HttpError},
@@ -28,7 +29,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_hosting::protocol::{Host, HostReport, InviteResponse, ReportResponse, Secret};
-use bulkhead_model::{Az, HostName};
+use bulkhead_model::{Az, HostName, NodeId};
 use bulkhead_service::tls;
 use bulkhead_worker::limits::workers::REGION_OR_BUILD_BYTES_MAX;
 use http::StatusCode;
@@ -42,6 +43,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::LIST, list)
         .add(endpoints::SHOW, show)
         .add(endpoints::REMOVE, remove)
+        .add(endpoints::REPLACE, replace)
+        .add(endpoints::ADD_ROLE, roles::add)
+        .add(endpoints::REMOVE_ROLE, roles::remove)
         .add(endpoints::DRAIN, drain)
         .add(endpoints::RESUME, resume)
         .add(endpoints::REPORT, report)
@@ -69,14 +73,8 @@ async fn invite(
     State(cx): State<Context>,
     JsonBody(InviteRequest { az, roles, lifetime_seconds, worker }): JsonBody<InviteRequest>,
 ) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
-    let host_provisioner = require_host_provisioner(&cx)?;
+    require_host_provisioner(&cx)?;
     let blueprints = &cx.provisioner.blueprints;
-    if !(1..=INVITATION_SECONDS_MAX).contains(&lifetime_seconds) {
-        return Err(HttpError::bad_request(format!(
-            "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {lifetime_seconds}"
-        )));
-    }
-
     if worker
         .iter()
         .flat_map(|role| &role.region)
@@ -94,19 +92,66 @@ async fn invite(
         )));
     }
 
+    let has_workers = cx.directory.raft_replica().format_version() >= format::V12;
+    if worker.is_some() && !has_workers {
+        return Err(HttpError::conflict(WORKERS_NEED_UPGRADE));
+    }
+
+    create_invitation(&cx, lifetime_seconds, |invitation_digest| match has_workers {
+        true => HostCommand::InviteHostV12 { invitation_digest, az, roles, lifetime_seconds, worker },
+        false => HostCommand::InviteHost { invitation_digest, az, roles, lifetime_seconds },
+    })
+    .await
+}
+
+async fn replace(
+    State(cx): State<Context>,
+    Path(name): Path<String>,
+    JsonBody(ReplaceHostRequest { lifetime_seconds }): JsonBody<ReplaceHostRequest>,
+) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
+    let name: HostName = extract::parse_id(&name)?;
+    require_host_provisioner(&cx)?;
+    require_format_13(&cx, "replacing a host")?;
+    cx.require_directory_verified().await?;
+
+    let command = |invitation_digest| HostCommand::InviteReplacement { invitation_digest, name, lifetime_seconds };
+    create_invitation(&cx, lifetime_seconds, command).await
+}
+
+fn require_format_13(cx: &Context, action: &str) -> Result<(), HttpError> {
+    match cx.directory.raft_replica().format_version() >= format::V13 {
+        true => Ok(()),
+        false => {
+            Err(HttpError::conflict(format!("{action} requires a finished upgrade; see `bulkhead rollout status`")))
+        }
+    }
+}
+
+/// Returns the highest node id in the control plane's Raft group.
+fn highest_member_id(cx: &Context) -> NodeId {
+    let status = cx.directory.raft_replica().status();
+    status.members.iter().chain(&status.learners).map(|member| member.node).max().unwrap_or(NodeId(0))
+}
+
+/// Generates a token, and proposes the command that `command` builds from the token's digest.
+async fn create_invitation(
+    cx: &Context,
+    lifetime_seconds: u64,
+    command: impl FnOnce(String) -> HostCommand,
+) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
+    let host_provisioner = require_host_provisioner(cx)?;
+    if !(1..=INVITATION_SECONDS_MAX).contains(&lifetime_seconds) {
+        return Err(HttpError::bad_request(format!(
+            "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {lifetime_seconds}"
+        )));
+    }
+
     let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificate()?)
         .ok_or_else(|| HttpError::execution_failed("the CA file contains no certificate"))?;
     let token = secrets::generate_secret(&cx.env.rng);
     let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(lifetime_seconds));
-    let digest = token_digest(token.as_bytes());
 
-    let command = match cx.directory.raft_replica().format_version() >= format::V12 {
-        true => HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, worker },
-        false if worker.is_none() => HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds },
-        false => return Err(HttpError::conflict(WORKERS_NEED_UPGRADE)),
-    };
-
-    propose(&cx, command).await?;
+    propose(cx, command(token_digest(token.as_bytes()))).await?;
     let response = InviteResponse {
         token: Secret(token),
         ca_fingerprint: fingerprint,

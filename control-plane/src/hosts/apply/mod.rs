@@ -1,7 +1,11 @@
-//! Applies host commands: enrolment, node assignment, and changes of a host's maintenance state (whether it is being
-//! drained or restarted).
+//! Applies host commands: enrolment, removal, and changes of a host's maintenance state (whether it is being drained or
+//! restarted).
 
 mod placement;
+mod replacement;
+#[cfg(test)]
+mod replacement_tests;
+mod roles;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -48,12 +52,10 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
                 return Err(rejection(reason));
             }
             let expires = changes.command_time().plus(Duration::from_secs(lifetime_seconds));
-            invite(
-                changes,
-                &digest,
-                &Invitation { az, roles, expires_at: expires, used_by: None, worker },
-                invitations_max,
-            )
+            let invitation = Invitation { az, roles, expires_at: expires, used_by: None, worker };
+            let result = invite(changes, &digest, &invitation, invitations_max)?;
+            changes.audit_action("InviteHost".into(), format!("a host in {}", invitation.az));
+            Ok(result)
         }
         HostCommand::EnrolHost { invitation_digest: invitation, name, record }
         | HostCommand::EnrolHostV12 { invitation_digest: invitation, name, record } => {
@@ -68,6 +70,8 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             }
 
             changes.remove_host(&name, record);
+            replacement::cancel_replacements_by(changes, &name)?;
+
             // Delete the host's transfer worker role only if it exists. Older builds have no such roles, and every
             // replica must produce the same mutations for this command.
             if read::hosts::worker_role(changes.view, &name)?.is_some() {
@@ -75,6 +79,13 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             }
             Ok(CommandResult::Ok)
         }
+        HostCommand::InviteReplacement { invitation_digest, name, lifetime_seconds } => {
+            replacement::invite_successor(changes, &all_hosts, invitation_digest, &name, lifetime_seconds)
+        }
+        HostCommand::AddHostRole { name, role, highest_member_id } => {
+            roles::add(changes, &all_hosts, &name, role, highest_member_id)
+        }
+        HostCommand::RemoveHostRole { name, role } => roles::remove(changes, &all_hosts, &name, role),
         HostCommand::PlaceNode { name, node, desired } => {
             update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Forbidden))
         }
@@ -116,7 +127,6 @@ fn invite(changes: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation, ma
 
     expired.iter().for_each(|(digest, _)| changes.put_or_delete_invitation(digest, None));
     changes.put_or_delete_invitation(digest, Some(invitation));
-    changes.audit_action("InviteHost".into(), format!("a host in {}", invitation.az));
     Ok(CommandResult::Ok)
 }
 
@@ -151,9 +161,15 @@ fn enrol(
     if read::hosts::removed_host(changes.view, &record.token_digest)?.is_some() {
         return Err(rejection(hosts::rules::HOST_REMOVED_MESSAGE.into()));
     }
-    if let Some(reason) = hosts::rules::join_rejection_reason(all_hosts, name, record) {
+
+    let predecessors = super::read::predecessors(changes.view, digest)?;
+    let is_unrelated = |host: &&(HostName, HostRecord)| predecessors.iter().all(|(old_name, _)| *old_name != host.0);
+    let other_hosts: Vec<_> = all_hosts.iter().filter(is_unrelated).cloned().collect();
+    if let Some(reason) = hosts::rules::join_rejection_reason(&other_hosts, name, record) {
         return Err(rejection(reason));
     }
+
+    let record = &replacement::take_over(changes, &predecessors, &invitation, name, record)?;
     if let Some(role) = &invitation.worker {
         changes.put(keys::META, keys::worker_role(name), role);
     }
@@ -171,7 +187,7 @@ fn update_host(
     name: &HostName,
     change: impl FnOnce(&mut HostRecord) -> Result<(), String>,
 ) -> ApplyResult {
-    let before = read::hosts::host(changes.view, name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
+    let before = changes.require_host(name)?;
     let mut record = before.clone();
     change(&mut record).map_err(rejection)?;
     if record != before {
@@ -181,6 +197,10 @@ fn update_host(
 }
 
 impl ChangeSet<'_> {
+    fn require_host(&self, name: &HostName) -> ApplyResult<HostRecord> {
+        Ok(read::hosts::host(self.view, name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?)
+    }
+
     fn put_or_delete_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
         self.put_or_delete_meta(keys::invitation(digest), record);
     }

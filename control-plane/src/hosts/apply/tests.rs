@@ -31,7 +31,7 @@ fn az(n: u8) -> Az {
     ["az-c", "az-a", "az-b"][usize::from(n % 3)].parse().expect("a valid name")
 }
 
-fn host_name(n: u8) -> HostName {
+pub fn host_name(n: u8) -> HostName {
     format!("h{n}").parse().expect("a valid name")
 }
 
@@ -64,11 +64,11 @@ pub fn node(cell: &str, n: u8) -> NodeRef {
 }
 
 impl DirectoryFixture {
-    fn apply_host_command(&mut self, command: HostCommand) -> Result<(), String> {
+    pub fn apply_host_command(&mut self, command: HostCommand) -> Result<(), String> {
         self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
     }
 
-    fn invite(&mut self, digest: &str) {
+    pub fn invite(&mut self, digest: &str) {
         self.apply_host_command(HostCommand::InviteHost {
             invitation_digest: digest.into(),
             az: az(1),
@@ -78,7 +78,7 @@ impl DirectoryFixture {
         .expect("invited");
     }
 
-    fn enrol(&mut self, invitation: &str, n: u8, host_record: HostRecord) -> Result<(), String> {
+    pub fn enrol(&mut self, invitation: &str, n: u8, host_record: HostRecord) -> Result<(), String> {
         self.apply_host_command(HostCommand::EnrolHost {
             invitation_digest: invitation.into(),
             name: host_name(n),

@@ -1,6 +1,11 @@
-//! Pure rules that decide whether an invitation may be used, and which blueprint fits the hosts.
+//! Pure rules for invitations, roles, replacements, the members of the control plane, and fitting blueprints.
 
 pub mod blueprint_proposal;
+pub mod membership;
+pub mod replacement;
+pub mod roles;
+#[cfg(test)]
+mod tests;
 
 use super::record::Invitation;
 use crate::provision::hosts::rules::INVITATION_USED_MESSAGE;

@@ -38,33 +38,31 @@ pub fn control_plane_rejection_reason(hosts: &[(HostName, HostRecord)], az: &Az)
 
     Some(format!(
         "host {name} already runs a control plane node, and the limit is one in each of three AZs; choose another AZ, \
-         or run `bulkhead host remove {name}` first"
+         run `bulkhead host replace {name}`, or first run `bulkhead host remove-role {name} control-plane`"
     ))
 }
 
 /// Returns why a machine cannot become a host, or `None` if it can.
 pub fn join_rejection_reason(hosts: &[(HostName, HostRecord)], name: &HostName, new: &HostRecord) -> Option<String> {
     let conflict_with = |(existing_name, record): &(HostName, HostRecord)| {
-        let remove_command = format!("`bulkhead host remove {existing_name}`");
+        let replace_command = format!("the command that `bulkhead host replace {existing_name}` prints");
         if record.token_digest == new.token_digest {
             Some(format!("this machine has already joined as host {existing_name}"))
         } else if record.address == new.address {
             Some(format!(
-                "host {existing_name} already has the address {}. If this machine replaces it, run {remove_command} \
-                 first",
+                "host {existing_name} already has the address {}. If this machine replaces it, join with \
+                 {replace_command}",
                 new.address
             ))
-        } else if record.machine.machine_id_digest.is_some()
-            && record.machine.machine_id_digest == new.machine.machine_id_digest
-        {
+        } else if record.has_machine_id_of(new) {
             Some(format!(
-                "this machine has the same /etc/machine-id as host {existing_name}. If it is the same machine, run \
-                 {remove_command} first. If it is a clone, run: sudo rm /etc/machine-id && sudo \
+                "this machine has the same /etc/machine-id as host {existing_name}. If it is the same machine, \
+                 join with {replace_command}. If it is a clone, run: sudo rm /etc/machine-id && sudo \
                  systemd-machine-id-setup"
             ))
         } else if existing_name == name {
             Some(format!(
-                "host {name} already exists at {}; choose another --name, or run {remove_command}",
+                "host {name} already exists at {}; choose another --name, or join with {replace_command}",
                 record.address
             ))
         } else {
@@ -91,15 +89,25 @@ pub fn removal_rejection_reason(
         let cell = &node.cell;
         let number = node.node.node;
         return Some(format!(
-            "host {name} still has node {cell}-{number}; run `bulkhead node replace {cell}-{number}` first"
+            "host {name} still has node {cell}-{number}; run `bulkhead node replace {cell}-{number}` first, or \
+             move everything to a new machine with `bulkhead host replace {name}`"
         ));
     }
 
+    control_plane_removal_rejection_reason(hosts, name, record)
+}
+
+/// Returns why the control plane cannot do without the node on this host, or `None` if it can or the host has none.
+pub fn control_plane_removal_rejection_reason(
+    hosts: &[(HostName, HostRecord)],
+    name: &HostName,
+    record: &HostRecord,
+) -> Option<String> {
     let control_plane_count = hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).count();
     (record.control_plane_node_id.is_some() && control_plane_count < CONTROL_PLANE_NODE_COUNT).then(|| {
         format!(
-            "cannot remove host {name} until the control plane runs on three hosts; add hosts with `bulkhead host \
-             invite --control-plane`"
+            "host {name} must keep its control plane node until the control plane runs on three hosts; add one with \
+             `bulkhead host add-role HOST control-plane` or `bulkhead host invite --control-plane`"
         )
     })
 }
