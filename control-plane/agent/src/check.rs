@@ -17,7 +17,7 @@ use serde::Serialize;
 use std::{
     fmt, fs, io,
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -156,6 +156,22 @@ pub fn run(host_dir: &HostDir, planned_host: PlannedHost<'_>, clock: &Clock) -> 
     Ok(CheckReport { results, machine })
 }
 
+/// Reports the machine's blank disks, given their paths and sizes.
+pub fn check_blank_disks(disks: &[(PathBuf, u64)]) -> Option<CheckResult> {
+    if disks.is_empty() {
+        return None;
+    }
+
+    let descriptions: Vec<_> =
+        disks.iter().map(|(path, bytes)| format!("{} ({})", path.display(), format_bytes(*bytes))).collect();
+    let paths: Vec<_> = disks.iter().map(|(path, _)| path.display().to_string()).collect();
+    Some(CheckResult::new("blank disks", descriptions.join(", ")).warn_if(
+        true,
+        "only mounted disks are used, and a cell cannot grow after it is stamped",
+        format!("sudo bulkhead disk prepare {}", paths.join(" ")),
+    ))
+}
+
 fn check_memory(machine: &MachineHardware) -> CheckResult {
     let total_bytes = machine.memory_bytes;
     CheckResult::new("memory", format!("{}, {}", format_bytes(total_bytes), text::format_count(machine.cores, "core")))
@@ -245,13 +261,16 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
     ];
 
     let free_bytes = machine::free_bytes(dir).unwrap_or(0);
+    // A disk that was moved from a lost host may be nearly full.
+    let is_too_full = free_bytes < DISK_BYTES_MIN;
+    let has_node_data = machine::has_node_data(dir).unwrap_or(false);
     results.push(CheckResult::new("disk", format!("{dir_name} has {} free", format_bytes(free_bytes))).fail_if(
-        free_bytes < DISK_BYTES_MIN,
+        is_too_full && !has_node_data,
         "a node needs 8 GiB for its data files, log and reserve, even when it is nearly empty",
         format!("free some space, or {mount_advice} on {dir_name}"),
     ));
 
-    if free_bytes < DISK_BYTES_MIN {
+    if is_too_full {
         return results;
     }
 

@@ -1,7 +1,10 @@
 //! Reads this machine's name, ids, cores, memory and file systems, and runs a short disk benchmark.
 
 use crate::limits::{DISK_TEST_BYTES, DISK_TEST_DURATION};
-use bulkhead_hosting::error::{HostError, io_error_at};
+use bulkhead_hosting::{
+    error::{HostError, io_error_at},
+    host_dir::sorted_dir_entries,
+};
 use bulkhead_service::env::{Clock, Rng};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -86,6 +89,27 @@ pub fn file_system<'m>(mounts: &'m str, dir: &Path) -> Option<(&'m str, &'m str)
     entries
         .filter(|(mount_point, _)| dir.starts_with(mount_point.replace("\\040", " ")))
         .max_by_key(|(mount_point, _)| mount_point.len())
+}
+
+/// Returns the names of the markers in a directory of chunks. A node puts the same marker on all its disks.
+pub fn owner_markers(dir: &Path) -> Vec<String> {
+    let entries = sorted_dir_entries(dir).unwrap_or_default();
+    let names = entries.iter().filter_map(|entry| entry.file_name()?.to_str());
+    names.filter(|name| name.starts_with("owner-")).map(str::to_owned).collect()
+}
+
+/// Whether a directory on an additional disk is known to hold the chunks or the index of a node.
+pub fn is_node_dir(dir: &Path) -> bool {
+    let is_index = dir.extension().is_some_and(|extension| extension == "index") && dir.join("chunks").is_dir();
+    is_index || !owner_markers(dir).is_empty()
+}
+
+/// Whether an additional disk is known to hold a node's data.
+///
+/// # Errors
+/// Fails if the disk cannot be listed.
+pub fn has_node_data(mount_point: &Path) -> Result<bool, HostError> {
+    Ok(sorted_dir_entries(mount_point)?.iter().any(|dir| is_node_dir(dir)))
 }
 
 /// Measures a disk's synced small writes per second, and its bytes per second for large writes.

@@ -1,6 +1,10 @@
-//! `bulkhead disk`: lists, adds, replaces and removes the disks of running nodes.
+//! `bulkhead disk`: prepares this machine's disks, and lists, adds, replaces and removes the disks of running nodes.
 
-use super::{CliError, Connection, Output, output::render_table, prompt::Confirmation};
+pub mod block_device;
+mod fstab;
+mod prepare;
+
+use super::{CliError, Connection, GlobalOptions, Output, output::render_table, prompt::Confirmation};
 use crate::endpoints::cells;
 use bulkhead_api::CellNodeStorage;
 use bulkhead_control_plane::monitoring::rules::disks::{describe_repair_progress, describe_shard_disk_shortage};
@@ -25,7 +29,16 @@ pub enum Command {
         #[arg(value_name = "CELL_OR_NODE")]
         name: Option<String>,
     },
+    /// Format and mount disks of this machine.
+    ///
+    /// Only blank devices are formatted. A disk with Bulkhead's data, such as one from a lost host, is mounted as it
+    /// is. Each disk is mounted in /var/lib/bulkhead/host/disks and added to /etc/fstab. Requires root, but no
+    /// control plane.
+    #[command(after_help = "Example: bulkhead disk prepare /dev/sdb /dev/sdc")]
+    Prepare(prepare::Prepare),
     /// Add an empty disk to a node, or return a failed disk to service.
+    ///
+    /// This does not add capacity to the cell. To grow, use `bulkhead cell replace`.
     #[command(after_help = "Example: bulkhead disk add c1-2 /var/lib/bulkhead/host/disks/3")]
     Add {
         /// Name of the node, such as c1-2.
@@ -88,12 +101,18 @@ fn parse_node_name(name: &str) -> Result<(CellId, NodeId), &'static str> {
 }
 
 impl Command {
-    pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        if let Self::Prepare(prepare) = self {
+            return prepare.run(options);
+        }
+
+        let api = &options.connect()?;
         if !matches!(self, Self::List { .. }) && !api.supports(&cells::ADD_DISK.spec).await? {
             return Err(CliError::Failed("the control plane's build cannot change disks; upgrade it first".into()));
         }
 
         match self {
+            Self::Prepare(_) => unreachable!("handled before connecting"),
             Self::List { name } => list(api, name.as_deref()).await,
             Self::Add { node: (cell, node), path, shared_device, reuse } => {
                 let disk = api
@@ -102,7 +121,13 @@ impl Command {
                         &AddDisk { path, allow_shared_device: shared_device, allow_reuse: reuse },
                     )
                     .await?;
-                Ok(Output::new(format!("Added disk {} to node {cell}-{node}.\n", disk.path), &disk))
+                let text = format!(
+                    "Added disk {} to node {cell}-{node}.\n\
+                     This does not add capacity. For a larger cell, see `bulkhead cell replace --help`.\n",
+                    disk.path
+                );
+
+                Ok(Output::new(text, &disk))
             }
             Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes: confirmation } => {
                 let data_loss_warning = if lost { " Data that exists only on this disk will be lost." } else { "" };

@@ -43,6 +43,25 @@ pub const INVITATION_VALIDITY_SECONDS: u64 = 15 * 60;
 pub const HOST_JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Validity of the CA that `bulkhead init` creates.
 pub const INIT_CA_VALIDITY_DAYS: u32 = 20 * 365;
+/// The smallest size that `init` accepts for the first cell. A smaller number probably lacks its unit.
+pub const FIRST_CELL_BYTES_MIN: u64 = 64 << 20;
+/// How long `init` waits for the hosts to restart their processes after it has applied a fleet file.
+pub const INIT_CONFIGURATION_WAIT_SECONDS: u64 = 600;
+/// How many times `init` stamps the first cell again with lower rates.
+pub const MEASURED_RATE_ATTEMPTS_MAX: u32 = 3;
+/// The lowest PUTs, GETs, lists and bytes per second that `init` offers for slow machines.
+pub const MEASURED_RATES_MIN: [u64; 4] = [5, 5, 1, 512 << 10];
+/// For slow machines: the p99 latency objective, the longest pause of writes after a leader fails, and the duration of
+/// the load test's overload and recovery phases.
+pub const MEASURED_OBJECTIVE_MS: u64 = 5_000;
+pub const MEASURED_FAILOVER_GAP_MS: u64 = 10_000;
+pub const MEASURED_OVERLOAD_PHASE_MS: u64 = 5_000;
+/// The smallest device that `disk prepare` accepts. A node keeps this much free on each disk.
+pub const PREPARED_DISK_BYTES_MIN: u64 = 1 << 30;
+/// The highest number that `disk prepare` uses as the name of a mount point.
+pub const DISK_NUMBER_MAX: u32 = 9_999;
+/// How many times a question is asked before an invalid answer fails the command.
+pub const PROMPT_ATTEMPTS_MAX: usize = 5;
 /// Defaults for the bake after each wave of a rollout: how long the updated processes are monitored, and how many
 /// requests of each kind they must serve.
 pub const DEFAULT_BAKE_SECONDS: u64 = 600;

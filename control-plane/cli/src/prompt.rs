@@ -1,6 +1,6 @@
 //! Confirmation prompts. They appear only on a terminal, so unattended scripts never wait for input.
 
-use super::CliError;
+use super::{CliError, limits::PROMPT_ATTEMPTS_MAX};
 use clap::Args;
 use std::{
     fmt::Display,
@@ -77,6 +77,36 @@ pub fn prompt_for_value<T: FromStr<Err: Display> + Display>(question: &str, defa
             .parse()
             .map_err(|error| CliError::Failed(format!("invalid value {input:?}: {error}. Nothing was changed."))),
     }
+}
+
+/// Prompts until `parse` accepts the answer. An empty line selects `default`.
+///
+/// # Errors
+/// Fails after several invalid answers.
+pub fn prompt_until_valid<T>(
+    question: &str,
+    default: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<T, CliError> {
+    for _ in 0..PROMPT_ATTEMPTS_MAX {
+        let answer = prompt_for_value(question, default.to_owned())?;
+        match parse(&answer) {
+            Ok(value) => return Ok(value),
+            Err(reason) => eprintln!("Cannot use {answer:?}: {reason}."),
+        }
+    }
+
+    Err(CliError::Failed("there was no valid answer; run the command again to continue".into()))
+}
+
+/// # Errors
+/// Fails after several invalid answers.
+pub fn prompt_yes_or_no(question: &str, default: bool) -> Result<bool, CliError> {
+    prompt_until_valid(question, if default { "yes" } else { "no" }, |answer| match answer.to_lowercase().as_str() {
+        "y" | "yes" => Ok(true),
+        "n" | "no" => Ok(false),
+        _ => Err("expected yes or no".into()),
+    })
 }
 
 /// Returns whether standard input and standard error are both terminals, so that a user can see and answer a prompt.

@@ -5,6 +5,8 @@
 //! cell entered `Certifying`. After a restart, the control plane finds the process or its certificate there, and never
 //! mistakes the certificate of an earlier attempt for that of the current one.
 
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
+
 use super::{ProvisionError, local::files::blueprint_file, tokens::CellTokens};
 use crate::{
     directory::record::Cell,
@@ -20,6 +22,8 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::CertificationProfile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -39,6 +43,17 @@ pub enum AttemptState {
     Certified(String),
     /// The attempt finished without a certificate. Holds the last lines of its log.
     Failed(String),
+}
+
+/// The result of a load test, whether the cell passed or not.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AttemptResult {
+    /// The signed measurements, as JSON.
+    pub certificate: String,
+    /// The cell's blueprint, as TOML.
+    pub blueprint: String,
+    /// The HTML report, on the machine that answered.
+    pub report_file: PathBuf,
 }
 
 /// Certifies cells. Cheap to clone.
@@ -114,6 +129,23 @@ impl CertificationRunner {
         // The names are timestamps with the same number of digits, so they sort chronologically.
         attempts.sort_unstable();
         Ok(attempts.iter().rev().find_map(|dir| fs::read_to_string(dir.join("certificate.json")).ok()))
+    }
+
+    /// Returns the result of the latest attempt on this machine, or `None` if that attempt has produced none.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or is too large.
+    pub fn latest_result(&self, id: &CellId) -> Result<Option<AttemptResult>, ProvisionError> {
+        let Some(dir) = list_subdirectories(&self.certification_dir(id))?.into_iter().max() else { return Ok(None) };
+        let certificate = read_if_present(dir.join("certificate.json"), CERTIFICATE_BYTES_MAX)?;
+        let blueprint = read_if_present(blueprint_file(&self.cells_dir, id), CERTIFICATE_BYTES_MAX)?;
+
+        let report_file = dir.join("report.html");
+        Ok(certificate.zip(blueprint).map(|(certificate, blueprint)| AttemptResult {
+            certificate,
+            blueprint,
+            report_file,
+        }))
     }
 
     /// Returns the measurements of the attempt that issued this certificate, if it ran on this machine.

@@ -2,7 +2,9 @@
 //! run on that machine.
 
 use super::agent_service::{self, run_as_agent_user};
-use crate::{CliError, Output, endpoints::hosts, limits::HOST_JOIN_TIMEOUT, node, prompt::Confirmation};
+use crate::{
+    CliError, Output, disk::block_device, endpoints::hosts, limits::HOST_JOIN_TIMEOUT, node, prompt::Confirmation,
+};
 use bulkhead_agent::{
     check::{self, CheckReport, PlannedHost},
     machine,
@@ -21,7 +23,7 @@ use bulkhead_hosting::{
     limits::POLL_INTERVAL,
     protocol::{
         EnrolRequest, EnrolResponse, HostMode, HostRoles, JoinRequirements, JoinRequirementsRequest, MachineHardware,
-        Secret, ports,
+        NodeRef, Secret, ports,
     },
 };
 use bulkhead_model::HostName;
@@ -37,6 +39,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
+    path::PathBuf,
 };
 
 #[derive(Debug, Args)]
@@ -56,7 +59,7 @@ pub struct Join {
     /// Permanent address at which other hosts reach this machine. Default: the address used to reach the control plane.
     #[arg(long)]
     address: Option<String>,
-    /// Delete the data left on this machine by a fleet that it was removed from.
+    /// Delete the data left on this machine by a fleet that it was removed from. Disks from other hosts keep theirs.
     #[arg(long)]
     wipe: bool,
     #[command(flatten)]
@@ -247,6 +250,7 @@ pub fn name_or_hostname(specified: Option<HostName>) -> Result<HostName, CliErro
 /// # Errors
 /// Fails if any check fails.
 pub fn require_checks_pass(host_dir: &HostDir, planned_host: PlannedHost<'_>) -> Result<MachineHardware, CliError> {
+    agent_service::give_empty_dirs_to_agent_user(host_dir)?;
     let report = run_checks(host_dir, planned_host)?;
     eprint!("{}", report.text());
     match report.has_failed() {
@@ -258,7 +262,10 @@ pub fn require_checks_pass(host_dir: &HostDir, planned_host: PlannedHost<'_>) ->
 }
 
 fn run_checks(host_dir: &HostDir, planned_host: PlannedHost<'_>) -> Result<CheckReport, CliError> {
-    run_as_agent_user(host_dir, || Ok(check::run(host_dir, planned_host, &Clock::system())?))
+    let mut report = run_as_agent_user(host_dir, || Ok(check::run(host_dir, planned_host, &Clock::system())?))?;
+    // The agent's user may not open block devices.
+    report.results.extend(check::check_blank_disks(&block_device::blank_disks()));
+    Ok(report)
 }
 
 impl Check {
@@ -391,19 +398,37 @@ fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
 
     agent_service::stop_agent(host_dir)?;
     run_as_agent_user(host_dir, || {
-        let nodes = host_dir.nodes()?;
         let disks = host_dir.mounted_disks()?;
-        let node_dirs = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
+        let nodes = host_dir.nodes()?;
+        let node_dirs: Vec<_> = nodes.iter().flat_map(|node| own_dirs_on_disks(host_dir, node, &disks)).collect();
+        for disk in &disks {
+            let entries = host_dir::sorted_dir_entries(disk)?;
+            for dir in entries.iter().filter(|dir| machine::is_node_dir(dir) && !node_dirs.contains(dir)) {
+                eprintln!("Keeping {}, which may have been moved here from another host.", dir.display());
+            }
+        }
 
         // The host's identity file is deleted last, so that an interrupted wipe can be retried.
         let identity_file = host_dir.file_path("host.json");
         let preserved = [host_dir.file_path("disks"), host_dir.file_path("lost+found"), identity_file.clone()];
         let host_dir_entries =
             host_dir::sorted_dir_entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
-        let remove = |path: std::path::PathBuf| -> Result<(), HostError> {
+        let remove = |path: PathBuf| -> Result<(), HostError> {
             let result = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             host_dir::not_found_as_none(result).map(drop).map_err(io_error_at(&path))
         };
-        Ok(node_dirs.chain(host_dir_entries).chain([identity_file]).try_for_each(remove)?)
+        Ok(node_dirs.into_iter().chain(host_dir_entries).chain([identity_file]).try_for_each(remove)?)
     })
+}
+
+/// Returns the directories on `disks` that certainly belong to a node of this host. The name does not prove that,
+/// because a disk from another host can have a directory with the same name.
+fn own_dirs_on_disks(host_dir: &HostDir, node: &NodeRef, disks: &[PathBuf]) -> Vec<PathBuf> {
+    let data_dir = host_dir.node_dir(node).join("data");
+    let has_own_marker =
+        |dir: &PathBuf| machine::owner_markers(dir).iter().any(|marker| data_dir.join("chunks").join(marker).exists());
+    let is_on_disk = |dir: &PathBuf| disks.iter().any(|disk| dir.parent() == Some(disk.as_path()));
+
+    let chunk_dirs = disks.iter().map(|disk| disk.join(node.name())).filter(has_own_marker);
+    chunk_dirs.chain(fs::read_link(&data_dir).ok().filter(is_on_disk)).collect()
 }

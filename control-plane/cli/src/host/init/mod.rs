@@ -1,8 +1,13 @@
 //! `bulkhead init`: creates a fleet on the operator's own servers, with one cell that has passed its load test
-//! (certification).
+//! (certification), the configuration of a fleet file, and a recovery file.
 //!
 //! Completed steps are skipped, so the command is safe to run again.
 
+mod capacity;
+mod finish;
+mod first_cell;
+mod fleet_questions;
+mod measured_rates;
 mod options;
 
 use super::{
@@ -12,43 +17,39 @@ use super::{
     join_command, poll_hosts_until,
 };
 use crate::{
-    CliError, Connection, GlobalOptions, Output, blueprint,
-    endpoints::{cells, hosts},
+    CliError, Connection, GlobalOptions, Output,
+    endpoints::hosts,
+    fleet_file,
     limits::{INIT_CA_VALIDITY_DAYS, INVITATION_VALIDITY_SECONDS},
     operation,
     output::format_time,
     prompt::Confirmation,
+    recovery_file,
 };
 use bulkhead_agent::check::PlannedHost;
-use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
-    certificate_authority,
-    hosts::{endpoints::InviteRequest, rules::blueprint_proposal},
-    limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
-    secrets,
+    certificate_authority, hosts::endpoints::InviteRequest, limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS, secrets,
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     builds,
     files::{to_toml, write_atomically, write_if_missing},
-    host_dir::{self, HostDir, HostIdentity},
-    protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostState, MachineHardware, ROUTER_PROCESS, ports,
-    },
+    host_dir::{HostDir, HostIdentity},
+    protocol::{CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostState, MachineHardware},
 };
-use bulkhead_model::{CellId, NodeId, text::format_count};
+use bulkhead_model::{NodeId, text::format_count};
 use bulkhead_service::{
     build,
     env::{Clock, Rng},
 };
 use clap::Args;
+use first_cell::FirstCell;
 use options::{InitOptions, InitPlan};
 use rcgen::KeyPair;
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
 /// The file in the host's data directory that stores the options of the first run.
 const SAVED_OPTIONS_FILE: &str = "init.toml";
-const FIRST_CELL: &str = "c1";
 
 #[derive(Debug, Args)]
 pub struct Init {
@@ -57,6 +58,9 @@ pub struct Init {
     /// TOML file with values for these options, such as `control_planes = 3`. Command-line options take precedence.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
+    /// If the machines fail the load test only on speed, retry with the measured rates.
+    #[arg(long)]
+    accept_measured_rates: bool,
     /// Show the plan without making changes.
     #[arg(long)]
     dry_run: bool,
@@ -82,9 +86,19 @@ impl Init {
         let specified_options = self
             .given
             .with_defaults_from(self.answers.as_deref().map(InitOptions::from_file).transpose()?.unwrap_or_default());
+        let has_specified_capacity = specified_options.specifies_capacity();
         let is_interactive = self.yes.will_prompt() && identity.is_none();
-        let options = specified_options.with_defaults_from(saved_options.unwrap_or_default());
-        let plan = if is_interactive { options.prompt_for_missing()? } else { options }.into_plan(identity.as_ref())?;
+        let mut options = specified_options.with_defaults_from(saved_options.unwrap_or_default());
+        if let Some(file) = &options.file {
+            fleet_file::validate(file)?;
+            if identity.is_none() && options.domain.is_none() {
+                options.domain = fleet_file::first_domain(file)?;
+            }
+        }
+
+        let mut plan =
+            if is_interactive { options.prompt_for_missing()? } else { options }.into_plan(identity.as_ref())?;
+        recovery_file::check_destination(&host_dir, &plan.recovery_path())?;
         if self.dry_run {
             return Ok(Output::new(plan.describe(), &plan.to_options()));
         }
@@ -94,19 +108,24 @@ impl Init {
             false => eprintln!("{}", plan.describe()),
         }
 
+        let specified_address = plan.specified_address.clone();
         let planned_host = PlannedHost {
-            address: Some((plan.address, &plan.specified_address)),
+            address: Some((plan.address, &specified_address)),
             roles: plan.machines()[0].1,
             requirements: None,
         };
 
         let machine_hardware =
             identity.is_none().then(|| join::require_checks_pass(&host_dir, planned_host)).transpose()?;
+        if is_interactive && plan.file.is_none() {
+            plan.file = fleet_questions::ask(&plan.domains)?;
+        }
+
         let program = builds::open_running_program()?;
-        run_as_agent_user(&host_dir, || match identity {
-            None => create_fleet(&host_dir, &plan, program),
-            Some(_) => Ok(write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?),
-        })?;
+        match identity {
+            None => run_as_agent_user(&host_dir, || create_fleet(&host_dir, &plan, program))?,
+            Some(_) => save_options(&host_dir, &plan)?,
+        }
         agent_service::start_agent(&host_dir)?;
 
         let api = global_options.connect()?;
@@ -121,21 +140,26 @@ impl Init {
         }
 
         invite_missing_hosts(&api, &plan, wait).await?;
-        stamp_first_cell(&api, &plan, wait).await?;
-        let hosts = poll_hosts_until(&api, wait, |hosts| {
-            let is_ready = |host: &Host| {
-                host.report
-                    .as_ref()
-                    .and_then(|report| report.process(ROUTER_PROCESS))
-                    .is_some_and(|router| router.is_ready)
-            };
-            let unready_host = hosts.iter().find(|host| host.roles.router && !is_ready(host))?;
-            Some(format!("the router is not ready yet: {}", describe_progress(unready_host)))
-        });
 
-        let hosts = hosts.await?;
-        Ok(super::hosts_output(&hosts).append_text(&next_steps_text(&host_dir, &hosts)))
+        // Connect again, because the control plane now has all its nodes.
+        let api = global_options.connect()?;
+        let first_cell = FirstCell {
+            api: &api,
+            plan: &plan,
+            wait,
+            may_prompt: self.yes.will_prompt(),
+            accepts_measured_rates: self.accept_measured_rates,
+            has_specified_capacity,
+        };
+        first_cell.stamp().await?;
+
+        Box::pin(finish::run(global_options, &host_dir, &plan, wait)).await
     }
+}
+
+fn save_options(host_dir: &HostDir, plan: &InitPlan) -> Result<(), CliError> {
+    let text = to_toml(&plan.to_options());
+    run_as_agent_user(host_dir, || Ok(write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &text)?))
 }
 
 /// Creates the fleet's secrets, and the desired state that makes this host's agent start the control plane.
@@ -261,63 +285,4 @@ async fn invite_missing_hosts(api: &Connection, plan: &InitPlan, wait: operation
     };
 
     poll_hosts_until(api, wait, waiting_reason).await.map(drop)
-}
-
-async fn stamp_first_cell(api: &Connection, plan: &InitPlan, wait: operation::WaitOption) -> Result<(), CliError> {
-    let name: CellId = FIRST_CELL.parse().expect("a valid cell name");
-    let cells = api.call(cells::LIST).await?;
-    if cells.iter().any(|cell| {
-        bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired
-    }) {
-        return Ok(());
-    }
-
-    let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
-        Some(existing)
-            if existing.blueprint == options::GENERATED_BLUEPRINT_NAME
-                && plan.blueprint == options::GENERATED_BLUEPRINT_NAME =>
-        {
-            (existing.blueprint, None)
-        }
-        Some(_) | None if plan.blueprint == options::GENERATED_BLUEPRINT_NAME => {
-            let fitted_blueprint = blueprint_proposal::propose_blueprint(
-                options::GENERATED_BLUEPRINT_NAME,
-                &api.call(hosts::LIST).await?,
-                blueprint_proposal::FitOptions { nodes_per_az: Some(1), ..Default::default() },
-            )
-            .map_err(CliError::Failed)?;
-            eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));
-            (fitted_blueprint.name.clone(), Some(to_toml(&fitted_blueprint)))
-        }
-        Some(_) | None => blueprint::resolve(&plan.blueprint)?,
-    };
-
-    let started_operation =
-        api.call_with_body(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
-    let failure_hint =
-        "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
-    operation::watch(api, started_operation, wait, failure_hint).await.map(drop)
-}
-
-fn next_steps_text(host_dir: &HostDir, hosts: &[Host]) -> String {
-    let routers = hosts
-        .iter()
-        .filter(|host| host.roles.router)
-        .map(|host| format!("http://{}", SocketAddr::new(host.address, ports::ROUTER_S3)));
-
-    let [fleet_key, ca_key] = [FleetSecret::FleetKey, FleetSecret::CaKey].map(|secret| host_dir.secret_file(secret));
-    let command_prefix = if host_dir.dir == std::path::Path::new(host_dir::DEFAULT_DIR) {
-        "sudo bulkhead".into()
-    } else {
-        format!("bulkhead --data {}", host_dir.dir.display())
-    };
-
-    format!(
-        "\nThe fleet is ready.\nBack up {} and {} to another machine. Without the first file, no object can be \
-         decrypted.\nNext: {command_prefix} account create --name NAME --email ADDRESS\nThat command prints an access \
-         key and the account's S3 endpoint. S3 is also available, with an extra hop, through the routers at {}.\n",
-        fleet_key.display(),
-        ca_key.display(),
-        routers.collect::<Vec<_>>().join(", ")
-    )
 }

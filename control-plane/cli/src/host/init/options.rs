@@ -1,23 +1,27 @@
 //! Collects the settings for `bulkhead init` from options, a file or prompts, and turns them into a plan.
 
-use crate::{CliError, blueprint, host::join, prompt};
+use crate::{CliError, amount, blueprint, host::join, limits::FIRST_CELL_BYTES_MIN, prompt};
 use bulkhead_agent::machine;
 use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODE_COUNT};
 use bulkhead_hosting::{
     host_dir::{self, HostIdentity},
     protocol::{Host, HostRoles},
 };
-use bulkhead_model::{Az, HostName};
+use bulkhead_model::{Az, HostName, erasure::ErasureScheme, text::format_bytes};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::{
     net::{IpAddr, Ipv4Addr},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 /// The blueprint name that tells `init` to generate a blueprint that fits the machines that have joined. The generated
 /// blueprint also has this name.
 pub const GENERATED_BLUEPRINT_NAME: &str = "fit";
+/// The default values of `--size` and `--erasure`.
+pub const ALL_SPACE: &str = "all";
+pub const NO_ERASURE: &str = "none";
+const DEFAULT_RECOVERY_FILE: &str = "bulkhead-recovery.toml";
 const AZ_NAMES: [&str; 3] = ["az-a", "az-b", "az-c"];
 /// Used to look up this machine's address on the default route. It is in a range reserved for documentation, so no more
 /// specific route matches it.
@@ -46,10 +50,22 @@ pub struct InitOptions {
     region: Option<String>,
     /// Base domain for requests to BUCKET.DOMAIN, such as s3.example.org.
     #[arg(long)]
-    domain: Option<String>,
+    pub domain: Option<String>,
     /// Blueprint for the first cell: a name, a file, or `fit` to size the cell for your machines. Default: fit.
     #[arg(long)]
     blueprint: Option<String>,
+    /// Permanent capacity of the first cell, such as 2TiB. Default: all.
+    #[arg(long)]
+    size: Option<String>,
+    /// Erasure coding of the first cell, such as 5+4. Default: none (three copies).
+    #[arg(long, value_name = "SCHEME")]
+    erasure: Option<String>,
+    /// Fleet file to apply at the end, as with `bulkhead apply`.
+    #[arg(long)]
+    pub file: Option<PathBuf>,
+    /// Where to save the fleet's keys. Default: bulkhead-recovery.toml.
+    #[arg(long, value_name = "FILE")]
+    recovery_file: Option<PathBuf>,
 }
 
 /// The complete and validated settings for `init`.
@@ -64,6 +80,44 @@ pub struct InitPlan {
     pub region: String,
     pub domains: Vec<String>,
     pub blueprint: String,
+    /// The arguments for [`parse_size`] and [`parse_erasure`]. `None` if the operator has not chosen yet.
+    pub size: Option<String>,
+    pub erasure: Option<String>,
+    /// The fleet file, until it has been applied.
+    pub file: Option<PathBuf>,
+    pub recovery_file: Option<PathBuf>,
+}
+
+/// Returns `None` for all available space.
+pub fn parse_size(text: &str) -> Result<Option<u64>, String> {
+    if text == ALL_SPACE {
+        return Ok(None);
+    }
+
+    match amount::parse(text) {
+        Ok(bytes) if bytes >= FIRST_CELL_BYTES_MIN => Ok(Some(bytes)),
+        Ok(_) | Err(_) => Err(format!(
+            "expected {ALL_SPACE}, or a size of at least {}, such as 2TiB",
+            format_bytes(FIRST_CELL_BYTES_MIN)
+        )),
+    }
+}
+
+/// Returns `None` for three copies.
+pub fn parse_erasure(text: &str) -> Result<Option<ErasureScheme>, String> {
+    if text == NO_ERASURE {
+        return Ok(None);
+    }
+    blueprint::parse_scheme(text).map(Some).map_err(|expected| format!("{expected}, or {NO_ERASURE}"))
+}
+
+/// Makes a path absolute, because a later run may have another working directory.
+fn absolute_path(path: Option<PathBuf>) -> Result<Option<PathBuf>, CliError> {
+    let Some(path) = path else { return Ok(None) };
+    match std::path::absolute(&path) {
+        Ok(absolute) if absolute.to_str().is_some() => Ok(Some(absolute)),
+        Ok(_) | Err(_) => fail(format!("{path:?} is not a valid path")),
+    }
 }
 
 fn fail<T>(message: String) -> Result<T, CliError> {
@@ -92,7 +146,15 @@ impl InitOptions {
             region: self.region.or(other.region),
             domain: self.domain.or(other.domain),
             blueprint: self.blueprint.or(other.blueprint),
+            size: self.size.or(other.size),
+            erasure: self.erasure.or(other.erasure),
+            file: self.file.or(other.file),
+            recovery_file: self.recovery_file.or(other.recovery_file),
         }
+    }
+
+    pub fn specifies_capacity(&self) -> bool {
+        self.size.is_some() || self.erasure.is_some()
     }
 
     /// Prompts for the options that have no reliable default.
@@ -139,6 +201,10 @@ impl InitOptions {
             region: self.region.unwrap_or_else(|| "us-east-1".into()),
             domains: self.domain.into_iter().collect(),
             blueprint: self.blueprint.unwrap_or_else(|| GENERATED_BLUEPRINT_NAME.into()),
+            size: self.size,
+            erasure: self.erasure,
+            file: absolute_path(self.file)?,
+            recovery_file: absolute_path(self.recovery_file)?,
         };
 
         plan.check()?;
@@ -187,7 +253,23 @@ impl InitPlan {
         if let Some(invalid_name) = self.domains.iter().chain([&self.region]).find(|text| !is_valid_name(text)) {
             return fail(format!("invalid region or domain {invalid_name:?}: use only a-z, 0-9, '-' and '.'"));
         }
+
+        let size = parse_size(self.size.as_deref().unwrap_or(ALL_SPACE))
+            .or_else(|expected| fail(format!("--size is not valid: {expected}")))?;
+        let scheme = parse_erasure(self.erasure.as_deref().unwrap_or(NO_ERASURE))
+            .or_else(|expected| fail(format!("--erasure is not valid: {expected}")))?;
+        if (size.is_some() || scheme.is_some()) && self.blueprint != GENERATED_BLUEPRINT_NAME {
+            return fail(format!(
+                "blueprint {} sets its own size and redundancy; use --blueprint {GENERATED_BLUEPRINT_NAME}, or --size \
+                 {ALL_SPACE} --erasure {NO_ERASURE}",
+                self.blueprint
+            ));
+        }
         Ok(())
+    }
+
+    pub fn recovery_path(&self) -> PathBuf {
+        self.recovery_file.clone().unwrap_or_else(|| DEFAULT_RECOVERY_FILE.into())
     }
 
     /// Returns the AZ and the roles of each machine, starting with this machine. Routers get their own machines if
@@ -229,6 +311,10 @@ impl InitPlan {
             region: Some(self.region.clone()),
             domain: self.domains.first().cloned(),
             blueprint: Some(self.blueprint.clone()),
+            size: self.size.clone(),
+            erasure: self.erasure.clone(),
+            file: self.file.clone(),
+            recovery_file: self.recovery_file.clone(),
         }
     }
 
@@ -242,14 +328,19 @@ impl InitPlan {
             format!("the blueprint {}", self.blueprint)
         };
 
+        let last_step =
+            self.file.as_ref().map_or_else(|| "Save".into(), |file| format!("Apply {}, and save", file.display()));
+
         format!(
             "This creates a fleet in region {}:\n  1. Check this machine (machine 1) and register it as host {} at \
              {}.\n  2. Create the fleet's keys and start the control plane.\n  3. Print a join command for each of the \
-             other machines and wait for them to join.\n{}  4. Stamp cell c1 from {blueprint} and certify it.\n",
+             other machines and wait for them to join.\n{}  4. List the disks, stamp cell c1 from {blueprint} and \
+             certify it.\n  5. {last_step} the fleet's keys in {}.\n",
             self.region,
             self.name,
             self.address,
-            machines.collect::<String>()
+            machines.collect::<String>(),
+            self.recovery_path().display()
         )
     }
 }
@@ -257,4 +348,31 @@ impl InitPlan {
 pub fn describe_machine(az: &Az, roles: HostRoles) -> String {
     let roles = [roles.control_plane.then_some("control plane"), roles.router.then_some("router")];
     [az.as_str()].into_iter().chain(roles.into_iter().flatten()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(answers: &str) -> Result<InitPlan, CliError> {
+        let text = format!("address = '192.0.2.1'\nname = 'a1'\n{answers}");
+        toml::from_str::<InitOptions>(&text).expect("valid answers").into_plan(None)
+    }
+
+    #[test]
+    fn each_of_three_hosts_runs_a_router_by_default() {
+        let machines = plan("").expect("valid").machines();
+        assert!(machines.len() == 3 && machines.iter().all(|(_, roles)| roles.router && roles.control_plane));
+    }
+
+    #[test]
+    fn size_and_redundancy_are_validated_and_saved() {
+        let saved = plan("size = '2TiB'\nerasure = '5+4'").expect("valid").to_options();
+        assert_eq!(saved.size.as_deref(), Some("2TiB"));
+        assert_eq!(saved.erasure.as_deref(), Some("5+4"));
+
+        for answers in ["size = '500'", "size = 'large'", "erasure = '3+1'", "size = '2TiB'\nblueprint = 'small'"] {
+            assert!(plan(answers).is_err(), "{answers}");
+        }
+    }
 }
