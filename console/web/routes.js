@@ -28,6 +28,7 @@ const PAGES = {
   "operator/fleet": () => import("./operator/fleet.js"),
   "operator/fleet/:cell": () => import("./operator/cell.js"),
   "operator/fleet/:cell/certification": () => import("./operator/certification.js"),
+  "operator/hosts": () => import("./operator/hosts.js"),
   "operator/accounts": () => import("./operator/accounts.js"),
   "operator/accounts/:account": () => import("./operator/account.js"),
   "operator/moves": () => import("./operator/moves.js"),

@@ -29,6 +29,7 @@ const MENUS = {
   operator: {
     Overview: [
       ["operator/fleet", "Fleet", "grid"],
+      ["operator/hosts", "Hosts and disks", "server"],
       ["operator/accounts", "Accounts", "user"],
       ["operator/budgets", "Error budgets", "pulse"],
       ["operator/audit", "Audit log", "list"],

@@ -1,21 +1,25 @@
-// An account: its usage, quotas and limits.
+// An account: its usage, quotas, limits and root keys.
 
 import { h } from "../lib/dom.js";
 import { bytes, dateTime, number } from "../lib/format.js";
 import { now } from "../lib/http.js";
 import { href } from "../lib/navigation.js";
+import { button } from "../ui/buttons.js";
 import { chart } from "../ui/chart.js";
-import { card, columns, facts, meter, page, stats } from "../ui/layout.js";
+import { card, columns, facts, meter, page, row, stats } from "../ui/layout.js";
 import { errorBox, load, notice } from "../ui/states.js";
+import { stateButtons } from "./actions/account-state.js";
 import { changeAccount } from "./actions/accounts.js";
 import { actionButton } from "./actions/dialog.js";
 import { backUp, moveAccount } from "./actions/transfers.js";
+import { exportUsage } from "./actions/usage.js";
 import { get } from "./api.js";
 import { LIMITS, QUOTAS, accountBadge, latest, totals } from "./parts/accounts.js";
 import { DIMENSIONS, cellLink } from "./parts/cells.js";
+import { keyCard } from "./parts/keys.js";
 import { unknown, words } from "./parts/text.js";
 
-/** @import { Account, UsageReport } from "./types.js" */
+/** @import { Account, Amounts, UsageReport } from "./types.js" */
 
 const DAY = 86_400_000;
 const DAYS_SHOWN = 30;
@@ -35,13 +39,15 @@ export default async function accountPage({ params, signal }) {
     actionButton("Set quota", () => changeAccount(account, "quota"), { icon: "edit" }),
     actionButton("Move", () => moveAccount(account), { icon: "move" }),
     actionButton("Back up", () => backUp(account), { icon: "archive" }),
+    button("Export usage", () => exportUsage(account), { icon: "download" }),
   ];
   const parents = [{ label: "Accounts", href: href(["operator", "accounts"]) }];
   return page(
     { title: account.display_name, parents, actions },
     !account.limits_in_force && notice("warn", "The cell has not confirmed the latest quotas and limits yet."),
     usage,
-    columns(details(account), limits(account)),
+    columns(details(account), limits(account, signal)),
+    keyCard(account, signal),
   );
 }
 
@@ -92,15 +98,33 @@ function details(account) {
       Reserved: reserved.join(" · ") || "Nothing",
       Created: dateTime(account.created_at),
     }),
+    row(stateButtons(account)),
   );
 }
 
-/** @param {Account} account */
-function limits(account) {
-  const values = LIMITS.map(({ key, label, format }) => {
-    const limit = account.limits[key];
-    return [label, limit ? h("strong", {}, format(limit)) : "Cell default"];
-  });
+/**
+ * @param {Account} account
+ * @param {AbortSignal} signal
+ */
+function limits(account, signal) {
+  /** @param {Amounts} [defaults] Absent if the cell's blueprint could not be read. */
+  function list(defaults) {
+    const values = LIMITS.map(({ key, label, format }) => {
+      const limit = account.limits[key];
+      if (limit) return [label, h("strong", {}, format(limit))];
+
+      const fallback = defaults?.[key];
+      return [label, [fallback ? format(fallback) : unknown(), h("small", {}, " (cell default)")]];
+    });
+    return facts(Object.fromEntries(values));
+  }
+
+  const content = load((reload) =>
+    get("cells/{id}/blueprint", { id: account.cell, signal }).then(
+      (blueprint) => list(blueprint.account_limits),
+      (error) => [list(), errorBox(error, reload)],
+    ),
+  );
   const actions = actionButton("Set limits", () => changeAccount(account, "limits"), { icon: "edit" });
-  return card({ title: "Limits", actions }, facts(Object.fromEntries(values)));
+  return card({ title: "Limits", actions }, content);
 }

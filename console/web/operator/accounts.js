@@ -3,12 +3,14 @@
 import { fill, h } from "../lib/dom.js";
 import { bytes, number } from "../lib/format.js";
 import { href, navigate } from "../lib/navigation.js";
+import { button } from "../ui/buttons.js";
 import { form, input } from "../ui/forms.js";
 import { card, meter, page, timeAgo } from "../ui/layout.js";
 import { empty } from "../ui/states.js";
 import { pagedTable } from "../ui/table.js";
 import { createAccount } from "./actions/accounts.js";
 import { actionButton } from "./actions/dialog.js";
+import { exportUsage } from "./actions/usage.js";
 import { get } from "./api.js";
 import { accountBadge, latest } from "./parts/accounts.js";
 import { cellLink } from "./parts/cells.js";
@@ -46,7 +48,10 @@ export default function accounts({ query, signal }) {
   Object.assign(text, { ariaLabel: "Search accounts", autofocus: query.has("search") });
   const onSubmit = () => navigate(href(["operator", "accounts"], { search: text.value.trim() }));
   const filters = h("div", { class: "list-filters" }, form({ submit: "Search", onSubmit }, text));
-  const actions = actionButton("Create account", () => createAccount(list.reload), { icon: "plus", kind: "primary" });
+  const actions = [
+    button("Export usage", () => exportUsage(), { icon: "download" }),
+    actionButton("Create account", () => createAccount(list.reload), { icon: "plus", kind: "primary" }),
+  ];
   return page({ title: "Accounts", actions }, card({}, filters, list));
 }
 

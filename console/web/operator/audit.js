@@ -69,9 +69,9 @@ function operatorChanges(filters, signal) {
     label: "Changes by operators",
     empty: empty({ title: "No matching changes", text }),
     columns: [
-      { title: "Time", cell: ({ at }) => dateTime(at) },
-      { title: "Who", cell: ({ who }) => who },
+      { title: "Time", kind: "text", cell: ({ at }) => dateTime(at) },
       { title: "Action", kind: "text", cell: actionName },
+      { title: "Who", cell: ({ who }) => who },
       { title: "Target", kind: "text", cell: ({ target }) => subjectLink(target) },
       { title: "Details", kind: "actions", cell: (entry) => button("Details", () => showEntry(entry)) },
     ],
@@ -148,14 +148,16 @@ function tenantChanges(filters, signal) {
 
     return detailed(name, [person, address].filter(Boolean).join(" · "));
   };
+  /** @param {TenantChange} change */
+  const outcome = ({ action, uncertain }) => detailed(action, uncertain && badge("Outcome unknown", "warn"));
   const list = pagedTable(fetchPage, {
     label: "Changes by tenants",
     empty: empty({ title: "No matching changes", text: "Try a longer period or fewer filters." }),
     columns: [
-      { title: "Time", cell: ({ at }) => dateTime(at) },
+      { title: "Time", kind: "text", cell: ({ at }) => dateTime(at) },
+      { title: "Action", kind: "text", cell: outcome },
       { title: "Account", kind: "text", cell: ({ account }) => accountLink(account) },
       { title: "Who", kind: "text", cell: caller },
-      { title: "Action", cell: (one) => detailed(one.action, one.uncertain && badge("Outcome unknown", "warn")) },
       { title: "Target", kind: "text", cell: ({ target, object }) => detailed(target, object) },
     ],
   });

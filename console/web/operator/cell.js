@@ -11,12 +11,14 @@ import { drainCell } from "./actions/cells.js";
 import { actionButton } from "./actions/dialog.js";
 import { get, variant } from "./api.js";
 import { cellPage } from "./parts/cell-page.js";
-import { certificateBadge, gauges, isInService, nodeStates, stateBadge } from "./parts/cells.js";
+import { cellLink, certificateBadge, gauges, isInService, nodeStates, stateBadge } from "./parts/cells.js";
+import { hostLink, watchHosts } from "./parts/hosts.js";
 import { diskTable, jobTable, loadCards, noNodes } from "./parts/nodes.js";
 import { problemList } from "./parts/problems.js";
-import { message, unknown, words } from "./parts/text.js";
+import { commaSeparated, message, unknown, words } from "./parts/text.js";
 import { timeline } from "./parts/timeline.js";
 
+/** @import { HostMap } from "./parts/hosts.js" */
 /** @import { Cell, FleetCell } from "./types.js" */
 
 /** @param {import("../lib/navigation.js").Route} route */
@@ -25,7 +27,8 @@ export default function cell({ params: { cell: id }, query, signal }) {
     const jobs = poll(signal, async () => jobTable(id, await get("cells/{id}/jobs", { id, signal })));
     return cellPage(id, "Jobs", card({ title: "Background jobs", description: "Failing jobs come first." }, jobs));
   }
-  const summary = poll(signal, () => overview(id, signal));
+  const hostMap = watchHosts(signal);
+  const summary = poll(signal, () => overview(id, hostMap(), signal));
   const disks = poll(signal, async () => diskTable(id, (await get("cells/{id}/storage", { id, signal })).nodes));
   const load = poll(signal, async () => loadCards(id, (await get("cells/{id}/load", { id, signal })).nodes));
   return cellPage(id, "Overview", summary, card({ title: "Disks" }, disks), load);
@@ -33,24 +36,32 @@ export default function cell({ params: { cell: id }, query, signal }) {
 
 /**
  * @param {string} id
+ * @param {Promise<HostMap | undefined>} hostMap
  * @param {AbortSignal} signal
  */
-async function overview(id, signal) {
-  const [record, fleet, health] = await Promise.all([
+async function overview(id, hostMap, signal) {
+  const [record, fleet, health, hosts] = await Promise.all([
     get("cells/{id}", { id, signal }),
     get("fleet", { signal }),
     get("health", { signal }),
+    hostMap,
   ]);
   const observed = fleet.cells.find((one) => one.cell === id);
   if (!observed) throw new Error(`Cell ${id} is not in the fleet.`);
   const nodes = nodeStates(observed, record.nodes, health.problems);
   const subjects = [`cell ${id}`, ...nodes.map(({ name }) => `node ${name}`)];
   const problems = health.problems.filter(({ subject }) => subjects.includes(subject));
+  /** @param {{name: string}} node */
+  function hostOf({ name }) {
+    const host = hosts?.hostOf(name);
+    return host ? hostLink(host) : unknown();
+  }
   const nodeTable = table(nodes, {
     label: "Nodes",
     empty: noNodes(),
     columns: [
       { title: "Node", cell: (node) => node.name },
+      ...(hosts ? [{ title: "Host", cell: hostOf }] : []),
       { title: "Zone", cell: (node) => node.az },
       { title: "Address", optional: true, cell: (node) => node.s3 },
       { title: "State", cell: (node) => badge(node.label, node.tone) },
@@ -62,7 +73,7 @@ async function overview(id, signal) {
     { class: "overview" },
     problems.length > 0 && card({ title: "Problems" }, problemList(problems)),
     record.operation !== null && (await unfinishedOperation(record.operation, signal)),
-    columns(statusCard(record, observed), card({ title: "Nodes" }, nodeTable)),
+    columns(statusCard(record, observed, hosts), card({ title: "Nodes" }, nodeTable)),
     isInService(record) && card({ title: "Used or reserved capacity", actions }, gauges(observed)),
   );
 }
@@ -70,8 +81,10 @@ async function overview(id, signal) {
 /**
  * @param {Cell} record
  * @param {FleetCell} observed
+ * @param {HostMap} [hosts]
  */
-function statusCard(record, observed) {
+function statusCard(record, observed, hosts) {
+  const neighbours = hosts?.neighboursOf(record.cell) ?? [];
   const { cell: id, replacement } = record;
   const canDrain = isInService(record) && !observed.drain_running;
   return card(
@@ -81,6 +94,7 @@ function statusCard(record, observed) {
       "Next step": message(observed.next),
       Replacement: replacement !== null && `${id}-${replacement.old} by ${id}-${replacement.new}: ${replacement.step}`,
       Region: record.region,
+      "Shares hosts with": neighbours.length > 0 && commaSeparated(neighbours.map(cellLink)),
       Blueprint: record.blueprint,
       Build: observed.build ?? unknown(),
       Created: dateTime(record.created_at),

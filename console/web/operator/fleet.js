@@ -19,24 +19,32 @@ import {
   nodeStates,
   stateBadge,
 } from "./parts/cells.js";
+import { watchHosts } from "./parts/hosts.js";
+import { watchKeptCopies } from "./parts/kept-copies.js";
 import { Pager, sum } from "./parts/lists.js";
 import { healthReport } from "./parts/problems.js";
 import { message, unknown } from "./parts/text.js";
 
+/** @import { HostMap } from "./parts/hosts.js" */
+/** @import { KeptAmounts } from "./parts/kept-copies.js" */
 /** @import { Fleet, FleetCell } from "./types.js" */
-/** @typedef {FleetCell & {members: ReturnType<typeof nodeStates>}} CellView */
+/** @typedef {FleetCell & {members: ReturnType<typeof nodeStates>, hosts?: HostMap}} CellView */
 
 const CELLS_PER_PAGE = 12;
 const CARD_WIDTH = 300;
-const LEGEND = "Usage includes reserved capacity. A cell stops accepting new accounts when a bar reaches its mark.";
+const LEGEND =
+  "Usage includes reserved capacity. Copies that are kept after a move count in their cell, but not in the totals. " +
+  "A cell stops accepting new accounts when a bar reaches its mark.";
 
 /** @param {import("../lib/navigation.js").Route} route */
 export default function fleetPage({ signal }) {
   const filter = input({ type: "search", size: 14, placeholder: "Filter cells", "aria-label": "Filter cells" });
   /** @type {Map<string, Pager>} */
   const pagers = new Map();
+  const hostMap = watchHosts(signal);
+  const keptAmounts = watchKeptCopies(signal);
   const overview = poll(signal, async () => {
-    const { cells, headroom } = await loadFleet(signal);
+    const { cells, headroom } = await loadFleet(hostMap(), signal);
     if (cells.length === 0) {
       return card({}, empty({ title: "No cells yet", text: "Stamp a cell to hold the first accounts.", icon: "grid" }));
     }
@@ -53,7 +61,9 @@ export default function fleetPage({ signal }) {
     const none = empty({ title: "No matching cells", text: "Filter by the name of a cell, region or blueprint." });
     const list =
       regions.length > 0 ? [h("div", { class: "regions" }, regions), h("small", {}, LEGEND)] : card({}, none);
-    return h("div", { class: "overview" }, headlines(cells.filter(isInService)), list);
+    const inService = cells.filter(isInService);
+    const kept = await keptAmounts(inService.filter(isReporting));
+    return h("div", { class: "overview" }, headlines(inService, kept), list);
   });
   filter.addEventListener("input", overview.reload);
   const actions = [filter, actionButton("Stamp a cell", stampCell, { icon: "plus", kind: "primary" })];
@@ -62,34 +72,44 @@ export default function fleetPage({ signal }) {
 
 /**
  * Cells that need attention come first, so that they are on the first page.
+ * @param {Promise<HostMap | undefined>} hostMap
  * @param {AbortSignal} signal
  */
-async function loadFleet(signal) {
+async function loadFleet(hostMap, signal) {
   const options = { signal };
-  const [fleet, records, health] = await Promise.all([
+  const [fleet, records, health, hosts] = await Promise.all([
     get("fleet", options),
     get("cells", options),
     get("health", options),
+    hostMap,
   ]);
   const nodes = new Map(records.map((record) => [record.cell, record.nodes]));
   const cells = fleet.cells
     .filter(({ state }) => state !== "retired")
-    .map((cell) => ({ ...cell, members: nodeStates(cell, nodes.get(cell.cell) ?? [], health.problems) }));
+    .map((cell) => ({ ...cell, hosts, members: nodeStates(cell, nodes.get(cell.cell) ?? [], health.problems) }));
   /** @param {CellView} cell */
   const urgency = (cell) => (cell.down ? 2 : Number(cell.members.some(({ tone }) => tone !== "good")));
   cells.sort((a, b) => urgency(b) - urgency(a) || a.cell.localeCompare(b.cell, "en", { numeric: true }));
   return { cells, headroom: fleet.headroom };
 }
 
-/** @param {FleetCell[]} cells */
-function headlines(cells) {
+/**
+ * @param {FleetCell[]} cells
+ * @param {KeptAmounts} kept
+ */
+function headlines(cells, kept) {
   const reporting = cells.filter(isReporting);
   const silent = cells.length - reporting.length;
   const totals = DIMENSIONS.map(({ key, label, format }) => {
     if (silent > 0 && reporting.length === 0) return { label, value: unknown() };
     const figures = reporting.flatMap((cell) => cell.dimensions.filter(({ dimension }) => dimension === key));
-    const [used, capacity] = [sum(figures.map((one) => one.used)), sum(figures.map((one) => one.capacity))];
-    const note = silent > 0 && `, without ${count(silent, "silent cell")}`;
+    const used = sum(figures.map((one) => one.used)) - kept.amounts[key];
+    const capacity = sum(figures.map((one) => one.capacity));
+    const hasCopies = kept.unmeasured > 0 && (key === "bytes" || key === "objects");
+    const note = [
+      silent > 0 && `, without ${count(silent, "silent cell")}`,
+      hasCopies && `, including ${count(kept.unmeasured, "kept copy", "kept copies")}`,
+    ];
     const detail = capacity > 0 && [meter(label, used / capacity), `of ${format(capacity)}`, note];
     return { label, value: format(used), detail };
   });
@@ -130,11 +150,15 @@ function cellCard(cell) {
     },
   );
   const nextStep = `Next step: ${cell.next}`.replace(/^Next step: (nothing|continue): /, "");
+  const hosts = cell.hosts?.hostsOf(cell.cell) ?? [];
+  const neighbours = cell.hosts?.neighboursOf(cell.cell) ?? [];
+  const sharing = neighbours.length > 0 && ` · Shared with ${neighbours.join(", ")}`;
   return h(
     "article",
     { class: "card", "aria-label": `Cell ${cell.cell}` },
     h("header", { class: "row" }, h("h3", {}, cellLink(cell.cell)), certificateBadge(cell), stateBadge(cell)),
     zones.length > 0 && h("div", { class: "zones" }, zones),
+    hosts.length > 0 && h("small", {}, `Hosts: ${hosts.join(", ")}`, sharing),
     isInService(cell) && gauges(cell),
     (cell.down || cell.state !== "active") && h("small", {}, message(cell.down ?? nextStep)),
     h("footer", {}, h("small", {}, `Blueprint ${cell.blueprint}`), h("small", {}, cell.build)),

@@ -8,6 +8,7 @@ import { empty, poll } from "../ui/states.js";
 import { table } from "../ui/table.js";
 import { cancelDrain } from "./actions/cells.js";
 import { actionButton } from "./actions/dialog.js";
+import { undoMove } from "./actions/transfers.js";
 import { get } from "./api.js";
 import { accountLink } from "./parts/accounts.js";
 import { cellLink, stateBadge } from "./parts/cells.js";
@@ -94,14 +95,17 @@ function drainTable(cells) {
 
 /** @param {KeptCopy[]} copies */
 function copyTable(copies) {
+  /** @param {KeptCopy} copy */
+  const undo = ({ account_id: id, follows, why }) =>
+    detailed(follows ? actionButton("Undo move", () => undoMove(id)) : "Not possible", why);
   return table(copies, {
     label: "Kept copies",
     empty: undefined,
     columns: [
       { title: "Account", kind: "text", cell: (copy) => accountLink(copy.account_id) },
       { title: "Cell", cell: ({ cell }) => cellLink(cell) },
-      { title: "Expires", cell: ({ until }) => (until ? timeAgo(until) : "Being deleted") },
-      { title: "Can undo", kind: "text", cell: ({ follows, why }) => detailed(follows ? "Yes" : "No", why) },
+      { title: "Expires", optional: true, cell: ({ until }) => (until ? timeAgo(until) : "Being deleted") },
+      { title: "Undo", kind: "text", cell: undo },
     ],
   });
 }

@@ -1,5 +1,5 @@
 // The fields of the control plane's responses that the console reads. They are defined and documented in
-// control-plane/api and crates/model/src/api. Times are milliseconds since the epoch.
+// control-plane/api, control-plane/hosting and crates/model/src/api. Times are milliseconds since the epoch.
 
 /** A Rust enum is the name of its variant, or an object that maps that name to the variant's data. */
 export type Variant = string | Record<string, { why?: string; by?: Variant }>;
@@ -165,17 +165,55 @@ export interface Account {
   endpoints?: string[];
 }
 
-export interface CreatedAccount {
+export interface RootKey {
+  access_key_id: string;
+  created_at: number;
+  disabled: boolean;
+}
+
+export interface CreatedKey {
   account_id: string;
-  display_name: string;
-  cell: string;
   access_key_id: string;
   secret_access_key: string;
+}
+
+export interface CreatedAccount extends CreatedKey {
+  display_name: string;
+  cell: string;
   endpoints?: string[];
 }
 
 export interface UsageReport {
-  accounts: { buckets: { periods: Record<string, number>[] }[] }[];
+  accounts: {
+    account_id: string;
+    display_name: string;
+    buckets: { periods: Record<string, number>[] }[];
+    current?: { stored_bytes: number };
+  }[];
+}
+
+export interface HostDisk {
+  path: string;
+  free_bytes: number;
+  /** Older agents report 0. */
+  total_bytes: number;
+  nodes: string[];
+}
+
+export interface Host {
+  name: string;
+  az: string;
+  address: string;
+  roles: { control_plane: boolean; router: boolean };
+  state: string;
+  waits_for: string[];
+  build: string;
+  nodes: { cell: string; node: { node: number } }[];
+  /** By the name of the node. A disk without `bytes` belongs to that node alone. */
+  allocations?: Record<string, { disks: { path: string; bytes: number | null }[] }>;
+  replaced_by?: string;
+  machine: { cores: number; memory_bytes: number };
+  report: { disks: HostDisk[]; processes: { name: string }[] } | null;
 }
 
 export interface Move {
@@ -284,23 +322,28 @@ export interface Responses {
   accounts: Account[];
   "accounts/{id}": Account;
   "accounts/{id}/backups/progress": { copied_bytes: number; total_bytes: number | null };
+  "accounts/{id}/keys": RootKey[];
   "accounts/{id}/usage": UsageReport;
   audit: AuditEntry[];
   "audit/requests": { changes: TenantChange[]; more_before: number | null; gaps: string[] };
   backups: Backups;
   cells: Cell[];
   "cells/{id}": Cell;
+  "cells/{id}/blueprint": { account_limits?: Amounts };
   "cells/{id}/certificate": { statement: Statement; signature: { key: string } };
   "cells/{id}/certificate/trace": { phases: PhaseTrace[] };
   "cells/{id}/jobs": NodeJobs[];
   "cells/{id}/load": { nodes: NodeLoad[] };
   "cells/{id}/storage": { nodes: NodeStorage[] };
+  "cells/{id}/usage": UsageReport;
   "damaged-objects": { account_id: string }[];
   fleet: Fleet;
   health: Health;
+  hosts: Host[];
   moves: { moves: Move[]; copies: KeptCopy[] };
   "operations/{id}": Operation;
   rollout: RolloutStatus;
   slo: { cells: CellSlo[] };
   standbys: Standby[];
+  status: { restore_days?: number };
 }

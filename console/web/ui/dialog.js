@@ -7,16 +7,22 @@ import { field, form, input } from "./forms.js";
 /** @import { Children } from "../lib/dom.js" */
 
 /**
- * Opens a dialog, which removes itself when it is closed.
- * @param {{title: string, wide?: boolean}} options
+ * Opens a dialog, which removes itself when it is closed. With `hasSecret`, it shows something that cannot be shown
+ * again, so Escape does not close it.
+ * @param {{title: string, wide?: boolean, hasSecret?: boolean}} options
  * @param {Children} children
  */
-export function dialog({ title, wide }, ...children) {
+export function dialog({ title, wide, hasSecret }, ...children) {
   const id = uniqueId();
   const element = h("dialog", { class: wide ? "wide" : null, "aria-labelledby": id });
   const close = iconButton("close", "Close", () => element.close());
   element.append(h("div", { class: "stack" }, h("div", { class: "heading" }, h("h2", { id }, title), close), children));
   element.addEventListener("close", () => element.remove());
+  if (hasSecret) {
+    element.setAttribute("closedby", "none");
+    // Some browsers ignore `closedby`.
+    element.addEventListener("keydown", (event) => event.key === "Escape" && event.preventDefault());
+  }
   element.querySelector("input:not([readonly]), select, textarea")?.setAttribute("autofocus", "");
   document.body.appendChild(element).showModal();
   return element;

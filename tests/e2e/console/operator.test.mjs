@@ -15,7 +15,7 @@ import {
   submit,
   until,
 } from "./support/console.mjs";
-import { certify, fillIn, rowsOf, shownCommand, writeTrace } from "./support/operator.mjs";
+import { certify, checkVisibleOnPhone, fillIn, rowsOf, shownCommand, writeTrace } from "./support/operator.mjs";
 
 // All new accounts go to c1.
 setUp({ prepare: () => fleet.run("cell", "close", "c2") });
@@ -80,7 +80,7 @@ journey.variant("among 500 cells, a silent one comes first, and no request is ma
   await see(page, "13–24 of 500");
   await page.getByLabel("Filter cells").fill("x123");
   await page.getByRole("article", { name: "Cell x123" }).waitFor();
-  assert.deepEqual([...paths].sort(), ["cells", "fleet", "health", "sessions"]);
+  assert.deepEqual([...paths].sort(), ["cells", "fleet", "health", "hosts", "moves", "sessions"]);
 });
 
 journey("a new account matches the one that the displayed command creates", async (page) => {
@@ -96,6 +96,10 @@ journey("a new account matches the one that the displayed command creates", asyn
   await fillIn(page, { "Email address": "web@example.org" });
   await submit(page, "Create account");
   const [, secret] = /SECRET_ACCESS_KEY=(\S{20,})/.exec(await page.getByLabel("Access key").innerText());
+  await see(page.getByLabel("Access key"), `export AWS_ENDPOINT_URL=${fleet.s3Url}`);
+  // Browsers let a second Escape close a dialog that has only cancelled the first.
+  await page.keyboard.press("Escape");
+  await page.keyboard.press("Escape");
   const created = await fleet.json("account", "show", "web@example.org");
   assert.deepEqual([created.display_name, twin.display_name, created.quota], [name, name, twin.quota]);
   await press(page, "Go to the account");
@@ -142,11 +146,13 @@ journey("quotas and limits change only where entered, and the audit log shows wh
     assert.equal(account.limits.write_requests, 250);
   }
   await see(page.getByRole("region", { name: "Limits" }), "250");
+  await see(page.getByRole("region", { name: "Limits" }), /^[\d,]+ \(cell default\)$/);
   await checkPage(page, "operator-account");
 
   await follow(page, "Show changes");
   await see(page, "Account create");
   await checkPage(page, "operator-audit");
+  await checkVisibleOnPhone(page, "Action");
   await fillIn(page, { Who: "on-call", Action: "quota" });
   await press(page, "Filter");
   await until("the filtered log", async () => (await rowsOf(page, "Changes by operators").count()) === 1);
@@ -155,6 +161,7 @@ journey("quotas and limits change only where entered, and the audit log shows wh
   await page.goto(`/#/operator/audit?by=tenants&account=research`);
   await see(rowsOf(page, "Changes by tenants", "CreateBucket"), "samples");
   await checkPage(page, "operator-audit-tenants");
+  await checkVisibleOnPhone(page, "Action");
   await page.getByLabel("Before").fill("2020-01-01T00:00");
   await press(page, "Filter");
   await see(page, "No matching changes");
@@ -209,7 +216,7 @@ journey("a read-only operator sees the actions disabled", async (page) => {
     "fleet/c1": ["Drain"],
     backups: ["Back up"],
     accounts: ["Create account"],
-    "accounts/dev": ["Set quota", "Set limits", "Move", "Back up"],
+    "accounts/dev": ["Set quota", "Set limits", "Move", "Back up", "Suspend", "Delete account", "Create key"],
   };
   for (const [address, names] of Object.entries(actions)) {
     await page.goto(`/#/operator/${address}`);

@@ -25,6 +25,7 @@ HIGH_RATES = blueprint(gets_per_second=100_000, puts_per_second=20_000, lists_pe
 # The other files have a fleet of one cell, because they change it or use common bucket names.
 OWN_FLEET = [HIGH_RATES, one_cell]
 FLEETS = {
+    "account-admin": HIGH_RATES,
     "library": pytest.mark.unstarted,
     "operations": HIGH_RATES,
     "operator": HIGH_RATES,

@@ -2,7 +2,7 @@
 
 import { h } from "../../lib/dom.js";
 import { href, navigate, refresh } from "../../lib/navigation.js";
-import { button, codeBlock } from "../../ui/buttons.js";
+import { button } from "../../ui/buttons.js";
 import { dialog } from "../../ui/dialog.js";
 import { field, input, select } from "../../ui/forms.js";
 import { facts, row } from "../../ui/layout.js";
@@ -10,9 +10,9 @@ import { notice, toast } from "../../ui/states.js";
 import { get } from "../api.js";
 import { LIMITS, QUOTAS } from "../parts/accounts.js";
 import { isInService } from "../parts/cells.js";
-import { message } from "../parts/text.js";
 import { parseAmounts } from "./amounts.js";
 import { actionDialog, flags, valuesOf } from "./dialog.js";
+import { newKey } from "./keys.js";
 
 /** @import { Account, Amounts, CreatedAccount } from "../types.js" */
 
@@ -58,16 +58,11 @@ export async function createAccount(onCreated) {
 
 /** @param {CreatedAccount} account */
 function showKey(account) {
-  const { account_id: id, display_name: name, cell, access_key_id: key, secret_access_key: secret } = account;
-  // A replayed response has no secret.
-  const advice = secret
-    ? "Copy the secret access key now. It cannot be shown again."
-    : `The response with the secret was lost. Create another key with \`bulkhead key create ${id}\`.`;
+  const { account_id: id, display_name: name, cell } = account;
   dialog(
-    { title: "Account created", wide: true },
-    notice("warn", message(advice)),
-    facts({ Name: name, "Account ID": id, Cell: cell, Endpoint: account.endpoints?.join(" or ") }),
-    secret && codeBlock(`export AWS_ACCESS_KEY_ID=${key}\nexport AWS_SECRET_ACCESS_KEY=${secret}`, "Access key"),
+    { title: "Account created", wide: true, hasSecret: true },
+    facts({ Name: name, "Account ID": id, Cell: cell, "Cell endpoint": account.endpoints?.join(" or ") }),
+    newKey(account),
     row(button("Go to the account", () => navigate(href(["operator", "accounts", id])), { kind: "primary" })),
   );
 }

@@ -1,4 +1,5 @@
-// The dialog of every action. It shows what will happen and the equivalent command, and follows changes to its fields.
+// The dialog of every action. It shows what will happen, the equivalent command and the required role, and follows
+// changes to its fields.
 
 import { controlPlane } from "../../lib/control-plane.js";
 import { fill, h } from "../../lib/dom.js";
@@ -16,6 +17,8 @@ import { load } from "../../ui/states.js";
  * @property {string} title
  * @property {string} submit
  * @property {string} [confirmName] Must be typed before a destructive action.
+ * @property {boolean} [danger] Marks an action that blocks access, but is easy to reverse.
+ * @property {() => "read-only" | "operator" | "admin"} [role] The least role that may run it. Default: `operator`.
  * @property {() => Child | Promise<Child>} effect
  * @property {() => string[]} command The arguments of `bulkhead`.
  * @property {(send: Send) => Promise<void>} run
@@ -34,12 +37,13 @@ export function actionButton(label, action, options) {
  * @param {Action} action
  * @param {Children} fields
  */
-export function actionDialog({ effect, command, run, ...options }, ...fields) {
+export function actionDialog({ effect, command, role = () => "operator", run, ...options }, ...fields) {
   const [effectView, commandView] = [h("div", { "aria-live": "polite" }), h("div")];
   function update() {
     const description = load(async () => effect());
     fill(effectView, description);
-    fill(commandView, codeBlock(shellCommand(["bulkhead", ...command()]), "Equivalent command"));
+    const requirement = h("small", {}, `Requires the ${role()} role. Your role is ${session("operator")?.role}.`);
+    fill(commandView, codeBlock(shellCommand(["bulkhead", ...command()]), "Equivalent command"), requirement);
   }
   update();
   const send = idempotentSender();

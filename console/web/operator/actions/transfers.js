@@ -1,8 +1,8 @@
-// Starts moves and backups.
+// Starts and undoes moves, and starts backups.
 
 import { controlPlane } from "../../lib/control-plane.js";
 import { bytes, count, duration } from "../../lib/format.js";
-import { href, navigate } from "../../lib/navigation.js";
+import { href, navigate, refresh } from "../../lib/navigation.js";
 import { field, select } from "../../ui/forms.js";
 import { notice, toast } from "../../ui/states.js";
 import { get } from "../api.js";
@@ -46,6 +46,30 @@ export async function moveAccount({ account_id: id, display_name: name }) {
     },
     field("Destination", destination),
   );
+}
+
+/** @param {string} id */
+export async function undoMove(id) {
+  const [account, { copies }] = await Promise.all([get("accounts/{id}", { id }), get("moves")]);
+  const copy = copies.find((one) => one.account_id === id && one.follows);
+  if (!copy) throw new Error("The move cannot be undone, because no cell has an up-to-date copy of the account.");
+
+  actionDialog({
+    title: `Undo the move of ${account.display_name}`,
+    submit: "Move back",
+    effect: () => [
+      `The account moves back from ${account.cell} to ${copy.cell}, and keeps the changes made since the move. `,
+      "It stays available, and its requests pause briefly at the cutover.",
+    ],
+    command: () => ["account", "moves", "undo", id],
+    async run(send) {
+      /** @type {Move} */
+      const move = await send("POST", `accounts/${id}/move/undo`);
+      if (move.state === "failed") throw new Error(`The move failed: ${move.why}`);
+      toast(`Started moving ${account.display_name} back to ${move.to}.`);
+      refresh();
+    },
+  });
 }
 
 /** @param {Account} [account] Without an account, the operator selects a cell or the whole fleet. */

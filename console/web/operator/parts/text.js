@@ -36,6 +36,11 @@ export function milliseconds(value) {
   return value < 60_000 ? `${number(value / 1000)} s` : duration(value / 1000);
 }
 
+/** @param {Child[]} items */
+export function commaSeparated(items) {
+  return items.map((item, i) => [i > 0 && ", ", item]);
+}
+
 /** @param {string} [reason] */
 export function unknown(reason) {
   return h("span", { class: "muted", title: reason }, "Unknown");

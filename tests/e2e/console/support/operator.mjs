@@ -1,5 +1,6 @@
 // Fixtures and steps for the tests of the operator pages.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createPrivateKey, createPublicKey, sign } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
@@ -9,6 +10,15 @@ const ED25519_PKCS8_PREFIX = "302e020100300506032b657004220420";
 
 export function rowsOf(page, table, hasText) {
   return page.getByRole("table", { name: table, exact: true }).locator("tbody tr", { hasText });
+}
+
+/** Checks that a phone shows a whole column without scrolling. */
+export async function checkVisibleOnPhone(page, column) {
+  const original = page.viewportSize();
+  await page.setViewportSize({ width: 390, height: 740 });
+  const { x, width } = await page.getByRole("columnheader", { name: column, exact: true }).first().boundingBox();
+  assert.ok(x >= 0 && x + width <= 390, `the column "${column}" ends at ${x + width} pixels`);
+  await page.setViewportSize(original);
 }
 
 export async function fillIn(page, values) {
