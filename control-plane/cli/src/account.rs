@@ -447,7 +447,7 @@ async fn duplicate_name_warning(api: &Connection, new_account: &CreatedAccount) 
     }
 }
 
-fn format_created_account(new_account: &CreatedAccount) -> String {
+pub fn format_created_account(new_account: &CreatedAccount) -> String {
     let summary = key_value_lines(&[
         ("account", account_label(&new_account.display_name, new_account.account_id)),
         ("email", new_account.email.clone()),

@@ -151,7 +151,7 @@ impl SetCommand {
 
 /// Waits for a change to reach every cell and prints each step on standard error. A change that is rolled back is an
 /// error.
-async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> Result<Setting, CliError> {
+pub async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> Result<Setting, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let Some(rollout) = initial_setting.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(initial_setting) };

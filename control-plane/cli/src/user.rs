@@ -141,7 +141,7 @@ fn format_created_user(account: &AccountRef, created_user: &User) -> String {
     )
 }
 
-fn format_created_key(created_key: &CreatedUserKey) -> String {
+pub fn format_created_key(created_key: &CreatedUserKey) -> String {
     let details = key_value_lines(&[
         ("user", created_key.user.clone()),
         ("access key id", created_key.access_key_id.to_string()),

@@ -1,5 +1,7 @@
 //! Definitions of the API endpoints for accounts, keys and users. The server and the CLI share them.
 
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
+
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{
     AccessKeyInfo, Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, KeyOwner, Operation,
@@ -12,6 +14,8 @@ use bulkhead_model::{
         control_plane::{Quota, Reservation},
     },
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub const CREATE: Endpoint<CreateAccount, CreatedAccount> =
@@ -92,3 +96,87 @@ pub const RESOLVE_PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>,
 )
 .require_admin()
 .allow_machine_token();
+pub const READ_RESOURCES: Endpoint<ResourceSelection, AccountResources, 1> = Endpoint::post_with_read_access(
+    "/v1/accounts/{account}/resources/read",
+    "List the account's buckets, and get the settings of some buckets and the inline policies of some users.",
+)
+.require_admin();
+pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> =
+    Endpoint::post("/v1/accounts/{account}/resources", "Create a bucket, change its settings, or set a user's policy.")
+        .require_admin()
+        .with_status(204);
+pub const RUNS_ON_HOSTS: Endpoint<(), bool> =
+    Endpoint::get("/v1/runs-on-hosts", "Check whether the fleet runs on hosts.");
+
+/// The maximum number of buckets, and of users, in a [`ResourceSelection`].
+pub const SELECTED_RESOURCES_MAX: usize = 16;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ResourceSelection {
+    /// Buckets that the account does not have are ignored.
+    pub buckets: Vec<String>,
+    /// Each user must exist.
+    pub users: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AccountResources {
+    /// The names of all buckets of the account.
+    pub bucket_names: Vec<String>,
+    pub buckets: BTreeMap<String, BucketSettings>,
+    /// The inline policies of each selected user, by name.
+    pub user_policies: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketSettings {
+    pub versioning: bool,
+    pub object_lock: bool,
+    pub retention: Option<DefaultRetention>,
+    pub policy: Option<String>,
+}
+
+/// How long Object Lock protects new objects. Exactly one of `days` and `years` is set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DefaultRetention {
+    pub mode: DefaultRetentionMode,
+    pub days: Option<u32>,
+    pub years: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultRetentionMode {
+    Governance,
+    Compliance,
+}
+
+/// A change that is made with the permissions of the account's root user. Each one is safe to retry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ResourceChange {
+    CreateBucket {
+        bucket: String,
+        object_lock: bool,
+    },
+    SetVersioning {
+        bucket: String,
+        enabled: bool,
+    },
+    /// Enables Object Lock, and replaces the default retention.
+    SetObjectLock {
+        bucket: String,
+        retention: Option<DefaultRetention>,
+    },
+    SetBucketPolicy {
+        bucket: String,
+        policy: String,
+    },
+    SetUserPolicy {
+        user: String,
+        name: String,
+        policy: String,
+    },
+}

@@ -11,6 +11,8 @@ pub mod keys;
 mod listing;
 mod principals;
 pub mod reservations;
+mod resources;
+mod root_session;
 
 use super::{
     endpoints,
@@ -74,6 +76,13 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::LIST_USER_KEYS, identities::list_keys)
         .add(endpoints::CREATE_USER_KEY, identities::create_key)
         .add(endpoints::DELETE_USER_KEY, identities::delete_key)
+        .add(endpoints::READ_RESOURCES, resources::read)
+        .add(endpoints::CHANGE_RESOURCE, resources::change)
+        .add(endpoints::RUNS_ON_HOSTS, runs_on_hosts)
+}
+
+async fn runs_on_hosts(State(cx): State<Context>) -> ApiResult<bool> {
+    Ok(Json(cx.provisioner.host_provisioner().is_some()))
 }
 
 pub async fn create(

@@ -1,0 +1,224 @@
+//! `bulkhead apply` and `bulkhead export`: one file that describes a fleet.
+//!
+//! `apply` first checks the whole file and compares it with the fleet, which gives a [`Plan`]. Only then does it change
+//! anything. It keeps no state, so an interrupted run can be repeated. Whatever the file omits is left as it is.
+
+mod accounts;
+mod backups;
+mod certificates;
+mod export;
+mod export_hosts;
+mod host_files;
+mod host_wait;
+mod hosts;
+mod overrides;
+mod plan;
+mod resources;
+mod schema;
+mod settings;
+mod source;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+pub use export::Export;
+
+use crate::{
+    CliError, Connection, GlobalOptions, Output, account::format_created_account, endpoints, user::format_created_key,
+};
+use bulkhead_api::BackupTarget;
+use bulkhead_model::text::format_count;
+use clap::Args;
+use host_files::{CurrentHosts, HostFiles};
+use plan::{Plan, Report};
+use schema::FleetFile;
+use source::Source;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub struct Apply {
+    /// The fleet file, in TOML.
+    file: PathBuf,
+    /// Show the changes without making them.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Apply {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        apply(options, &self.file, self.dry_run).await
+    }
+}
+
+/// Checks a file for a new fleet on hosts, with its secrets and certificates. Needs no control plane.
+pub fn validate(file: &Path) -> Result<(), CliError> {
+    let (source, file) = Source::read(file)?;
+    let hosts = CurrentHosts::unconfigured();
+    let mut files = HostFiles::new(&source, &hosts);
+    overrides::merge(&file, &mut files)?;
+    if let Some(section) = &file.backups {
+        backups::desired_target(&source, section, None, Some(&mut files))?;
+    }
+
+    settings::parse(&source, &file.settings)?;
+    accounts::parse(&source, &file).map(drop)
+}
+
+/// Returns the first of the file's `domains`.
+pub fn first_domain(file: &Path) -> Result<Option<String>, CliError> {
+    let (_, file) = Source::read(file)?;
+    Ok(file.domains.into_iter().flatten().next())
+}
+
+/// Makes the fleet match the file. If a change fails after keys have been created, the result is an output with those
+/// keys and exit status 1.
+pub async fn apply(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<Output, CliError> {
+    let (source, file) = Source::read(file)?;
+
+    // An idempotency key covers only one request.
+    let options = GlobalOptions { idempotency_key: None, ..options.clone() };
+    let api = options.connect()?;
+    let plan = compute_plan(&api, &options, &source, &file, dry_run).await?;
+
+    let descriptions = plan.descriptions();
+    let mut report = Report { dry_run, warnings: plan.warnings, ..Report::default() };
+    if dry_run {
+        report.changes = descriptions;
+        return Ok(Output::formatted(format_report, &report));
+    }
+
+    if !descriptions.is_empty() {
+        eprint!("Making {}", format_changes(&descriptions));
+    }
+    for change in plan.changes {
+        if let Err(error) = change.action.run(&api, &mut report).await {
+            let message = format!(
+                "{}: {error}\nThe changes before this one were made. To continue, apply the file again.",
+                change.position
+            );
+            if report.accounts.is_empty() && report.user_keys.is_empty() {
+                eprint!("{}", format_warnings(&report.warnings));
+                return Err(CliError::Failed(message));
+            }
+
+            eprintln!("bulkhead: {message}");
+            report.error = Some(message);
+            return Ok(Output::formatted(format_report, &report).with_exit_status(1));
+        }
+        report.changes.extend(change.descriptions);
+    }
+
+    Ok(Output::formatted(format_report, &report))
+}
+
+async fn compute_plan(
+    api: &Connection,
+    options: &GlobalOptions,
+    source: &Source,
+    file: &FleetFile,
+    dry_run: bool,
+) -> Result<Plan, CliError> {
+    let desired_settings = settings::parse(source, &file.settings)?;
+    let declared_accounts = accounts::parse(source, file)?;
+    let overview = api.call(endpoints::backups::OVERVIEW).await?;
+
+    let mut plan = Plan::default();
+    let mut current_hosts = None;
+    if file.first_host_key().is_some() || file.backups.is_some() {
+        current_hosts = CurrentHosts::fetch(api, options).await?;
+    }
+
+    let current_target = overview.target.as_ref();
+    let target = match (&current_hosts, file.first_host_key(), &file.backups) {
+        (Some(current), ..) => plan_hosts(api, source, file, current, current_target, dry_run, &mut plan).await?,
+        (None, Some(key), _) => {
+            let reason = "this requires a fleet on hosts (see `bulkhead init`) that runs this build; in other fleets, \
+                          edit each process's configuration file";
+            return Err(source.error(&[key], reason));
+        }
+        (None, None, Some(section)) => Some(backups::desired_target(source, section, current_target, None)?),
+        (None, None, None) => None,
+    };
+
+    let current_settings = api.call(endpoints::settings::LIST).await?;
+    settings::plan(desired_settings, &current_settings, &mut plan)?;
+
+    let cells = api.call(endpoints::cells::LIST).await?;
+    let existing_accounts = api.list_accounts().await?;
+    for account in &declared_accounts {
+        account.plan(api, &existing_accounts, &cells, &mut plan).await?;
+    }
+
+    if let Some(target) = target {
+        backups::plan_target(source, target, &overview, &cells, &mut plan)?;
+    }
+    backups::plan_accounts(source, file, &overview, &existing_accounts, &mut plan)?;
+    Ok(plan)
+}
+
+/// Plans the hosts' configuration. Returns the desired backup target, whose files are part of it.
+async fn plan_hosts(
+    api: &Connection,
+    source: &Source,
+    file: &FleetFile,
+    current: &CurrentHosts,
+    current_target: Option<&BackupTarget>,
+    dry_run: bool,
+    plan: &mut Plan,
+) -> Result<Option<BackupTarget>, CliError> {
+    let mut files = HostFiles::new(source, current);
+    let merged_overrides = overrides::merge(file, &mut files)?;
+    let target = match &file.backups {
+        Some(section) => Some(backups::desired_target(source, section, current_target, Some(&mut files))?),
+        None => None,
+    };
+
+    let all_hosts = api.call(endpoints::hosts::LIST).await?;
+    let files_of =
+        |target: &BackupTarget| (target.key_file.clone(), target.credentials_file.clone(), target.ca_file.clone());
+    if target.is_some()
+        && target.as_ref().map(files_of) != current_target.map(files_of)
+        && let Some(host) = all_hosts.iter().find(|host| host.roles.control_plane && host_wait::has_old_agent(host))
+    {
+        let reason = format!("the agent of host {} is too old to receive the files for backups", host.name);
+        return Err(source.error(&["backups"], format!("{reason}; upgrade its package and restart bulkhead-host")));
+    }
+
+    hosts::plan(file, merged_overrides, files, plan).await?;
+    if dry_run {
+        plan.warnings.extend(host_wait::warnings(&all_hosts));
+    }
+    Ok(target)
+}
+
+fn format_changes(descriptions: &[String]) -> String {
+    let mut text = format!("{}:\n", format_count(descriptions.len(), "change"));
+    for description in descriptions {
+        text.push_str(&format!("  {description}\n"));
+    }
+    text
+}
+
+fn format_warnings(warnings: &[String]) -> String {
+    let lines: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
+    lines.concat()
+}
+
+fn format_report(report: &Report) -> String {
+    let mut text = if report.changes.is_empty() && report.error.is_none() {
+        "No changes. The fleet matches the file.\n".to_owned()
+    } else if report.dry_run {
+        format!("Would make {}", format_changes(&report.changes))
+    } else {
+        let outcome = if report.error.is_some() { ", and then failed" } else { "" };
+        format!("Made {}{outcome}.\n", format_count(report.changes.len(), "change"))
+    };
+
+    for account in &report.accounts {
+        text.push_str(&format!("\n{}", format_created_account(account)));
+    }
+    for new_key in &report.user_keys {
+        text.push_str(&format!("\nIn account {}:\n{}", new_key.account_id, format_created_key(&new_key.key)));
+    }
+    text + &format_warnings(&report.warnings)
+}

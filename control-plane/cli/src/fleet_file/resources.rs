@@ -1,0 +1,254 @@
+//! Plans an account's users, buckets and policies.
+
+use super::{
+    accounts::DeclaredAccount,
+    plan::{ACCOUNT_PLACEHOLDER, AccountChange, AccountKey, Plan},
+    schema::{Bucket, Reference},
+    source::child,
+};
+use crate::{
+    CliError, Connection,
+    endpoints::accounts::{
+        self, AccountResources, BucketSettings, ResourceChange, ResourceSelection, SELECTED_RESOURCES_MAX,
+    },
+};
+use bulkhead_control_plane::buckets::endpoints as buckets;
+use bulkhead_model::{AccountId, api::cell::User, names::check_bucket_name};
+use serde_json::Value as Json;
+use std::collections::BTreeSet;
+use toml::Value;
+
+/// Checks everything that does not depend on the fleet.
+pub fn validate(account: &DeclaredAccount<'_>) -> Result<(), CliError> {
+    let is_iam_name = |name: &str, length_max: usize| {
+        (1..=length_max).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte))
+    };
+
+    let mut user_names = BTreeSet::new();
+    for (name, user) in &account.table.users {
+        if !is_iam_name(name, 64) || !user_names.insert(name.to_ascii_lowercase()) {
+            let reason = "a name has 1 to 64 letters, digits and +=,.@_-, and must be unique regardless of case";
+            return Err(account.error(&["users", name.as_str()], reason));
+        }
+        for (policy_name, policy) in user.policies.iter() {
+            let keys = ["users", name.as_str(), "policies", policy_name.as_str()];
+            if !is_iam_name(policy_name, 128) {
+                return Err(account.error(&keys, "a name has 1 to 128 letters, digits and +=,.@_-"));
+            }
+            read_policy(account, &keys, policy)?;
+        }
+    }
+
+    for (name, bucket) in &account.table.buckets {
+        let keys = ["buckets", name.as_str()];
+        check_bucket_name(name).map_err(|error| account.error(&keys, error))?;
+        if let Some(policy) = &bucket.policy {
+            read_policy(account, &child(&keys, &["policy"]), policy)?;
+        }
+
+        if let Some(retention) = bucket.retention
+            && !matches!((retention.days, retention.years), (Some(1..), None) | (None, Some(1..)))
+        {
+            return Err(account.error(&child(&keys, &["retention"]), "specify either days or years, at least 1"));
+        }
+        if bucket.retention.is_some() && bucket.object_lock != Some(true) {
+            return Err(account.error(&child(&keys, &["retention"]), "requires object_lock = true"));
+        }
+        if bucket.object_lock == Some(true) && bucket.versioning == Some(false) {
+            return Err(account.error(&child(&keys, &["versioning"]), "Object Lock requires versioning"));
+        }
+    }
+
+    Ok(())
+}
+
+fn read_policy(account: &DeclaredAccount<'_>, keys: &[&str], value: &Value) -> Result<String, CliError> {
+    let text = match (value.as_str(), Reference::from_value(value)) {
+        (Some(text), _) => text.to_owned(),
+        (None, Some(reference)) => account.source.content(&child(&["accounts", account.label], keys), &reference)?,
+        (None, None) => return Err(account.error(keys, r#"expected JSON in a string, or { file = "PATH" }"#)),
+    };
+
+    match serde_json::from_str::<Json>(&text) {
+        Ok(policy) if policy.get("Statement").is_some() => Ok(text.trim().to_owned()),
+        Ok(_) => Err(account.error(keys, "the policy has no Statement")),
+        Err(error) => Err(account.error(keys, format!("the policy is not valid JSON: {error} of the policy"))),
+    }
+}
+
+/// Returns whether the account already has this policy, regardless of formatting.
+pub fn is_same_policy(declared: &str, current: Option<&String>, key: &AccountKey) -> bool {
+    let AccountKey::Existing(id) = key else { return false };
+    let parse = |text: &str| serde_json::from_str::<Json>(text).ok().map(|policy| normalise(policy, false));
+    current.is_some_and(|current| parse(current) == parse(&declared.replace(ACCOUNT_PLACEHOLDER, &id.to_string())))
+}
+
+/// Replaces a list of one value with the value, and an account id that is a principal with its ARN.
+fn normalise(value: Json, is_principal: bool) -> Json {
+    match value {
+        Json::Array(mut items) if items.len() == 1 => normalise(items.remove(0), is_principal),
+        Json::Array(items) => Json::Array(items.into_iter().map(|item| normalise(item, is_principal)).collect()),
+        Json::Object(fields) => {
+            let normalise_field = |(name, item): (String, Json)| {
+                let item = normalise(item, name == "AWS");
+                (name, item)
+            };
+            Json::Object(fields.into_iter().map(normalise_field).collect())
+        }
+        Json::String(id) if is_principal && id.parse::<AccountId>().is_ok() => format!("arn:aws:iam::{id}:root").into(),
+        other => other,
+    }
+}
+
+/// Reads the settings of buckets and the policies of existing users.
+pub async fn fetch(
+    api: &Connection,
+    id: AccountId,
+    mut buckets: Vec<String>,
+    mut users: Vec<String>,
+) -> Result<AccountResources, CliError> {
+    let mut resources = AccountResources::default();
+    while !buckets.is_empty() || !users.is_empty() {
+        let selection = ResourceSelection {
+            buckets: buckets.split_off(buckets.len().saturating_sub(SELECTED_RESOURCES_MAX)),
+            users: users.split_off(users.len().saturating_sub(SELECTED_RESOURCES_MAX)),
+        };
+        let page = api.call_with_body(accounts::READ_RESOURCES.with_ids(&id), &selection).await?;
+        resources.buckets.extend(page.buckets);
+        resources.user_policies.extend(page.user_policies);
+    }
+    Ok(resources)
+}
+
+pub async fn plan(
+    api: &Connection,
+    account: &DeclaredAccount<'_>,
+    key: &AccountKey,
+    plan: &mut Plan,
+) -> Result<(), CliError> {
+    let mut users = Vec::new();
+    let mut current = AccountResources::default();
+    if let AccountKey::Existing(id) = key {
+        if !account.table.users.is_empty() {
+            users = api.call(accounts::LIST_USERS.with_ids(id)).await?;
+        }
+
+        let mut user_names = Vec::new();
+        for (name, user) in &account.table.users {
+            if !user.policies.is_empty() && find_user(&users, name).is_some() {
+                user_names.push(name.clone());
+            }
+        }
+        let bucket_names: Vec<String> = account.table.buckets.keys().cloned().collect();
+        current = fetch(api, *id, bucket_names, user_names).await.map_err(|error| account.error(&[], error))?;
+    }
+
+    // Users come first, because a bucket policy may refer to them.
+    plan_users(account, key, &users, &current, plan)?;
+    for (name, bucket) in &account.table.buckets {
+        let settings = current.buckets.get(name);
+        if settings.is_none()
+            && let Some(claim) = api.call_optional(buckets::SHOW.with_ids(name)).await?
+            && !matches!(key, AccountKey::Existing(id) if *id == claim.account)
+        {
+            let reason = format!("this name is taken by account {}", claim.account);
+            return Err(account.error(&["buckets", name.as_str()], reason));
+        }
+
+        for (description, change) in bucket_changes(account, key, name, bucket, settings)? {
+            account.add(plan, &["buckets", name.as_str()], &description, key, AccountChange::Resource(change));
+        }
+    }
+
+    Ok(())
+}
+
+fn find_user<'a>(users: &'a [User], name: &str) -> Option<&'a User> {
+    users.iter().find(|user| user.name.eq_ignore_ascii_case(name))
+}
+
+fn plan_users(
+    account: &DeclaredAccount<'_>,
+    key: &AccountKey,
+    users: &[User],
+    current: &AccountResources,
+    plan: &mut Plan,
+) -> Result<(), CliError> {
+    for (name, user) in &account.table.users {
+        let with_key = user.key.unwrap_or(true);
+        match find_user(users, name) {
+            None => {
+                let description = format!("create user {name}{}", if with_key { ", with an access key" } else { "" });
+                let change = AccountChange::CreateUser { name: name.clone(), with_key };
+                account.add(plan, &["users", name.as_str()], &description, key, change);
+            }
+            // The user's key may have been revoked, so only an operator may create another.
+            Some(existing) if with_key && existing.keys.is_empty() => plan.warnings.push(format!(
+                "user {name} has no access key. To create one, run `bulkhead user key create {} {name}`.",
+                account.table.email
+            )),
+            Some(_) => {}
+        }
+
+        for (policy_name, value) in user.policies.iter() {
+            let keys = ["users", name.as_str(), "policies", policy_name.as_str()];
+            let policy = read_policy(account, &keys, value)?;
+            let current_policy = current.user_policies.get(name).and_then(|policies| policies.get(policy_name));
+            if !is_same_policy(&policy, current_policy, key) {
+                let description = format!("set policy {policy_name} of user {name}");
+                let change = ResourceChange::SetUserPolicy { user: name.clone(), name: policy_name.clone(), policy };
+                account.add(plan, &keys, &description, key, AccountChange::Resource(change));
+            }
+        }
+    }
+
+    Ok(())
+}
+
+fn bucket_changes(
+    account: &DeclaredAccount<'_>,
+    key: &AccountKey,
+    name: &str,
+    declared: &Bucket,
+    current: Option<&BucketSettings>,
+) -> Result<Vec<(String, ResourceChange)>, CliError> {
+    let bucket = name.to_owned();
+    let wants_lock = declared.object_lock == Some(true);
+    let mut changes = Vec::new();
+    if current.is_none() {
+        let description = format!("create bucket {name}{}", if wants_lock { ", with Object Lock" } else { "" });
+        changes.push((description, ResourceChange::CreateBucket { bucket: bucket.clone(), object_lock: wants_lock }));
+    }
+
+    let new_bucket = BucketSettings { versioning: wants_lock, object_lock: wants_lock, retention: None, policy: None };
+    let current = current.unwrap_or(&new_bucket);
+    if current.object_lock && (declared.object_lock == Some(false) || declared.versioning == Some(false)) {
+        return Err(account.error(&["buckets", name], "the bucket has Object Lock, which cannot be turned off"));
+    }
+
+    let enabled = wants_lock || declared.versioning.unwrap_or(current.versioning);
+    if enabled != current.versioning {
+        let description = format!("{} versioning of bucket {name}", if enabled { "enable" } else { "suspend" });
+        changes.push((description, ResourceChange::SetVersioning { bucket: bucket.clone(), enabled }));
+    }
+
+    let retention = declared.retention.or(current.retention);
+    if wants_lock && (!current.object_lock || retention != current.retention) {
+        let subject = if current.object_lock { "set the default retention" } else { "enable Object Lock" };
+        changes.push((
+            format!("{subject} of bucket {name}"),
+            ResourceChange::SetObjectLock { bucket: bucket.clone(), retention },
+        ));
+    }
+
+    if let Some(value) = &declared.policy {
+        let policy = read_policy(account, &["buckets", name, "policy"], value)?;
+        if !is_same_policy(&policy, current.policy.as_ref(), key) {
+            changes
+                .push((format!("set the policy of bucket {name}"), ResourceChange::SetBucketPolicy { bucket, policy }));
+        }
+    }
+
+    Ok(changes)
+}

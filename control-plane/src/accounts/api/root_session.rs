@@ -1,0 +1,109 @@
+//! Sends S3 and IAM requests to an account's cell as the account's root user.
+//!
+//! A session has its own access key, which is deleted at the end. Its secret exists only in memory, so a key that is
+//! left behind by a crash cannot be used.
+
+use super::identities::{cell_error_to_http, resolve_account_cell};
+use crate::{
+    context::Context,
+    directory::command::Rejection,
+    http::error::HttpError,
+    limits::{CELL_CALL_TIMEOUT, POLL_INTERVAL},
+    s3::{Request, Signer, responses},
+    secrets,
+};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, api::cell::PlaintextSecretKey};
+use bulkhead_service::client::Client;
+use bytes::Bytes;
+use serde::Deserialize;
+use std::{net::SocketAddr, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+/// How long a session may send requests. The rest of the API request's time is for creating and deleting the key.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(9);
+
+pub struct RootSession {
+    cx: Context,
+    pub account: AccountId,
+    cell: CellId,
+    key: AccessKeyId,
+    signer: Signer,
+    client: Client,
+    /// The S3 addresses of the cell's nodes. The first one is tried first.
+    nodes: Vec<SocketAddr>,
+    deadline: Instant,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct IamErrorResponse {
+    error: responses::S3Error,
+}
+
+impl RootSession {
+    pub async fn open(cx: &Context, account: &str) -> Result<Self, HttpError> {
+        cx.require_directory_not_on_hold().await?;
+        let (account, cell) = resolve_account_cell(cx, account).await?;
+        let record = cx.directory.local_cell(&cell)?.filter(|record| !record.nodes.is_empty());
+        let record = record.ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
+
+        let key = secrets::generate_access_key_id(&cx.env.rng);
+        let secret = PlaintextSecretKey { secret_access_key: secrets::generate_secret(&cx.env.rng) };
+        cx.cell_admin.put_key(&cell, account, &key, &secret).await.map_err(cell_error_to_http)?;
+
+        let region = if record.region.is_empty() { "us-east-1" } else { record.region.as_str() };
+        let signer = Signer {
+            region: region.into(),
+            access_key_id: key.to_string(),
+            secret_access_key: secret.secret_access_key.clone(),
+        };
+        Ok(Self {
+            cx: cx.clone(),
+            account,
+            cell,
+            key,
+            signer,
+            client: cx.cell_admin.s3_client(),
+            nodes: record.nodes.iter().map(|node| node.s3).collect(),
+            deadline: cx.env.clock.now() + SESSION_TIMEOUT,
+        })
+    }
+
+    pub async fn close(self) {
+        if let Err(error) = self.cx.cell_admin.delete_key(&self.cell, self.account, &self.key).await {
+            tracing::warn!(account = %self.account, key = %self.key, %error, "cannot delete a temporary access key");
+        }
+    }
+
+    /// Returns the body of a successful response, or `None` if the response has one of the expected error codes.
+    pub async fn send(&mut self, request: &Request, expected_codes: &[&str]) -> Result<Option<Bytes>, HttpError> {
+        let mut last_error = "the time limit was reached".to_owned();
+        while self.cx.env.clock.now() < self.deadline {
+            let now = self.cx.env.clock.wall_time();
+            let attempt = request.send(&self.signer, &self.client, self.nodes[0], now, CELL_CALL_TIMEOUT);
+            let outcome = timeout_at(self.deadline, attempt).await;
+            match outcome {
+                Ok(Ok(response)) if response.status().is_success() => return Ok(Some(response.into_body())),
+                Ok(Ok(response)) => {
+                    let iam_response = responses::parse_xml::<IamErrorResponse>(response.body());
+                    let details = iam_response.map_or_else(|| responses::parse_error(response.body()), |iam| iam.error);
+                    if expected_codes.contains(&details.code.as_str()) {
+                        return Ok(None);
+                    }
+
+                    last_error = format!("{} ({} for {})", details.message, details.code, request.path_and_query());
+                    if !responses::is_retryable(response.status(), response.body()) {
+                        return Err(HttpError::unprocessable(last_error));
+                    }
+                }
+                Ok(Err(error)) => last_error = error.to_string(),
+                Err(_) => break,
+            }
+
+            self.nodes.rotate_left(1);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+
+        Err(HttpError::execution_failed(format!("cell {} did not complete the request: {last_error}", self.cell)))
+    }
+}
