@@ -249,7 +249,7 @@ keep_days = 28
 [headroom]
 floor_percent = 50
 cells_max = 8
-blueprint = "dev"
+blueprint = "small"
 
 [moves]
 keep_days = 7

@@ -12,12 +12,13 @@ use bulkhead_hosting::{
 };
 use std::{fs, io, path::Path, process::Stdio};
 
-/// Returns the errors that `program` finds in `config_file`, or `None` if there are none.
-pub(super) async fn run_check(program: &str, config_file: &Path) -> Result<Option<String>, HostError> {
+/// Returns the errors that a server finds in `config_file`, or `None` if there are none. `server` is the name under
+/// which `program` is started, which selects its role.
+pub(super) async fn run_check(program: &Path, server: &str, config_file: &Path) -> Result<Option<String>, HostError> {
     let mut command = tokio::process::Command::new(program);
-    command.arg("--config").arg(config_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
+    command.arg0(server).arg("--config").arg(config_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-    let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(Path::new(program)))?;
+    let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(program))?;
 
     let errors = String::from_utf8_lossy(&output.stderr);
     let has_heading_line = errors.trim().contains('\n');
@@ -25,8 +26,10 @@ pub(super) async fn run_check(program: &str, config_file: &Path) -> Result<Optio
     Ok((!output.status.success()).then_some(errors))
 }
 
-/// Checks a new configuration for all hosts with the programs of this host, before it is distributed. `scratch_dir`
-/// must be an empty private directory. Returns the name of the first invalid override file with its errors.
+/// Checks a new configuration for all hosts before it is distributed. `scratch_dir` must be an empty private
+/// directory. Returns the name of the first invalid override file with its errors.
+///
+/// The running program does the check, because root must not execute the builds that the agent's user has installed.
 ///
 /// # Errors
 /// Fails if the check cannot be run.
@@ -70,7 +73,7 @@ pub async fn check_host_config(
         let Some(process) = process.transpose()? else { continue };
         let config_file = scratch_dir.join(name);
         write_atomically(&config_file, &process.config)?;
-        if let Some(errors) = run_check(&process.spec.argv[0], &config_file).await? {
+        if let Some(errors) = run_check(Path::new("/proc/self/exe"), &process.spec.argv[0], &config_file).await? {
             return Ok(Some((name.into(), errors.replace(&scratch_path, &final_path))));
         }
     }

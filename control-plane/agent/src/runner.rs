@@ -394,7 +394,9 @@ impl Agent {
             endpoint_file::write(&proposed_file, endpoint_config)?;
             write_atomically(&proposed_file, &desired_process.config)?;
 
-            let errors = run_check(&argv[0], &proposed_file).await?.map(|errors| (errors, now + CONFIG_CHECK_TIMEOUT));
+            let errors = run_check(Path::new(&argv[0]), &argv[0], &proposed_file)
+                .await?
+                .map(|errors| (errors, now + CONFIG_CHECK_TIMEOUT));
             self.config_checks.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, errors });
         }
 

@@ -7,9 +7,12 @@ use clap::{Arg, Command};
 
 /// The top-level commands by task, in the order in which `bulkhead --help` lists them.
 pub const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
-    ("Set up and upgrade a fleet", &["dev", "init", "host", "blueprint", "tls", "dns", "setting", "rollout"]),
+    (
+        "Set up and upgrade a fleet",
+        &["dev", "init", "apply", "export", "host", "blueprint", "tls", "dns", "setting", "rollout"],
+    ),
     ("Monitor the fleet", &["health", "status", "fleet", "slo", "usage", "audit", "operation"]),
-    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane"]),
+    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane", "recovery-file"]),
     ("Manage tenants", &["account", "key", "user", "access", "backup"]),
     ("Authenticate", &["login", "logout", "token"]),
     ("Work with buckets as a tenant", &["archive", "dedup"]),

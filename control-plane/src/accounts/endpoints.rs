@@ -105,8 +105,6 @@ pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> =
     Endpoint::post("/v1/accounts/{account}/resources", "Create a bucket, change its settings, or set a user's policy.")
         .require_admin()
         .with_status(204);
-pub const RUNS_ON_HOSTS: Endpoint<(), bool> =
-    Endpoint::get("/v1/runs-on-hosts", "Check whether the fleet runs on hosts.");
 
 /// The maximum number of buckets, and of users, in a [`ResourceSelection`].
 pub const SELECTED_RESOURCES_MAX: usize = 16;

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::http::endpoint::Endpoint;
+use crate::{http::endpoint::Endpoint, provision::certifications::AttemptResult};
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell};
 use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, RemoveDisk, ReplaceDisk};
 use schemars::JsonSchema;
@@ -62,6 +62,8 @@ pub const REPLACE_LOST_NODE: Endpoint<(), Cell, 2> =
         .with_status(202);
 pub const BLUEPRINT: Endpoint<(), CellBlueprint, 1> =
     Endpoint::get("/v1/cells/{cell}/blueprint", "Get the blueprint from which the cell was stamped.");
+pub const LAST_CERTIFICATION: Endpoint<(), AttemptResult, 1> =
+    Endpoint::get("/v1/cells/{cell}/certificate/attempt", "Get the cell's latest load test result on this node.");
 pub const PROVISIONER: Endpoint<(), ProvisionerInfo> =
     Endpoint::get("/v1/provisioner", "Get the kind of machines on which new cells run.");
 
@@ -69,6 +71,8 @@ pub const PROVISIONER: Endpoint<(), ProvisionerInfo> =
 pub struct CellBlueprint {
     /// The blueprint, as TOML.
     pub text: String,
+    /// The limits of an account that has none of its own.
+    pub account_limits: bulkhead_model::EffectiveLimits,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

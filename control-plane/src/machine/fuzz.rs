@@ -5,24 +5,30 @@ use crate::{
     acme::{command::AcmeCommand, record::AcmeRecord},
     directory::{
         command::{
-            CommandEnvelope, CommandOutcome, DisasterRecoveryCommand, hosts::HostCommand, workers::WorkerCommand,
+            CommandEnvelope, CommandOutcome, DisasterRecoveryCommand,
+            hosts::HostCommand,
+            placement::{PlacementCommand, RequestCellForPurpose},
+            workers::WorkerCommand,
         },
         format::{Record, decode, encode},
         record::{
             AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
             DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
             TokenRecord,
-            backups::{BackupConfig, RestoreRecord},
+            backups::{BackupConfig, RestoreRecord, TargetChecks},
             disaster_recovery::WrittenOffAccount,
             fleet::FleetRecord,
             generation::VersionGeneration,
-            hosts::{HostRecord, RemovedHost},
+            host_config::EncryptedHostConfig,
+            hosts::{HostRecord, HostReplacement, RemovedHost, RemovedRoles},
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
+            placement::{StoredAllocation, StoredCellPurpose},
             rollout::{BuildProofs, BuildRollout},
             setting::SettingsVersion,
             workers::{StalledReplication, WorkerRecord},
         },
     },
+    host_config::command::ConfigureHosts,
     hosts::record::Invitation,
     rollouts::command::RolloutCommand,
     settings::record::SettingRecord,
@@ -45,6 +51,8 @@ pub fn directory_records(input: &[u8]) {
         HostRecord, Invitation, RemovedHost, BuildRollout, BuildProofs, BackupConfig, BackupRecord, RestoreRecord, FailoverRecord, UnsentChangePage,
         CommandEnvelope<MoveCommand>, CommandEnvelope<HostCommand>, CommandEnvelope<RolloutCommand>, CommandEnvelope<StandbyCommand>, CommandEnvelope<BackupCommand>, CommandEnvelope<DisasterRecoveryCommand>,
         AcmeRecord, CommandEnvelope<AcmeCommand>, WorkerRecord, StalledReplication, CommandEnvelope<WorkerCommand>,
+        StoredAllocation, StoredCellPurpose, EncryptedHostConfig, HostReplacement, RemovedRoles, TargetChecks,
+        CommandEnvelope<PlacementCommand>, CommandEnvelope<RequestCellForPurpose>, CommandEnvelope<ConfigureHosts>,
     }
 }
 

@@ -1,7 +1,9 @@
 """Tests each installation method on a clean system, and fleets on several hosts."""
 
 import os
+import re
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +12,7 @@ from support.namespaces import isolated
 from support.tools import REPOSITORY, require, run_tool
 
 HERE = Path(__file__).parent
+RELEASE = "0bfcaf21"
 # systemd exits with the status of this service.
 TEST_SERVICE = """
 [Unit]
@@ -110,6 +113,52 @@ def test_fleet_on_hosts(hosts, debian_tarball, deb, scratch):
 
     if skipped := [line for line in output.splitlines() if "SKIPPED" in line]:
         pytest.skip("\n".join(skipped))
+
+
+@pytest.fixture
+def released_deb(scratch):
+    """The package of the last release."""
+    directory = Path(subprocess.check_output([REPOSITORY / ".ci/earlier-build", RELEASE], text=True).strip())
+    # The release's own script would compile the programs again.
+    script = directory / "source/deploy/package/build-from-programs"
+    text = script.with_name("build").read_text().replace("programs=$target/installed/bin", f"programs={directory}/debug")
+    script.write_text(re.sub(r"(?m)^  cargo install .*", "  true", text))
+    subprocess.run(["bash", script, scratch / "released"], check=True, env=os.environ | {"PACKAGE_PROFILE": "dev"})
+    [path] = (scratch / "released").glob("bulkhead_*.deb")
+    return path
+
+
+def run_three_servers(scratch, *arguments):
+    require("bridge")
+    require("minio")
+    if not Path("/dev/loop-control").exists():
+        pytest.skip("the disks need loop devices")
+
+    command = isolated(sys.executable, "-Bu", HERE / "hosts/three_servers.py", scratch, *arguments)
+    run_tool(*command, home=scratch, env={"TMPDIR": "/tmp"}, timeout=2300)
+
+
+@pytest.mark.load
+@pytest.mark.timeout(2400, func_only=True)
+def test_three_servers_are_set_up_grown_and_repaired(debian_tarball, deb, scratch):
+    run_three_servers(scratch, debian_tarball, deb)
+
+
+@pytest.mark.release
+@pytest.mark.load
+@pytest.mark.timeout(2400, func_only=True)
+def test_three_servers_of_the_last_release_are_upgraded_grown_and_repaired(debian_tarball, deb, released_deb, scratch):
+    run_three_servers(scratch, debian_tarball, deb, released_deb)
+
+
+def test_page_for_three_servers_is_short():
+    page = (REPOSITORY / "docs/operators/three-servers.md").read_text()
+    commands = re.findall(r"^sudo .*", page, re.MULTILINE)
+    servers = {"apt install": 3, "disk prepare": 3, "host join": 2}
+    runs = sum(next((count for words, count in servers.items() if words in command), 1) for command in commands)
+
+    assert runs <= 12 and page.count("```toml") == 1
+    assert len(re.sub(r"<!--.*?-->", "", page).split()) <= 1500
 
 
 @pytest.mark.release

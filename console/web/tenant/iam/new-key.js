@@ -58,7 +58,7 @@ export function showNewKey(id, secret, url) {
   const value = (label, text) => h("div", { class: "field" }, h("h3", {}, label), codeBlock(text, label));
   const done = button("Done", () => element.close(), { kind: "primary" });
   const element = dialog(
-    { title: "New access key", wide: true },
+    { title: "New access key", wide: true, hasSecret: true },
     notice("warn", "Copy the secret now. It cannot be shown again."),
     value("Access key ID", id),
     value("Secret access key", secret),

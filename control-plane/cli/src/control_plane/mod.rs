@@ -93,11 +93,9 @@ impl Command {
                         .into(),
                 ))
             }
-            Self::ReplaceNode(_) if HostDir::exists_at(&options.data) => Err(CliError::Failed(
-                "the host agent manages this control plane; replace the node with `bulkhead host remove NAME`, then \
-                 `bulkhead host invite --control-plane`"
-                    .into(),
-            )),
+            Self::ReplaceNode(_) if HostDir::exists_at(&options.data) => {
+                Err(CliError::Failed(replace::MANAGED_BY_HOSTS_MESSAGE.into()))
+            }
             Self::Recover(recover) => recover.run(options).await,
             Self::Recovery { finish, node } => update_and_show_recovery(&options.connect()?, finish, &node).await,
             Self::ReplaceNode(replace) => replace.run(options).await,

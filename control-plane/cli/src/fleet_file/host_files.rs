@@ -7,7 +7,7 @@ use super::{
 use crate::{
     CliError, Connection, GlobalOptions,
     endpoints::{
-        accounts,
+        cells,
         host_config::{self, HostConfigSummary, file_digest},
     },
 };
@@ -51,7 +51,7 @@ impl CurrentHosts {
 
     /// Returns `None` if the fleet does not run on hosts, or runs a build that cannot configure them.
     pub async fn fetch(api: &Connection, options: &GlobalOptions) -> Result<Option<Self>, CliError> {
-        if api.call_optional(accounts::RUNS_ON_HOSTS.without_ids()).await? != Some(true) {
+        if !api.call_optional(cells::PROVISIONER.without_ids()).await?.is_some_and(|info| info.has_hosts) {
             return Ok(None);
         }
 

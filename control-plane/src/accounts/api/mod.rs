@@ -78,11 +78,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DELETE_USER_KEY, identities::delete_key)
         .add(endpoints::READ_RESOURCES, resources::read)
         .add(endpoints::CHANGE_RESOURCE, resources::change)
-        .add(endpoints::RUNS_ON_HOSTS, runs_on_hosts)
-}
-
-async fn runs_on_hosts(State(cx): State<Context>) -> ApiResult<bool> {
-    Ok(Json(cx.provisioner.host_provisioner().is_some()))
 }
 
 pub async fn create(

@@ -18,7 +18,7 @@ use bulkhead_model::{Blueprint, CellId};
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellBlueprint> {
     let record = read_cell_record(&cx, &id).await?;
     let blueprint = cx.provisioner.blueprint(&id, &record).map_err(HttpError::execution_failed)?;
-    Ok(Json(CellBlueprint { text: to_toml(&blueprint) }))
+    Ok(Json(CellBlueprint { text: to_toml(&blueprint), account_limits: blueprint.account_limits }))
 }
 
 pub struct ResolvedBlueprint {

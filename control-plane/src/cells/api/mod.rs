@@ -5,6 +5,7 @@ pub mod blueprints;
 mod certification_trace;
 mod disks;
 mod expelled;
+mod last_certification;
 pub mod lifecycle_rules;
 pub mod quarantine;
 
@@ -54,6 +55,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RETIRE, retire)
         .add(endpoints::CERTIFICATE, certificate)
         .add(endpoints::CERTIFICATION_TRACE, certification_trace::show)
+        .add(endpoints::LAST_CERTIFICATION, last_certification::show)
         .add(endpoints::SET_CERTIFICATE, put_certificate)
         .add(endpoints::REPLACE_NODE, replace_node)
         .add(endpoints::STORAGE, show_storage)

@@ -292,6 +292,7 @@ mod v11;
 mod v12_backups;
 mod v12_copies;
 mod v13;
+mod v13_hosts;
 mod v2;
 mod v3;
 mod v4;

@@ -48,6 +48,9 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
         if fleet_cell.state == CellState::Draining && read::placement::is_temporary_cell(&view, &fleet_cell.cell)? {
             fleet_cell.next_action = "remove this temporary cell when its drill has finished".into();
         }
+        if let Some(hosts) = cx.provisioner.host_provisioner() {
+            fleet_cell.shares_hosts_with = hosts.cells_sharing_hosts_with(&fleet_cell.cell)?.into_iter().collect();
+        }
         cells.push(fleet_cell);
     }
 
@@ -67,6 +70,7 @@ fn to_fleet_cell(cx: &Context, is_draining: bool, id: CellId, record: record::Ce
 
     let build = observation.as_ref().map(|observation| observation.build.clone().unwrap_or_else(|builds| builds));
     FleetCell {
+        shares_hosts_with: Vec::new(),
         next_action: match &down_reason {
             Some(reason) => format!("resume service when a majority of its nodes is running: {reason}"),
             None if is_draining => format!("finish draining (accounts and copies left: {})", record.account_count),

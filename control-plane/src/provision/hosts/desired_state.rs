@@ -145,6 +145,10 @@ impl HostProvisioner {
     pub fn worker_token(&self, name: &str) -> Result<Option<Token>, ProvisionError> {
         let (Ok(name), view) = (name.parse::<HostName>(), self.directory.local_view()) else { return Ok(None) };
         let Some(host) = read::hosts::host(&view, &name)? else { return Ok(None) };
+        if read::is_token_revoked(&view, &host.token_digest)? {
+            return Ok(None);
+        }
+
         Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
     }
 

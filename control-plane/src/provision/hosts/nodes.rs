@@ -13,7 +13,7 @@ use crate::{
         command::placement::PlacementCommand,
         read,
         record::{
-            hosts::{DesiredState, MaintenanceState, PlacedNode},
+            hosts::{DesiredState, HostRecord, MaintenanceState, PlacedNode},
             placement::CellPurpose,
         },
     },
@@ -62,7 +62,11 @@ impl HostProvisioner {
         let mut nodes = Vec::new();
         for ((Candidate { host, .. }, allocation), id) in placements {
             let no_ports = || ProvisionError::NoSuitableHost(format!("host {} has no ports left", host.name));
-            let cell_node = allocate_ports(&host.record, id).ok_or_else(no_ports)?;
+            // A host that is being replaced may have the same address, and routers may still use its nodes' ports.
+            let at_address = candidates.iter().filter(|other| other.host.record.address == host.record.address);
+            let placed_nodes = at_address.flat_map(|other| other.host.record.nodes.clone()).collect();
+            let record = HostRecord { nodes: placed_nodes, ..host.record.clone() };
+            let cell_node = allocate_ports(&record, id).ok_or_else(no_ports)?;
             nodes.push(cell_node.clone());
 
             let node = NodeRef { cell: cell_ref.id.clone(), cell_created_at: cell_ref.record.created, node: cell_node };

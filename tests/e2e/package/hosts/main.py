@@ -199,7 +199,7 @@ def mistakes(fleet, joins):
 
     fleet.settled()
     fleet.admin.refused("bulkhead cell stamp --name c2 --blueprint small", "but a node of blueprint small needs", "blueprint fit")
-    fleet.admin.run("bulkhead cell teardown c2; bulkhead blueprint fit >/srv/fit.toml && bulkhead blueprint show /srv/fit.toml")
+    fleet.admin.run("bulkhead blueprint fit >/srv/fit.toml && bulkhead blueprint show /srv/fit.toml")
     fleet.say("thirteen mistakes were refused, each with what to do")
 
 
@@ -227,7 +227,7 @@ def cut_off(fleet):
     lost, spare = fleet.holder("c"), fleet.all[8]
     with Writing(fleet.tenant, fleet.client):
         lost.plug(False)
-        until("the host is missed", lambda: f"bulkhead host remove {lost.name}" in fleet.admin.call("bulkhead health").stdout)
+        until("the host is missed", lambda: f"bulkhead host replace {lost.name}" in fleet.admin.call("bulkhead health").stdout)
         fleet.admin.run(f"sudo bulkhead host remove {lost.name}")
     assert fleet.holder("c") == spare
     lost.plug(True)

@@ -59,8 +59,8 @@ pub async fn run(
 
     let applied = fleet_file::apply(options, file, false).await;
     let configured = match &applied {
-        Ok(_) => wait_until_configured(&api, wait).await,
-        Err(_) => Ok(()),
+        Ok(output) if output.exit_status == 0 => wait_until_configured(&api, wait).await,
+        Ok(_) | Err(_) => Ok(()),
     };
 
     // Even an application that failed may have set a backup target.
@@ -76,12 +76,17 @@ pub async fn run(
     })?;
 
     // From here on, errors must not suppress the output, which has the only copy of the new accounts' keys.
-    let result = saved
+    let is_applied = match applied.exit_status {
+        0 => Ok(()),
+        _ => Err(CliError::Failed(format!("{} was not fully applied", file.display()))),
+    };
+    let result = is_applied
+        .and(saved)
         .and(configured)
         .and_then(|()| save_options(host_dir, &InitPlan { file: None, ..plan.clone() }))
         .and_then(|()| closing_text(host_dir, plan, &hosts, &recovery_note));
     let (closing, exit_status) = match result {
-        Ok(text) => (format!("The fleet is ready.\n{text}"), applied.exit_status),
+        Ok(text) => (format!("The fleet is ready.\n{text}"), 0),
         Err(error) => {
             eprintln!("bulkhead: {error}");
             ("The setup is not complete. Keep any keys shown above, and run this command again.\n".to_owned(), 1)

@@ -1,0 +1,306 @@
+"""Follows "three-servers.md" and "growing.md" with three servers and one spare, while a client writes and reads.
+
+Usage, in new namespaces: three_servers.py DIRECTORY SYSTEM.tar PACKAGE.deb [RELEASED.deb]
+
+With RELEASED.deb, that release sets up the fleet, which is then upgraded. Two options differ from the defaults, so that
+the result does not depend on this machine's speed: the first cell has a small blueprint with low rates, and rollouts
+watch each wave for only a second.
+"""
+
+import json
+import re
+import shutil
+import sys
+import time
+import urllib.request
+from pathlib import Path
+from ssl import create_default_context
+
+from machines import OWN, Machine, make_switches, sh, until
+from site_services import (
+    BACKUP_HOST,
+    DOMAIN,
+    Client,
+    Disk,
+    connect,
+    create_certificate,
+    resolve_domain_to,
+    start_backup_store,
+)
+
+HERE = Path(__file__).parent
+PAGE = HERE.parents[3] / "docs/operators/three-servers.md"
+JOIN_COMMAND = "sudo bulkhead host join .*"
+CELL_BYTES = 96 << 20
+SHORT_WAVES = "--bake-seconds 1 --requests 20"
+RELEASED_ROUTER_CONFIG = """
+[s3_tls]
+listen = "0.0.0.0:443"
+certificates = [{ certificate = "/etc/bulkhead/s3.crt", key = "/etc/bulkhead/s3.key" }]
+redirect = true
+"""
+
+
+class Site:
+    def __init__(self, work, system, package, released_package=None):
+        self.work = work
+        self.step_started_at = time.monotonic()
+        self.client = None
+
+        base = work / "base"
+        sh(f"mkdir {base}; mount -t tmpfs -o mode=755 tmpfs {base}; tar -C {base} -xf {system}")
+        shutil.copy(package, base / "srv/bulkhead.deb")
+        shutil.copy(released_package or package, base / "srv/first.deb")
+        sh(f"chroot {base} env DEBIAN_FRONTEND=noninteractive apt install --yes /srv/first.deb >/dev/null")
+
+        make_switches()
+        self.machines = [Machine(number, base, work) for number in range(1, 5)]
+        self.hosts = self.machines[:3]
+        self.spare = self.machines[3]
+        resolve_domain_to(work, self.hosts)
+        for machine in self.machines:
+            machine.write("/etc/hosts", machine.file("/etc/hosts").read_text() + f"{OWN} {BACKUP_HOST}\n")
+
+    @property
+    def admin(self):
+        return self.hosts[0]
+
+    def run(self, command, machine=None):
+        """Runs a command, shows what the operator would see, and returns its standard output."""
+        process = (machine or self.admin).call(command)
+        print(f"$ {command}\n{process.stderr}{process.stdout}")
+        assert process.returncode == 0, command
+        return process.stdout
+
+    def json(self, command):
+        output = self.admin.call(f"bulkhead --json {command}").stdout
+        return json.loads(output) if output else None
+
+    def finish_step(self, description):
+        if self.client:
+            self.client.check()
+        print(f"--- {description} ({time.monotonic() - self.step_started_at:.0f} s)")
+        self.step_started_at = time.monotonic()
+
+    def wait_until_healthy(self):
+        until("health reports no problems", lambda: self.admin.call("bulkhead health").returncode == 0)
+
+    def wait_for_remedy(self, kind, pattern):
+        """Waits until `health` reports one problem, of this kind, and returns the command that it recommends."""
+
+        def find_command():
+            problems = (self.json("health") or {}).get("problems", [])
+            if [problem["kind"] for problem in problems] == [kind]:
+                return re.search(pattern, problems[0]["help"])
+            return None
+
+        command = until(f"health reports only {kind}, and recommends {pattern}", find_command)[0]
+        print(f"$ bulkhead health\n{self.admin.call('bulkhead health').stdout}")
+        return command
+
+    def start_client(self, key):
+        s3 = connect(f"https://{DOMAIN}", self.work / "s3.crt", key["access_key_id"], key["secret_access_key"])
+        self.client = Client(s3)
+
+
+def power_on(machines):
+    for step in (Machine.power_on, Machine.booted):
+        for machine in machines:
+            step(machine)
+
+
+def prepare_files(site):
+    """Puts the page's fleet file and the files that it needs on the first server."""
+    create_certificate(site.work / "s3.crt", site.work / "s3.key", DOMAIN)
+    for file in (site.work / "s3.crt", site.work / "s3.key", start_backup_store(site.work)):
+        site.admin.write(f"/srv/{file.name}", file.read_text())
+    site.admin.write("/srv/backup.credentials", "store\nstore-secret\n")
+
+    [fleet_file] = re.findall(r"```toml\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    site.admin.write("/srv/fleet.toml", fleet_file.replace("[backups]\n", '[backups]\nca = { file = "public.crt" }\n'))
+    blueprint = (HERE / "modest.toml").read_text().replace("bytes = 1073741824", f"bytes = {CELL_BYTES}")
+    site.admin.write("/srv/modest.toml", blueprint)
+
+
+def init(site, options):
+    """Runs `bulkhead init` and the join commands that it prints, and returns its output."""
+    log = site.work / "init.log"
+    command = f"cd /srv; sudo bulkhead init --address {site.admin.address} --blueprint modest.toml {options}"
+    with log.open("w") as output:
+        process = site.admin.start(command, stdout=output, stderr=output)
+
+    def join_commands():
+        assert process.poll() is None, log.read_text()
+        commands = re.findall(JOIN_COMMAND, log.read_text())
+        return len(commands) == 2 and commands
+
+    for machine, command in zip(site.hosts[1:], until("init prints the join commands", join_commands), strict=True):
+        site.run(command, machine)
+
+    status = process.wait()
+    print(log.read_text())
+    assert status == 0
+    return log.read_text()
+
+
+def set_up(site):
+    output = init(site, "--file fleet.toml")
+    key_id = re.search(r"\bBK[A-Z0-9]{18}\b", output)
+    secret = re.search(r"(?<![\w+/])[A-Za-z0-9+/]{40}(?![\w+/])", output[key_id.end() :])
+    site.start_client({"access_key_id": key_id[0], "secret_access_key": secret[0]})
+
+    site.run("cd /srv; mkdir -p /media/safe; sudo mv bulkhead-recovery.toml /media/safe/")
+    site.finish_step("set up the fleet")
+
+
+def set_up_and_upgrade_released_fleet(site):
+    for machine in site.hosts:
+        machine.write("/etc/bulkhead/host.d/router.toml", RELEASED_ROUTER_CONFIG)
+        for name in ("s3.crt", "s3.key"):
+            machine.write(f"/etc/bulkhead/{name}", (site.work / name).read_text())
+    init(site, f"--domain {DOMAIN}")
+    site.start_client(site.json("account create --name team-a --email team-a@example.org"))
+    site.finish_step("set up the fleet with the released package")
+
+    for machine in site.machines:
+        machine.run("DEBIAN_FRONTEND=noninteractive apt install --yes --allow-downgrades /srv/bulkhead.deb")
+    for machine in site.hosts:
+        machine.run("systemctl restart bulkhead-host")
+    site.run(f"sudo bulkhead rollout start --finish {SHORT_WAVES}")
+    site.finish_step("upgraded the fleet")
+
+    site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml; sudo bulkhead apply exported.toml")
+    site.run("cd /srv; sudo bulkhead apply fleet.toml")
+    for machine in site.hosts:
+        machine.run("rm /etc/bulkhead/host.d/router.toml")
+    site.run("sudo bulkhead recovery-file save /srv/recovery.toml")
+    site.finish_step("moved the configuration into the fleet file")
+
+
+def check_configuration(site):
+    site.wait_until_healthy()
+    site.run("sudo bulkhead health")
+    context = create_default_context(cafile=site.work / "s3.crt")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+    assert b"<html" in opener.open(f"https://{DOMAIN}:9009/").read()
+
+    assert site.json("apply /srv/fleet.toml")["changes"] == []
+    site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml")
+    assert site.json("apply /srv/exported.toml")["changes"] == []
+    site.finish_step("a second apply changed nothing")
+
+
+def cell_names(site):
+    return [cell["cell"] for cell in site.json("cell list") or [] if cell["state"] != "retired"]
+
+
+def drill(site):
+    site.run("sudo bulkhead backup start team-a")
+    site.run("sudo bulkhead backup drill team-a")
+    until("the temporary cell is removed", lambda: cell_names(site) == ["c1"])
+    site.finish_step("restored a backup into a temporary cell")
+
+
+def upgrade(site):
+    """Rolls out the same program with another build id."""
+    program = site.admin.run("readlink -f /usr/bin/bulkhead").strip()
+    build_id = bytes.fromhex(re.search(r"\+(\w+)/", program)[1])
+    next_program = site.admin.file("/srv/bulkhead")
+    next_program.write_bytes(site.admin.file(program).read_bytes().replace(build_id, build_id[::-1], 1))
+    next_program.chmod(0o755)
+    shutil.copy(next_program, site.spare.file("/srv/bulkhead"))
+
+    site.run(f"sudo bulkhead rollout start --build /srv/bulkhead {SHORT_WAVES}")
+    status = site.json("rollout status")
+    assert status["rollout"]["state"] == "finished" and not status["unproven"], status
+    assert any(proof["certificate"] and proof["build"].endswith(build_id[::-1].hex()) for proof in status["proofs"])
+    assert all(host["build"].endswith(build_id[::-1].hex()) for host in site.json("host list"))
+    site.wait_until_healthy()
+    site.finish_step("upgraded with a trial cell")
+
+
+def add_disks(site, machine, disks):
+    for disk in disks:
+        disk.plug_into(machine)
+    site.run(f"sudo bulkhead disk prepare {' '.join(disk.path for disk in disks)}", machine)
+
+
+def grow(site):
+    site.client.is_cell_full = True
+    for size in (4 << 20, 256 << 10):
+        while site.client.write(size):
+            assert sum(map(len, list(site.client.written.values()))) <= CELL_BYTES
+    site.wait_for_remedy("cell-full", "bulkhead")
+    assert site.admin.call("bulkhead health").returncode == 2
+    site.finish_step("filled the cell")
+
+    site.disks = {machine.name: [Disk(site.work) for _ in range(3)] for machine in site.hosts}
+    for machine in site.hosts:
+        add_disks(site, machine, site.disks[machine.name])
+    site.run(site.wait_for_remedy("cell-full", r"bulkhead cell replace .*--erasure .*--yes"))
+    site.client.is_cell_full = False
+
+    assert site.client.write(4 << 20) and cell_names(site) == ["c2"]
+    assert not any(machine.file("/var/lib/bulkhead/host/nodes/c1-1").exists() for machine in site.hosts)
+    site.wait_until_healthy()
+    site.run("sudo bulkhead host list")
+    site.finish_step("replaced the cell with a coded one")
+
+
+def replace_server(site):
+    lost = site.hosts.pop(0)
+    lost.power_off()
+    lost.plug(False)
+    output = site.run(site.wait_for_remedy("host-down", r"bulkhead host replace [\w-]+"))
+    site.finish_step("lost a server")
+
+    add_disks(site, site.spare, site.disks[lost.name])
+    # The fleet runs the build that `upgrade` made, for which there is no package.
+    site.run(re.search(JOIN_COMMAND, output)[0].replace("sudo ", "/srv/"), site.spare)
+    site.hosts.append(site.spare)
+    names = {machine.name for machine in site.hosts}
+    until("the old host is removed", lambda: {host["name"] for host in site.json("host list") or []} == names)
+    site.wait_until_healthy()
+    site.run("sudo bulkhead host list")
+    assert len(site.json("status")["nodes"]) == 3
+
+    # The new server has the fleet's TLS certificate, on its router and on the ports that the first cell had.
+    resolve_domain_to(site.work, [site.spare])
+    keys = site.client.s3._request_signer._credentials
+    for port in (443, 9006):
+        connect(f"https://{DOMAIN}:{port}", site.work / "s3.crt", keys.access_key, keys.secret_key).list_buckets()
+    resolve_domain_to(site.work, site.hosts)
+    site.finish_step("replaced the server")
+
+
+def change_roles(site):
+    name = site.spare.name
+    site.run(f"sudo bulkhead host remove-role {name} router")
+    assert "router" not in site.spare.run("bulkhead node list")
+    site.run(f"sudo bulkhead host add-role {name} router")
+    site.wait_until_healthy()
+    site.finish_step("removed and added a role")
+
+
+def main():
+    site = Site(*map(Path, sys.argv[1:]))
+    try:
+        power_on(site.machines)
+        prepare_files(site)
+        (set_up_and_upgrade_released_fleet if len(sys.argv) == 5 else set_up)(site)
+        for step in (check_configuration, drill, upgrade, grow, replace_server, change_roles):
+            step(site)
+
+        site.client.finish()
+        print(f"--- read all {len(site.client.written)} objects back")
+    except BaseException:
+        if site.admin.init:
+            print(site.admin.call("bulkhead host list; bulkhead fleet; bulkhead health").stdout)
+        raise
+    finally:
+        for machine in site.machines:
+            machine.power_off()
+
+
+if __name__ == "__main__":
+    main()
