@@ -99,6 +99,21 @@ pub struct BackupOverview {
     /// The problems that control plane nodes and workers have found with the target or its key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The accounts that scheduled drills skip, because the hosts have no room for a copy of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accounts_without_drill_room: Vec<AccountId>,
+}
+
+impl BackupOverview {
+    /// Describes the accounts that scheduled drills skip, if there are any.
+    pub fn drill_room_note(accounts: &[AccountId]) -> Option<String> {
+        const LISTED_MAX: usize = 10;
+        let mut listed: Vec<_> = accounts.iter().take(LISTED_MAX).map(|id| format!("account {id}")).collect();
+        if accounts.len() > LISTED_MAX {
+            listed.push(format!("and {} more", accounts.len() - LISTED_MAX));
+        }
+        (!accounts.is_empty()).then(|| format!("the hosts have no room to drill {}", listed.join(", ")))
+    }
 }
 
 /// The backups of an account that are stored in the target.

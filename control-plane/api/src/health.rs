@@ -2,7 +2,7 @@
 
 use bulkhead_model::{CellId, Timestamp};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// All problems that the control plane has detected, the most severe first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,6 +55,7 @@ impl HealthReport {
 pub struct Problem {
     pub severity: Severity,
     /// Identifies the relevant section of docs/operators/runbooks.md.
+    #[serde(deserialize_with = "deserialize_any_kind")]
     pub kind: ProblemKind,
     /// The affected component, such as `node c1-2`, `cell c1` or `router 10.0.0.7:9001`.
     pub subject: String,
@@ -192,4 +193,24 @@ impl ProblemKind {
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
     }
+
+    /// Returns the most similar kind that a build with directory format 12 can parse.
+    #[must_use]
+    pub fn for_older_builds(self) -> Self {
+        match self {
+            Self::BackupTargetOnFleetHost | Self::BackupTargetUnusable => Self::AccountBackupMissing,
+            Self::CellFull => Self::HeadroomLow,
+            Self::HostsDiffer => Self::BuildsDiffer,
+            Self::IndexDamaged => Self::NodeDown,
+            Self::RequestsFailing => Self::ProbesFailing,
+            other => other,
+        }
+    }
+}
+
+/// Reads a kind that a newer build has added as [`ProblemKind::HealthUnknown`], so that the problem is still shown.
+fn deserialize_any_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProblemKind, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    let known = ProblemKind::ALL.into_iter().find(|(_, known_name)| *known_name == name);
+    Ok(known.map_or(ProblemKind::HealthUnknown, |(kind, _)| kind))
 }

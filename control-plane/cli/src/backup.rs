@@ -532,6 +532,8 @@ fn format_backup_overview(overview: &BackupOverview, names: &AccountNames) -> St
         Some(reason) => format!("{summary}\nThe target is read-only: {reason}.\n"),
         None => format!("{summary}\n{}", format_backup_statuses(&overview.accounts, names)),
     };
+    let note = BackupOverview::drill_room_note(&overview.accounts_without_drill_room);
+    let text = note.iter().fold(text, |text, note| format!("{text}\nNote: {}.\n", names.add_names_to_text(note)));
     overview.warnings.iter().fold(text, |text, warning| format!("{text}\nWarning: {warning}\n"))
 }
 

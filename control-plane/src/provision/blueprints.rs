@@ -168,6 +168,13 @@ impl BlueprintStore {
     }
 }
 
+/// Finds the blueprint with this hash among the copies that a host keeps for its nodes.
+pub fn find_on_host(host_dir: &Path, hash: &str) -> Option<Blueprint> {
+    let node_dirs = fs::read_dir(host_dir.join("nodes")).into_iter().flatten().flatten();
+    let mut blueprints = node_dirs.filter_map(|entry| parse(&entry.path().join("blueprint.toml")).ok());
+    blueprints.find(|blueprint| blueprint.hash() == hash)
+}
+
 fn parse(file: &Path) -> Result<Blueprint, ProvisionError> {
     let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
     Ok(Blueprint::parse(&text)?)
@@ -220,5 +227,19 @@ mod tests {
         }
         let error = blueprints.load_current("huge").expect_err("there is no such blueprint").to_string();
         assert!(error.contains("aws-small, dense, dense-coded, dev"), "{error}");
+    }
+
+    #[test]
+    fn copy_of_a_node_is_found_only_by_its_hash() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        for (node, text) in [("c1-1", "damaged"), ("c2-1", BLUEPRINT)] {
+            let node_dir = dir.path().join("nodes").join(node);
+            fs::create_dir_all(&node_dir).expect("writable");
+            fs::write(node_dir.join("blueprint.toml"), text).expect("writable");
+        }
+
+        let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
+        assert_eq!(find_on_host(dir.path(), &blueprint.hash()), Some(blueprint));
+        assert_eq!(find_on_host(dir.path(), "another"), None);
     }
 }

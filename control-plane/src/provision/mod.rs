@@ -18,11 +18,14 @@ pub mod temporary;
 pub mod terraform;
 pub mod tokens;
 
-use crate::directory::{Directory, DirectoryError, read, record::Cell};
+use crate::directory::{
+    Directory, DirectoryError, read,
+    record::{Cell, hosts::DesiredState},
+};
 use blueprints::BlueprintStore;
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{error::HostError, process::ProcessError, protocol::FleetSecret};
-use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
+use bulkhead_model::{Blueprint, CellId, NodeId, blueprint::BlueprintError};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::CertificationRunner;
@@ -226,6 +229,41 @@ impl Provisioner {
             Some(record) => Ok(Blueprint::parse(&record.text)?),
             None => self.blueprints.for_cell(id, &cell.blueprint, &cell.blueprint_hash),
         }
+    }
+
+    /// Finds the blueprint of a cell that has no record yet: in the directory, or anywhere on this machine.
+    ///
+    /// # Errors
+    /// Fails with instructions for the operator if the blueprint is not found.
+    pub fn find_blueprint(&self, id: &CellId, hash: &str) -> Result<Blueprint, String> {
+        let stored = read::blueprint(&self.directory.local_view(), hash).map_err(|error| error.to_string())?;
+        let host_dir = self.hosts.as_ref().map(|hosts| hosts.config.dir.as_path());
+        let found = stored
+            .and_then(|record| Blueprint::parse(&record.text).ok())
+            .or_else(|| self.blueprints.find_by_hash(id, hash))
+            .or_else(|| blueprints::find_on_host(host_dir?, hash));
+
+        found.ok_or_else(|| {
+            let remedy = match host_dir {
+                Some(dir) => format!(
+                    "copy {}/nodes/{id}-*/blueprint.toml from one of the cell's hosts to {} on the control plane's \
+                     hosts",
+                    dir.display(),
+                    files::blueprint_file(&self.cells_dir, id).display()
+                ),
+                None => "add its file to the blueprints directory".to_owned(),
+            };
+            format!("the blueprint of cell {id} (hash {hash}) was not found; {remedy}")
+        })
+    }
+
+    /// Returns whether a node's host is known to have been told to remove the node.
+    pub fn is_removing_node(&self, id: &CellId, node: NodeId) -> bool {
+        let Some(provisioner) = &self.hosts else { return false };
+        let all_hosts = provisioner.observed_hosts(&self.directory.local_view()).unwrap_or_default();
+        all_hosts.iter().flat_map(|host| &host.record.nodes).any(|placed| {
+            placed.node_ref.cell == *id && placed.node_ref.node.node == node && placed.desired == DesiredState::Remove
+        })
     }
 
     /// Returns the time at which the cell was requested, as recorded in a marker file next to the cell's files on this

@@ -9,6 +9,10 @@ use bulkhead_model::{
     certification::{Certification, CertificationProfile, PhaseSchedule, Slo},
 };
 
+/// The start of the name of every temporary blueprint. No other new blueprint may use it.
+pub const NAME_PREFIX: &str = "temporary-";
+const NAME_HASH_CHARS: usize = 12;
+
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 /// The capacity that certification needs for its own data.
@@ -69,8 +73,15 @@ pub fn blueprint(template: &Blueprint, bytes: u64, objects: u64) -> Blueprint {
         machine: None,
     };
 
-    blueprint.name = format!("temporary-{}", &blueprint.hash()[..12]);
+    blueprint.name = format!("{NAME_PREFIX}{}", &blueprint.hash()[..NAME_HASH_CHARS]);
     blueprint
+}
+
+/// Returns whether [`blueprint`] generates names of this form. The prefix alone is not enough, because an operator may
+/// have used it before it was reserved.
+pub fn is_generated_name(name: &str) -> bool {
+    name.strip_prefix(NAME_PREFIX)
+        .is_some_and(|hash| hash.len() == NAME_HASH_CHARS && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Adds a quarter, so that the cell is not nearly full, and then `extra`.
@@ -104,5 +115,7 @@ mod tests {
         let template = Blueprint::parse(BUILT_IN[0].1).expect("valid");
         assert_eq!(blueprint(&template, 1, 1).name, blueprint(&template, 1, 1).name);
         assert_ne!(blueprint(&template, 1, 1).name, blueprint(&template, 2, 1).name);
+        assert!(is_generated_name(&blueprint(&template, 1, 1).name));
+        assert!(!is_generated_name("temporary-storage"));
     }
 }

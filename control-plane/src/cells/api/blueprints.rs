@@ -9,7 +9,7 @@ use crate::{
         error::{ApiResult, HttpError},
         extract::PathId,
     },
-    provision::ProvisionError,
+    provision::{ProvisionError, temporary},
 };
 use axum::{Json, extract::State};
 use bulkhead_hosting::files::to_toml;
@@ -46,6 +46,13 @@ pub async fn resolve(
     name: &str,
     text: Option<&str>,
 ) -> Result<ResolvedBlueprint, HttpError> {
+    if name.starts_with(temporary::NAME_PREFIX) {
+        return Err(HttpError::bad_request(format!(
+            "blueprint names that start with {} are reserved for the cells of drills and rollouts; choose another name",
+            temporary::NAME_PREFIX
+        )));
+    }
+
     let resolved = find(cx, cell, name, text).await?;
     if !cx.certificate_verifier.is_waived_for(name) && !resolved.blueprint.is_certifiable() {
         return Err(HttpError::bad_request(format!(

@@ -469,7 +469,7 @@ impl CellController {
                 .cell_admin
                 .accounts_on_node(id, node.admin)
                 .await
-                .and_then(|accounts| self.exclude_written_off(accounts));
+                .and_then(|accounts| self.exclude_expendable(id, accounts));
 
             match accounts {
                 Ok(accounts) if accounts.is_empty() => None,
@@ -483,6 +483,8 @@ impl CellController {
                     ))
                 }
                 Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => None,
+                // The node passed this check before it was told to stop.
+                Err(_) if self.provisioner.is_removing_node(id, node.node) => None,
                 Err(error) => Some(format!("cannot list the accounts on node {id}-{}: {error}", node.node)),
             }
         }));
@@ -490,15 +492,23 @@ impl CellController {
         Ok(node_checks.await.into_iter().flatten().next())
     }
 
-    /// Filters out the accounts that were written off together with their cell.
-    fn exclude_written_off(&self, mut accounts: Vec<StoredAccount>) -> Result<Vec<StoredAccount>, CellError> {
+    /// Filters out the accounts that were written off together with their cell. If cell `id` is temporary, also filters
+    /// out a drill's copy of an account that another cell serves.
+    fn exclude_expendable(
+        &self,
+        id: &CellId,
+        mut accounts: Vec<StoredAccount>,
+    ) -> Result<Vec<StoredAccount>, CellError> {
         let view = self.directory.local_view();
-        let mut written_off = BTreeSet::new();
+        let is_temporary = read::placement::is_temporary_cell(&view, id).map_err(DirectoryError::from)?;
+        let mut expendable = BTreeSet::new();
         for account in accounts.iter().map(|entry| entry.account_id) {
-            written_off
-                .extend(read::written_off_account(&view, account).map_err(DirectoryError::from)?.map(|_| account));
+            let is_copy = is_temporary && read::account(&view, account).map_err(DirectoryError::from)?.is_some();
+            if is_copy || read::written_off_account(&view, account).map_err(DirectoryError::from)?.is_some() {
+                expendable.insert(account);
+            }
         }
-        accounts.retain(|entry| !written_off.contains(&entry.account_id));
+        accounts.retain(|entry| !expendable.contains(&entry.account_id));
         Ok(accounts)
     }
 

@@ -2,7 +2,10 @@
 //! directory's tables, it maintains in-memory indexes of their rows.
 
 use crate::{
-    context::health::{BackupIndex, CopyIndex, DataProtectionIndexes},
+    context::{
+        Context,
+        health::{BackupIndex, CopyIndex, DataProtectionIndexes},
+    },
     directory::{
         Directory,
         change_tracking::{TableChange, TimeOrderedMap},
@@ -18,11 +21,15 @@ use crate::{
         self, DetectedProblem, FailoverCandidate,
         data_protection::{self, BackupCoverage},
     },
-    transfers::backups::{self, record::BackupRecord},
+    transfers::backups::{self, plan::drill_room, record::BackupRecord},
 };
+use bulkhead_api::BackupOverview;
 use bulkhead_model::{AccountId, CellId, Timestamp};
-use bulkhead_raft_store::StoreError;
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeSet;
+
+/// With more backups than this, reading them all would slow down every health check.
+const DRILL_ROOM_BACKUPS_MAX: usize = 2_000;
 
 /// Returns the problems of backups and restore drills. Also sets the gauge for the age of the oldest backup.
 pub fn backup_problems(
@@ -73,6 +80,24 @@ pub fn backup_problems(
     let checks = read::backups::target_checks(&view)?;
     problems.extend(data_protection::backup_target_problems(&checks));
     Ok((problems, coverage.without_unreadable(count_unreadable_backups(index, &checks))))
+}
+
+/// Appends the accounts that cannot be drilled to `coverage`. They are not a problem, because a small fleet that is
+/// well filled cannot avoid them.
+pub fn backup_summary(
+    cx: &Context,
+    view: &dyn StateReader,
+    indexes: &DataProtectionIndexes,
+    coverage: String,
+) -> Result<String, StoreError> {
+    if indexes.backups.1.backup_enabled_accounts.len() > DRILL_ROOM_BACKUPS_MAX {
+        return Ok(coverage);
+    }
+
+    Ok(match BackupOverview::drill_room_note(&drill_room::accounts_without_room(cx, view)?) {
+        Some(note) => format!("{coverage}; {note}"),
+        None => coverage,
+    })
 }
 
 fn count_unreadable_backups(index: &BackupIndex, checks: &TargetChecks) -> usize {

@@ -1,4 +1,4 @@
-//! Finds the cells that are full or filling up, the regions with little headroom, and unfinished cell replacements.
+//! Finds the cells that are full or filling up, the regions with little headroom, and leftovers that occupy space.
 
 use super::{cells, hosts, purposes::CellPurposes};
 use crate::{
@@ -47,7 +47,13 @@ impl CapacityCheck<'_> {
         let mut report = CapacityReport::default();
         let mut previous_histories = std::mem::take(&mut history.capacity);
         for (id, record) in self.cells {
-            if cell::is_routed(&record.state) && !self.purposes.temporary.contains(id) {
+            if !cell::is_routed(&record.state) {
+                continue;
+            }
+
+            if self.purposes.temporary.contains(id) {
+                report.problems.push(capacity::leftover_temporary_cell_problem(id));
+            } else {
                 history.capacity.insert(id.clone(), previous_histories.remove(id).unwrap_or_default());
             }
         }

@@ -8,7 +8,7 @@ use crate::{
     },
     directory::read,
     hosts::plan::hosts_with_problems,
-    limits::{HEALTH_PROBLEMS_MAX, health::TRANSITION_REPORT_AFTER},
+    limits::{HEALTH_PROBLEMS_MAX, health::TRANSITION_REPORT_AFTER, hosts::HOST_UNREACHABLE_AFTER},
     monitoring::rules::{self, DetectedProblem, action_needed, host_differences},
     provision::hosts::{HostProvisioner, HostsRevision, rules::ObservedHost},
 };
@@ -107,7 +107,8 @@ fn add_unavailable_hosts(
         }
     }
 
-    // A host counts as unreachable several seconds later than its processes do.
+    // A host counts as unreachable several seconds later than its processes do. If it still does not after that time,
+    // its agent is reporting, and the problems of its processes have another cause.
     let down_processes = problems.iter().filter(|problem| rules::hosts::is_process_down(problem));
     let down_subjects: BTreeSet<_> = down_processes.map(|problem| problem.subject.clone()).collect();
     let is_observed = |id: &CellId| all_cells.get(id).is_some_and(cells::should_observe);
@@ -116,6 +117,8 @@ fn add_unavailable_hosts(
             && !unavailable_hosts.contains(&host.name)
             && host.record.control_plane_node_id != Some(cx.node_id)
             && rules::hosts::has_stopped_answering(host, &down_subjects, is_observed)
+            && history.conditions.age(format!("silence of host {}", host.name), cx.env.clock.now())
+                <= HOST_UNREACHABLE_AFTER
         {
             let mut problem = rules::hosts::down_host_problem(&host.name, "it appears to be down");
             rules::hosts::fold_consequences(&mut problem, &subjects_of(&host.name), problems);

@@ -98,6 +98,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let (backup_problems, backup_coverage) =
         backups_and_copies::backup_problems(&mut protection_indexes, &cx.directory, now)?;
     detected_problems.extend(backup_problems);
+    let backup_summary = backups_and_copies::backup_summary(cx, &view, &protection_indexes, backup_coverage.summary())?;
 
     let purposes = CellPurposes::read(&view, &all_cells)?;
     let capacity = CapacityCheck { cx, view: &view, cells: &all_cells, purposes: &purposes }.run(&mut history)?;
@@ -150,7 +151,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         at: now,
         checked_summary,
         problems: with_start_times(detected_problems, latest.as_ref(), now),
-        backup_summary: backup_coverage.summary(),
+        backup_summary,
         forecasts: capacity.forecasts,
     };
 
@@ -278,7 +279,7 @@ pub fn with_start_times(
 mod tests {
     use super::with_start_times;
     use crate::monitoring::rules::DetectedProblem;
-    use bulkhead_api::health::{HealthReport, ProblemKind, Severity};
+    use bulkhead_api::health::{HealthReport, Problem, ProblemKind, Severity};
     use bulkhead_model::Timestamp;
 
     #[test]
@@ -317,5 +318,14 @@ mod tests {
             .map(|entry| (entry.severity, entry.since))
             .collect();
         assert_eq!(since, [(Severity::Outage, later), (Severity::Warning, first)]);
+    }
+
+    #[test]
+    fn problem_of_an_unknown_kind_is_parsed() {
+        let json = r#"{"severity": "outage", "kind": "new", "subject": "", "what": "", "tenants": "", "since": 1,
+            "help": ""}"#;
+        let kind_in = |json: &str| serde_json::from_str::<Problem>(json).expect("a problem").kind;
+        assert_eq!(kind_in(json), ProblemKind::HealthUnknown);
+        assert_eq!(kind_in(&json.replace("new", "cell-full")), ProblemKind::CellFull);
     }
 }

@@ -137,6 +137,17 @@ pub fn unfinished_replacement_problem(cell: &CellId, successor: &CellId) -> Dete
     )
 }
 
+/// Reports a temporary cell that a recovery of the directory has found. Nothing removes it automatically.
+pub fn leftover_temporary_cell_problem(cell: &CellId) -> DetectedProblem {
+    warning(
+        ProblemKind::OperationStuck,
+        &format!("temporary cell {cell}"),
+        "left over from a drill or a rollout that was running before the directory was recovered",
+        "none",
+        format!("bulkhead cell teardown {cell} --yes"),
+    )
+}
+
 /// Reports a region that will soon have no capacity for new accounts. `percent` is its free capacity as a percentage of
 /// one cell. `floor_percent` is the level at which another cell is created automatically, or 0 if that is disabled.
 pub fn check_headroom(region: &str, percent: u64, floor_percent: u64, remediation: &str) -> Option<DetectedProblem> {

@@ -10,6 +10,8 @@ use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, Host, HostState, ROUTER_
 use bulkhead_model::{CellId, HostName, api::control_plane::FleetProcess};
 use std::collections::{BTreeMap, BTreeSet};
 
+const WAIT_FOR_REPLACEMENT: &str = "wait for the replacement to finish";
+
 /// Reports a host that is being replaced, has stopped sending reports, is out of service, or has errors while running
 /// its assigned processes.
 pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
@@ -23,7 +25,7 @@ pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
                 true => format!("its replacement by {new_host} is running"),
                 false => format!("its replacement by {new_host} is running: {details}"),
             },
-            "wait for the replacement to finish".into(),
+            WAIT_FOR_REPLACEMENT.into(),
         ),
         (None, HostState::Unreachable) => return Some(down_host_problem(name, "its agent is not reporting")),
         (None, HostState::Drained | HostState::Stopping) => (
@@ -112,7 +114,7 @@ fn can_follow_from_host(problem: &DetectedProblem) -> bool {
 }
 
 /// Removes the problems of `subjects` that follow from `cause`, and adds them to its description and its impact.
-/// `cause` gets the highest of their severities.
+/// `cause` gets the highest of their severities, and the remedies of stuck operations.
 pub fn fold_consequences(
     cause: &mut DetectedProblem,
     subjects: &BTreeSet<String>,
@@ -133,6 +135,13 @@ pub fn fold_consequences(
         cause.severity = cause.severity.max(problem.severity);
         if !is_process_down(problem) {
             cause.description += &format!("; {}: {}", problem.subject, problem.description);
+        }
+
+        if problem.kind == ProblemKind::OperationStuck {
+            cause.remediation = match cause.remediation == WAIT_FOR_REPLACEMENT {
+                true => problem.remediation.clone(),
+                false => format!("{}; {}", problem.remediation, cause.remediation),
+            };
         }
 
         let impact = &problem.tenant_impact;
@@ -186,5 +195,18 @@ mod tests {
             process.is_ready = false;
         }
         assert!(!has_stopped_answering(&host, &down_subjects, |_| true));
+    }
+
+    #[test]
+    fn remedy_of_a_stuck_operation_is_kept() {
+        let remedy_after_folding = |remedy: &str| {
+            let mut cause = warning(ProblemKind::HostDown, "host h1", "", "", remedy);
+            let mut problems = vec![warning(ProblemKind::OperationStuck, "operation 7 on c1", "", "none", "look")];
+            fold_consequences(&mut cause, &BTreeSet::from(["operation 7 on c1".to_owned()]), &mut problems);
+            cause.remediation
+        };
+
+        assert_eq!(remedy_after_folding(WAIT_FOR_REPLACEMENT), "look");
+        assert_eq!(remedy_after_folding("reboot"), "look; reboot");
     }
 }

@@ -13,7 +13,7 @@ use crate::{
         headroom::{CellHeadroom, StampDecision},
         regions::{self, RegionCell, RegionHeadroom},
     },
-    provision::Provisioner,
+    provision::{Provisioner, temporary},
 };
 use bulkhead_api::{BlueprintHeadroom, CellState, OperationKind};
 use bulkhead_model::{
@@ -96,7 +96,9 @@ pub fn blueprint_to_stamp<'a>(
         return &config.blueprint;
     }
 
-    let in_service = cells.iter().map(|(_, record)| record).filter(|record| cell::is_routed(&record.state));
+    let records = cells.iter().map(|(_, record)| record);
+    let in_service =
+        records.filter(|record| cell::is_routed(&record.state) && !temporary::is_generated_name(&record.blueprint));
     in_service.max_by_key(|record| record.created).map_or(&config.blueprint, |record| &record.blueprint)
 }
 

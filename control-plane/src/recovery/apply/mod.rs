@@ -27,9 +27,11 @@ use crate::{
         record::{
             AccessKeyRecord, Account, BucketRecord, Cell, CertificateStatus, KeyState,
             fleet::{FleetRecord, RecoveryState},
+            placement::{CellPurpose, StoredCellPurpose},
         },
         rules::{account, cell},
     },
+    provision::temporary,
     transfers::moves,
 };
 use bulkhead_api::{CellState, ClosedBy};
@@ -198,6 +200,13 @@ fn put_imported_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> App
             reason
         };
         record.state = CellState::Closed { by: ClosedBy::Certificate { reason } };
+    }
+
+    // The drill or rollout that needed a temporary cell cannot continue, so the cell only waits to be removed.
+    if changes.format_version >= V13 && temporary::is_generated_name(&record.blueprint) {
+        let purpose = if id.as_str().starts_with("drill-") { CellPurpose::Drill } else { CellPurpose::Trial };
+        changes.put(keys::META, keys::cell_purpose(&id), &StoredCellPurpose { cell_created: record.created, purpose });
+        record.state = CellState::Closed { by: ClosedBy::Operator };
     }
 
     changes.put_cell(&id, &record)?;

@@ -3,13 +3,16 @@
 use crate::{
     directory::{
         command::{
-            Command, RecoveryStep, Rejection,
+            Command, Proposal, RecoveryStep, Rejection,
             recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow},
         },
         format, keys, read,
         record::fleet::RecoveryState,
     },
-    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
+    machine::{
+        DirectoryMachine,
+        tests::{DirectoryFixture, account_id, cell_id, key_id},
+    },
     routing,
 };
 use bulkhead_api::{CellNode, CellState};
@@ -17,6 +20,7 @@ use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
 };
+use bulkhead_raft_store::StateMachine as _;
 
 const FLEET: FleetId = FleetId(7);
 
@@ -284,4 +288,34 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
         (stored("c2").last_node_id, read::meta(&fixture.store).expect("readable").cell_count),
         (NodeId(1_001), 2)
     );
+}
+
+#[test]
+fn temporary_cell_is_imported_closed_and_removable_from_format_13_on() {
+    let id = cell_id("drill-1");
+    let import_in_format = |version| {
+        let mut fixture = DirectoryFixture::default();
+        let command = recovery_command(RecoveryStep::ImportCell(ImportedCell {
+            cell: id.clone(),
+            blueprint: "temporary-0123456789ab".into(),
+            blueprint_hash: "h1".into(),
+            region: "eu".into(),
+            capacity: ResourceAmounts::default(),
+            nodes: Vec::new(),
+            last_node_id: NodeId(1_001),
+            created: Timestamp(5),
+            is_certificate_waived: true,
+        }));
+
+        let envelope = Proposal::from(command).encode(fixture.time, None);
+        let output = DirectoryMachine.apply_at_version(version, &fixture.store, &envelope).expect("readable");
+        fixture.store.write(output.mutations);
+        fixture
+    };
+
+    assert_eq!(import_in_format(format::V12).cell_record("drill-1").state, CellState::Active);
+
+    let mut fixture = import_in_format(format::V13);
+    assert!(matches!(fixture.cell_record("drill-1").state, CellState::Closed { .. }));
+    fixture.apply_ok(Command::DismantleCell { cell: id, delete_record: true });
 }

@@ -7,18 +7,20 @@ use crate::{
         command::{
             Command, DisasterRecoveryCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::ImportedCell,
         },
+        format::V13,
         read,
         record::Cell,
         rules::cell,
     },
     limits::NODE_IDS_SKIPPED_ON_RECOVERY,
+    provision::temporary,
     recovery::{
         DirectoryReconciler,
         plan::discovery::{self, DiscoveredCell},
     },
 };
 use bulkhead_api::CellNode;
-use bulkhead_hosting::bootstrap::BootstrapMode;
+use bulkhead_hosting::{bootstrap::BootstrapMode, files::to_toml};
 use bulkhead_model::{CellId, FleetId, NodeId, api::control_plane::ResourceAmounts};
 use std::collections::BTreeMap;
 
@@ -128,6 +130,20 @@ impl DirectoryReconciler {
 
     async fn import_cell(&self, discovered: &DiscoveredCell, record: ImportedCell) -> Result<(), RecoveryError> {
         let id = &discovered.cell;
+        let hash = record.blueprint_hash.clone();
+        let blueprint = self.provisioner.find_blueprint(id, &hash).map_err(RecoveryError::Pending)?;
+
+        // Only recovery looks in the directories of a host's nodes, so store a blueprint that was found there.
+        let is_stored = read::blueprint(&self.directory.local_view(), &hash)?.is_some();
+        if !is_stored && self.provisioner.blueprints.find_by_hash(id, &hash).is_none() {
+            self.directory.propose(Command::StoreBlueprint { hash, text: to_toml(&blueprint) }).await?;
+        }
+
+        // A new directory may not have agreed on its format yet, and an older format cannot mark a cell as temporary.
+        if temporary::is_generated_name(&record.blueprint) {
+            self.directory.wait_until_format_supported(V13).await;
+        }
+
         let command: Proposal = match self.directory.local_cell(id)? {
             Some(existing) if existing.is_placeholder() => {
                 DisasterRecoveryCommand::Hold(HoldCommand::RecordCell(record)).into()
@@ -145,8 +161,7 @@ impl DirectoryReconciler {
         };
 
         let document = self.provisioner.certifications.latest_certificate(id).unwrap_or_default();
-        let blueprint = self.provisioner.blueprints.find_by_hash(id, &cell.blueprint_hash);
-        let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
+        let Some(document) = document else { return Ok(()) };
         let build = &discovered.status.build;
         let verdict = self.certificate_verifier.evaluate(
             &self.directory,

@@ -114,7 +114,7 @@ impl DiscoveredCell {
     /// Builds the cell's record for the directory.
     ///
     /// # Errors
-    /// Fails if the addresses of a member are unknown, or if the cell's blueprint is not on this machine.
+    /// Fails if the addresses of a member are unknown, or if the cell's blueprint is not found.
     pub fn to_record(
         &self,
         provisioner: &Provisioner,
@@ -130,14 +130,7 @@ impl DiscoveredCell {
             ));
         }
 
-        let blueprint = provisioner.blueprints.find_by_hash(cell, hash);
-        let not_found_error = || {
-            format!(
-                "the blueprint of cell {cell} (hash {hash}) was not found; add its file to the blueprints directory"
-            )
-        };
-
-        let blueprint = blueprint.ok_or_else(not_found_error)?;
+        let blueprint = provisioner.find_blueprint(cell, hash)?;
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| node.node);
 

@@ -90,7 +90,17 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let target = config.target;
     let scopes = config.scopes;
     let last_successful_drill = config.last_successful_drill;
-    Ok(Json(BackupOverview { target, scopes, accounts, last_successful_drill, read_only_reason: None, warnings }))
+    let accounts_without_drill_room = plan::drill_room::accounts_without_room(&cx, &view)?;
+
+    Ok(Json(BackupOverview {
+        target,
+        scopes,
+        accounts,
+        last_successful_drill,
+        read_only_reason: None,
+        warnings,
+        accounts_without_drill_room,
+    }))
 }
 
 async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {

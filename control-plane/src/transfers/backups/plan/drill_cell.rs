@@ -49,7 +49,7 @@ impl DrillCell {
         }
 
         let template = cx.provisioner.blueprint(&account.cell, &own_cell).map_err(HttpError::execution_failed)?;
-        let blueprint = temporary::blueprint(&template, round_up(backup_point.bytes), round_up(backup_point.objects));
+        let blueprint = blueprint_for(&template, backup_point);
 
         // A cell's keys and files are derived from its name, so the name of an earlier cell is not used again.
         let name = format!("drill-{:08x}", cx.env.rng.below(1 << 32));
@@ -78,6 +78,11 @@ impl DrillCell {
             purpose: CellPurpose::Drill,
         })
     }
+}
+
+/// Returns the blueprint of a temporary cell that can hold a backup.
+pub(super) fn blueprint_for(template: &Blueprint, backup_point: &BackupPoint) -> Blueprint {
+    temporary::blueprint(template, round_up(backup_point.bytes), round_up(backup_point.objects))
 }
 
 /// Rounds up by at most an eighth. The directory keeps every blueprint, so drills should share a few.

@@ -2,6 +2,7 @@
 //! the directory.
 
 pub mod drill_cell;
+pub mod drill_room;
 pub mod history;
 mod locks;
 pub mod target;

@@ -1,5 +1,5 @@
-//! The fleet simulation's cell lifecycle: cells are stamped (created from a blueprint), lost, and written off (declared
-//! permanently lost).
+//! The fleet simulation's cell lifecycle: cells are stamped (created from a blueprint), replaced, lost, and written off
+//! (declared permanently lost).
 
 use super::{Action, Actor, Feature, Invariant, backups, standbys};
 use crate::fleet::{
@@ -14,13 +14,25 @@ use bulkhead_api::{self as api, CellState, RecoveryStatus};
 use futures::future::join_all;
 
 const LOST_CELLS_MAX: usize = 2;
+/// Runs `cell replace`. It is listed as a fault that is never chosen at random, because another operator command would
+/// change the steps of every seed.
+const REPLACE_CELL_STEP: &str = "replace-cell";
+const CELLS_REPLACED_COUNTER: &str = "cells replaced";
 
 pub struct Cells;
 
 #[async_trait(?Send)]
 impl Feature for Cells {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Fault.action("lose-cell", 2), Actor::Operator.action("write-off", 3)]
+        vec![
+            Actor::Fault.action("lose-cell", 2),
+            Actor::Operator.action("write-off", 3),
+            Actor::Fault.action(REPLACE_CELL_STEP, 0),
+        ]
+    }
+
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[CELLS_REPLACED_COUNTER]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
@@ -39,6 +51,7 @@ impl Feature for Cells {
         let target_cell = fleet.pick_affected_cell(step).await;
         let lost_cells: Vec<CellNumber> = fleet.history().lost_cells.keys().copied().collect();
         match (step.action.name, step.try_pick("lost", &lost_cells)) {
+            (REPLACE_CELL_STEP, _) => replace_cell(fleet, target_cell).await,
             ("lose-cell", _) => destroy_cell_if_allowed(fleet, target_cell),
             (_, Some(cell)) if step.is_scripted() || step.with_chance_one_in("runbook", 2) => {
                 follow_lost_cell_runbook(fleet, cell).await
@@ -84,6 +97,37 @@ pub async fn stamp_cell(fleet: &Fleet, cell: CellNumber) -> bool {
     let command_line =
         format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
     fleet.run_cli_and_record("stamp", None, command_line).await.is_success()
+}
+
+async fn replace_cell(fleet: &Fleet, old: CellNumber) {
+    // A cell's region follows from its number, and numbers have no gaps, so use up one of the other region.
+    let spare = fleet.provisioner.next_cell();
+    if region_index(spare) != region_index(old) && !stamp_cell(fleet, spare).await {
+        return;
+    }
+
+    // With `=`, the new cell does not count as a subject of the retirement.
+    let new = fleet.provisioner.next_cell();
+    if region_index(new) == region_index(old) {
+        run_replacement(fleet, &format!("cell replace c{old} --blueprint dev --name=c{new} --yes")).await;
+    }
+}
+
+/// Runs `cell replace`, and records it as a drain and a retirement. If it fails, either may still have happened.
+pub async fn run_replacement(fleet: &Fleet, command_line: &str) {
+    let command_line = format!("{command_line} --wait 60");
+    let event_indexes = ["drain", "retire"].map(|kind| fleet.begin_event(kind, None, command_line.clone()));
+    fleet.log(format!("bulkhead {command_line}"));
+    let command_result = fleet.run_cli(&command_line).await;
+    fleet.log(format!("  replace: {:?}: {:.400}", command_result.outcome, command_result.text));
+
+    let outcome = if command_result.is_success() { Outcome::Succeeded } else { Outcome::Unknown };
+    for event_index in event_indexes {
+        fleet.end_event(event_index, outcome);
+    }
+    if command_result.is_success() {
+        fleet.increment_counter(CELLS_REPLACED_COUNTER.into());
+    }
 }
 
 pub fn destroy_cell_if_allowed(fleet: &Fleet, cell: CellNumber) {

@@ -1,7 +1,7 @@
 //! Checks in the fleet simulation that every problem that `health` reports clears by itself, or when the operator
 //! follows its advice.
 
-use super::{Feature, backups};
+use super::{Feature, backups, cells};
 use crate::fleet::{oracle::exemptions, run::Fleet, steps::ACCOUNT_COUNT};
 use async_trait::async_trait;
 use bulkhead_api::health::{self, Problem, ProblemKind};
@@ -28,6 +28,9 @@ impl Feature for Health {
                 (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
                 (ProblemKind::StandbyBehind, _) if description.contains("written off with its cell") => {
                     fleet.run_suggested_command(recommended_action, "account standby remove").await;
+                }
+                (ProblemKind::OperationStuck, _) if subject.starts_with("replacement of cell") => {
+                    cells::run_replacement(fleet, recommended_action.trim_start_matches("bulkhead ")).await;
                 }
                 _ => {}
             }

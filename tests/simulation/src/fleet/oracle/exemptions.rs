@@ -129,10 +129,7 @@ pub fn may_be_stored_twice(origin: BlobId, blobs: &BTreeSet<BlobId>, is_inline: 
 pub fn is_expected_health_problem(history: &History, Problem { kind, subject, description, .. }: &Problem) -> bool {
     match kind {
         // The simulated operator schedules no snapshots, and creates no cells for restore drills or spare capacity.
-        ProblemKind::DirectorySnapshotOld
-        | ProblemKind::CellFull
-        | ProblemKind::HeadroomLow
-        | ProblemKind::DrillFailedOrOverdue => true,
+        ProblemKind::DirectorySnapshotOld | ProblemKind::HeadroomLow | ProblemKind::DrillFailedOrOverdue => true,
         ProblemKind::AccountBackupMissing => description.contains("no account is backed up"),
         ProblemKind::DataUnreadable | ProblemKind::CopiesMissing => has_unrepairable_chunk(history),
         // A disk that failed briefly stays in service, and the advice is to wait for further errors.
