@@ -105,6 +105,25 @@ pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> =
     Endpoint::post("/v1/accounts/{account}/resources", "Create a bucket, change its settings, or set a user's policy.")
         .require_admin()
         .with_status(204);
+pub const SHOW_WITHDRAWN: Endpoint<(), WithdrawnResources, 1> = Endpoint::get(
+    "/v1/accounts/{account}/resources/withdrawn",
+    "List the account's withdrawn regions, and the recorded names of its users.",
+)
+.require_admin();
+pub const RECORD_USER_NAMES: Endpoint<Vec<String>, (), 1> = Endpoint::post(
+    "/v1/accounts/{account}/resources/user-names",
+    "Record the names of these users, so that they are still known after the users are deleted.",
+)
+.require_admin()
+.with_status(204);
+
+/// What an outdated fleet file must not bring back.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WithdrawnResources {
+    pub regions: Vec<String>,
+    /// The names of users that the account has or once had, in lower case.
+    pub recorded_users: Vec<String>,
+}
 
 /// The maximum number of buckets, and of users, in a [`ResourceSelection`].
 pub const SELECTED_RESOURCES_MAX: usize = 16;

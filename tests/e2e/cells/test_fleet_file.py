@@ -102,3 +102,31 @@ def test_invalid_file_changes_nothing_and_failed_run_prints_its_keys(fleet, writ
     assert done.returncode == 1 and "line 3" in report["error"]
     assert report["accounts"][0]["secret_access_key"]
     assert fleet.json("apply", write(valid))["accounts"] == []
+
+
+def test_outdated_file_restores_no_deleted_user_or_withdrawn_region(fleet, write):
+    account = '[accounts.team]\nemail = "team@example.org"\n'
+    team = Account(fleet, fleet.json("apply", write(account + "users.gone.key = false"))["accounts"][0])
+    iam = team.client("iam")
+    wait("the account's key", iam.list_users)
+    iam.delete_user(UserName="gone")
+
+    report = fleet.json("apply", write(account + "users.gone = {}\nusers.new = {}"))
+    assert [user["UserName"] for user in iam.list_users()["Users"]] == ["new"]
+    assert any("bulkhead user create team@example.org gone" in warning for warning in report["warnings"])
+
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    file = write(account + f'regions = ["{NEAR}", "{FAR}"]')
+    fleet.run("apply", file)
+    fleet.run("account", "regions", team.id, NEAR)
+    assert "bulkhead account regions" in fleet.fails("apply", file)
+
+
+def test_unusable_backup_target_fails_every_run(fleet, write):
+    file = write(OTHER_SECTIONS)
+    fleet.run("apply", file)
+    (file.parent / "declared.key").unlink()
+
+    wait("the check of the target", lambda: fleet.json("backup", "list").get("warnings"))
+    assert "cannot use the target" in fleet.run("apply", file, "--dry-run").stdout
+    assert "backups.target" in fleet.fails("apply", file)

@@ -6,7 +6,12 @@ use super::{
     schema::{self, FleetFile},
     source::{Source, child},
 };
-use crate::{CliError, Connection, account_limits::quota_text, amount, endpoints::standbys};
+use crate::{
+    CliError, Connection,
+    account_limits::quota_text,
+    amount,
+    endpoints::{accounts, standbys},
+};
 use bulkhead_api::{Account, Cell, CreateAccount, StandbyState};
 use bulkhead_control_plane::directory::rules::account::{check_email, check_name};
 use bulkhead_model::{
@@ -136,6 +141,7 @@ impl DeclaredAccount<'_> {
             return resources::plan(api, self, &key, plan).await;
         };
 
+        self.check_no_region_is_withdrawn(api, current).await?;
         let key = AccountKey::Existing(current.account_id);
         self.plan_update(current, &key, plan)?;
         if self.table.standbys.is_some() {
@@ -170,6 +176,26 @@ impl DeclaredAccount<'_> {
             Some(region) => Err(self.error(&["standbys"], format!("{region} must also be listed in regions"))),
             None => Ok(()),
         }
+    }
+
+    async fn check_no_region_is_withdrawn(&self, api: &Connection, current: &Account) -> Result<(), CliError> {
+        let mut added_regions = self.table.regions.clone().unwrap_or_default();
+        added_regions.retain(|region| !current.regions.contains(region));
+        if added_regions.is_empty() {
+            return Ok(());
+        }
+
+        let withdrawn = api.call(accounts::SHOW_WITHDRAWN.with_ids(&current.account_id)).await?;
+        let Some(region) = added_regions.iter().find(|region| withdrawn.regions.contains(region)) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "region {region} was withdrawn from this account; remove it from the file, or allow it again with \
+             `bulkhead account regions {} {} {region}`",
+            self.table.email,
+            current.regions.join(" ")
+        );
+        Err(self.error(&["regions"], reason))
     }
 
     fn plan_creation(&self, existing: &[Account], plan: &mut Plan) -> Result<AccountKey, CliError> {

@@ -1,6 +1,7 @@
-//! Plans the backup target and the accounts that are backed up. A backup key is never replaced.
+//! Plans the backup target and the accounts that are backed up. The key of a target is never replaced.
 
 use super::{
+    backup_target::is_unusable,
     host_files::HostFiles,
     plan::{AccountChange, AccountKey, Action, Plan},
     schema::{Backups, FleetFile, Reference},
@@ -17,7 +18,7 @@ use std::path::Path;
 use toml::Table;
 
 /// The name of the backup key among the hosts' files.
-pub const KEY_FILE_NAME: &str = "backup.key";
+const KEY_FILE_NAME: &str = "backup.key";
 const KEY: [&str; 2] = ["backups", "key"];
 const INTERVAL_HOURS_MAX: u32 = 7 * 24;
 const DAYS_MAX: u32 = 3_650;
@@ -41,6 +42,15 @@ pub fn desired_target(
         target.credentials_file = None;
         target.ca_file = None;
         target.use_compliance_mode = false;
+    }
+
+    // The region decides whose data may go to the target, so another target does not inherit it.
+    if let Some(region) = &target.region
+        && backups.region.is_none()
+        && current.is_some_and(|current| current.location != target.location)
+    {
+        let reason = format!("the previous target is in region {region}; set `region` to that of the new target");
+        return Err(source.error(&["backups", "target"], reason));
     }
 
     for (name, reference, path) in
@@ -175,18 +185,23 @@ fn key_file_on_hosts(
         (Some(reference), _) => read_key(source, reference)?,
     };
 
-    if let Some(current) = current.filter(|current| *current != stored_path || stored_digest.is_none()) {
-        check_same_key(source, &key, current)?;
+    let digests = [key.clone(), format!("{key}\n")].map(|content| hex::encode(Sha256::digest(content)));
+    let holds_key = |name: &str| hosts.summary.file_digests.get(name).is_some_and(|digest| digests.contains(digest));
+    if let Some(current) = current {
+        match hosts.stored_name(current) {
+            Some(name) if holds_key(&name) => return Ok(current.to_owned()),
+            Some(_) => return Err(different_key_error(source)),
+            None => check_same_key(source, &key, current)?,
+        }
     }
 
-    let has_digest = |digest: &String| {
-        [key.clone(), format!("{key}\n")].iter().any(|content| hex::encode(Sha256::digest(content)) == *digest)
-    };
-    match stored_digest {
-        Some(digest) if has_digest(digest) => Ok(stored_path),
-        Some(_) => Err(different_key_error(source)),
-        None => Ok(files.insert(KEY_FILE_NAME, key, Recipients::ControlPlane)),
+    if holds_key(KEY_FILE_NAME) {
+        return Ok(stored_path);
     }
+
+    // A stored key that the target does not use is kept, because older backups may need it.
+    let suffix = if stored_digest.is_some() { format!("-{}", &digests[0][..12]) } else { String::new() };
+    Ok(files.insert(&format!("{KEY_FILE_NAME}{suffix}"), key, Recipients::ControlPlane))
 }
 
 fn generate_key() -> String {
@@ -221,12 +236,21 @@ pub fn plan_target(
     target: BackupTarget,
     overview: &BackupOverview,
     cells: &[Cell],
+    is_dry_run: bool,
     plan: &mut Plan,
 ) -> Result<(), CliError> {
     let current = overview.target.as_ref();
+    let position = source.position(&["backups", "target"]);
     if current == Some(&target) {
+        if !is_dry_run && overview.warnings.iter().any(|warning| is_unusable(warning)) {
+            // Setting the target checks it again.
+            plan.add_unlisted(position, Action::SetBackupTarget { target: Box::new(target), previous: None });
+        } else {
+            plan.warnings.extend(overview.warnings.iter().cloned());
+        }
         return Ok(());
     }
+
     if let Some(drill_cell) = target.drill_cell.as_ref().filter(|name| cells.iter().all(|cell| cell.cell != **name)) {
         let reason = format!("there is no cell {drill_cell}; see `bulkhead fleet`");
         return Err(source.error(&["backups", "drill_cell"], reason));
@@ -241,7 +265,8 @@ pub fn plan_target(
         }
     }
 
-    plan.add(source.position(&["backups", "target"]), description, Action::SetBackupTarget(Box::new(target)));
+    let previous = current.cloned().map(Box::new);
+    plan.add(position, description, Action::SetBackupTarget { target: Box::new(target), previous });
     Ok(())
 }
 

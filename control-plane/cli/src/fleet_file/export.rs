@@ -176,7 +176,8 @@ async fn add_resources(api: &Connection, account: &Account, table: &mut schema::
     let user_names: Vec<String> = users.iter().map(|user| user.name.clone()).collect();
     let mut current = resources::fetch(api, id, bucket_names, user_names).await?;
     for user in users {
-        let policies = current.user_policies.remove(&user.name).unwrap_or_default();
+        let mut policies = current.user_policies.remove(&user.name).unwrap_or_default();
+        policies.retain(|name, _| !name.eq_ignore_ascii_case(resources::RESTRICTIONS_POLICY_NAME));
         let policies: Table = policies.into_iter().map(|(name, policy)| (name, Value::String(policy))).collect();
         table.users.insert(user.name, User { key: user.keys.is_empty().then_some(false), policies });
     }

@@ -1,7 +1,6 @@
 //! Plans the change to the hosts' configuration, and checks it with this host's programs.
 
 use super::{
-    backups::KEY_FILE_NAME,
     host_files::HostFiles,
     plan::{Action, Change, Plan},
     schema::FleetFile,
@@ -35,7 +34,7 @@ pub async fn plan(file: &FleetFile, overrides: Table, files: HostFiles<'_>, plan
         descriptions.push(format!("hosts: {verb} the file {name}"));
     }
     if descriptions.is_empty() {
-        plan.add_wait(position, Action::WaitForHosts);
+        plan.add_unlisted(position, Action::WaitForHosts);
         return Ok(());
     }
 
@@ -51,14 +50,6 @@ pub async fn plan(file: &FleetFile, overrides: Table, files: HostFiles<'_>, plan
             let keys = keys_that_configure(file, process);
             return Err(source.error(&keys, format!("the configuration of the {process} would be invalid: {reason}")));
         }
-    }
-
-    if config.files.contains_key(KEY_FILE_NAME) {
-        plan.warnings.push(
-            "backups cannot be restored without their key. Run `bulkhead recovery-file save FILE` after applying this \
-             file, and keep the result outside the fleet."
-                .to_owned(),
-        );
     }
 
     let request = SetHostConfig { expected_changed_at: current.summary.changed_at, config };

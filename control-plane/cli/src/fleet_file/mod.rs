@@ -4,6 +4,7 @@
 //! anything. It keeps no state, so an interrupted run can be repeated. Whatever the file omits is left as it is.
 
 mod accounts;
+mod backup_target;
 mod backups;
 mod certificates;
 mod export;
@@ -30,10 +31,13 @@ use bulkhead_api::BackupTarget;
 use bulkhead_model::text::format_count;
 use clap::Args;
 use host_files::{CurrentHosts, HostFiles};
-use plan::{Plan, Report};
+use plan::{Change, Plan, Report};
 use schema::FleetFile;
 use source::Source;
 use std::path::{Path, PathBuf};
+
+const RECOVERY_FILE_REMINDER: &str = "backups cannot be restored without their target, key and credentials. After \
+    this change, run `bulkhead recovery-file save FILE` and keep the result outside the fleet.";
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -46,7 +50,17 @@ pub struct Apply {
 
 impl Apply {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
-        apply(options, &self.file, self.dry_run).await
+        let (api, mut plan) = read_and_plan(options, &self.file, self.dry_run).await?;
+        if plan.outdates_recovery_file {
+            plan.warnings.push(RECOVERY_FILE_REMINDER.to_owned());
+        }
+
+        if self.dry_run {
+            let changes = plan.descriptions();
+            let report = Report { dry_run: true, changes, warnings: plan.warnings, ..Report::default() };
+            return Ok(Output::formatted(format_report, &report));
+        }
+        carry_out(&api, plan, std::future::ready(Ok(()))).await
     }
 }
 
@@ -70,45 +84,70 @@ pub fn first_domain(file: &Path) -> Result<Option<String>, CliError> {
     Ok(file.domains.into_iter().flatten().next())
 }
 
-/// Makes the fleet match the file. If a change fails after keys have been created, the result is an output with those
-/// keys and exit status 1.
-pub async fn apply(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<Output, CliError> {
+/// Applies the file for `init`, which saves the recovery file itself. `before_accounts` runs before any key is created.
+pub async fn apply_to_new_fleet(
+    options: &GlobalOptions,
+    file: &Path,
+    before_accounts: impl Future<Output = Result<(), CliError>>,
+) -> Result<Output, CliError> {
+    let (api, plan) = read_and_plan(options, file, false).await?;
+    carry_out(&api, plan, before_accounts).await
+}
+
+async fn read_and_plan(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<(Connection, Plan), CliError> {
     let (source, file) = Source::read(file)?;
 
     // An idempotency key covers only one request.
     let options = GlobalOptions { idempotency_key: None, ..options.clone() };
     let api = options.connect()?;
     let plan = compute_plan(&api, &options, &source, &file, dry_run).await?;
+    Ok((api, plan))
+}
 
+/// Makes the changes. If one fails after keys have been created, the result is an output with those keys and exit
+/// status 1.
+async fn carry_out(
+    api: &Connection,
+    mut plan: Plan,
+    before_accounts: impl Future<Output = Result<(), CliError>>,
+) -> Result<Output, CliError> {
     let descriptions = plan.descriptions();
-    let mut report = Report { dry_run, warnings: plan.warnings, ..Report::default() };
-    if dry_run {
-        report.changes = descriptions;
-        return Ok(Output::formatted(format_report, &report));
-    }
-
     if !descriptions.is_empty() {
         eprint!("Making {}", format_changes(&descriptions));
     }
-    for change in plan.changes {
-        if let Err(error) = change.action.run(&api, &mut report).await {
-            let message = format!(
-                "{}: {error}\nThe changes before this one were made. To continue, apply the file again.",
-                change.position
-            );
-            if report.accounts.is_empty() && report.user_keys.is_empty() {
-                eprint!("{}", format_warnings(&report.warnings));
-                return Err(CliError::Failed(message));
-            }
 
-            eprintln!("bulkhead: {message}");
-            report.error = Some(message);
-            return Ok(Output::formatted(format_report, &report).with_exit_status(1));
-        }
-        report.changes.extend(change.descriptions);
+    let account_changes = plan.changes.split_off(plan.fleet_change_count);
+    let fleet_changes = plan.changes;
+    let mut report = Report { warnings: plan.warnings, ..Report::default() };
+    let all_steps = async {
+        make_changes(api, fleet_changes, &mut report).await?;
+        before_accounts.await?;
+        make_changes(api, account_changes, &mut report).await
+    };
+
+    let result = Box::pin(all_steps).await;
+    let Err(error) = result else { return Ok(Output::formatted(format_report, &report)) };
+    if report.accounts.is_empty() && report.user_keys.is_empty() {
+        eprint!("{}", format_warnings(&report.warnings));
+        return Err(error);
     }
 
-    Ok(Output::formatted(format_report, &report))
+    eprintln!("bulkhead: {error}");
+    report.error = Some(error.to_string());
+    Ok(Output::formatted(format_report, &report).with_exit_status(1))
+}
+
+async fn make_changes(api: &Connection, changes: Vec<Change>, report: &mut Report) -> Result<(), CliError> {
+    for Change { position, descriptions, action } in changes {
+        action.run(api, report).await.map_err(|error| {
+            CliError::Failed(format!(
+                "{position}: {error}\nThe changes before this one were made. To continue, apply the file again."
+            ))
+        })?;
+        report.changes.extend(descriptions);
+    }
+
+    Ok(())
 }
 
 async fn compute_plan(
@@ -144,14 +183,16 @@ async fn compute_plan(
     settings::plan(desired_settings, &current_settings, &mut plan)?;
 
     let cells = api.call(endpoints::cells::LIST).await?;
+    if let Some(target) = target {
+        backups::plan_target(source, target, &overview, &cells, dry_run, &mut plan)?;
+    }
+
+    plan.fleet_change_count = plan.changes.len();
     let existing_accounts = api.list_accounts().await?;
     for account in &declared_accounts {
         account.plan(api, &existing_accounts, &cells, &mut plan).await?;
     }
 
-    if let Some(target) = target {
-        backups::plan_target(source, target, &overview, &cells, &mut plan)?;
-    }
     backups::plan_accounts(source, file, &overview, &existing_accounts, &mut plan)?;
     Ok(plan)
 }
@@ -176,8 +217,10 @@ async fn plan_hosts(
     let all_hosts = api.call(endpoints::hosts::LIST).await?;
     let files_of =
         |target: &BackupTarget| (target.key_file.clone(), target.credentials_file.clone(), target.ca_file.clone());
-    if target.is_some()
-        && target.as_ref().map(files_of) != current_target.map(files_of)
+    let has_new_files = target.is_some() && target.as_ref().map(files_of) != current_target.map(files_of);
+    let has_moved = target.as_ref().zip(current_target).is_some_and(|(new, old)| new.location != old.location);
+    plan.outdates_recovery_file = has_new_files || has_moved;
+    if has_new_files
         && let Some(host) = all_hosts.iter().find(|host| host.roles.control_plane && host_wait::has_old_agent(host))
     {
         let reason = format!("the agent of host {} is too old to receive the files for backups", host.name);

@@ -1,6 +1,6 @@
 //! The list of changes that makes a fleet match its file, and how each change is carried out.
 
-use super::host_wait;
+use super::{backup_target, host_wait};
 use crate::{
     CliError, Connection, WaitOption,
     account_limits::quota_warning,
@@ -31,13 +31,17 @@ pub struct Plan {
     /// In the order in which they are made. Those that wait come before those that create keys, so that new secrets
     /// are printed soon after they are created.
     pub changes: Vec<Change>,
+    /// The number of changes that come before those of accounts.
+    pub fleet_change_count: usize,
+    /// Whether the changes affect the backup target that a recovery file holds.
+    pub outdates_recovery_file: bool,
     pub warnings: Vec<String>,
 }
 
 pub struct Change {
     /// The line of the file that asks for the change.
     pub position: String,
-    /// Empty for a step that only waits.
+    /// Empty for a step that only waits, checks or keeps records.
     pub descriptions: Vec<String>,
     pub action: Action,
 }
@@ -50,7 +54,10 @@ pub enum Action {
     WaitForSetting(Box<Setting>),
     CreateAccount(Box<CreateAccount>),
     ChangeAccount(AccountKey, AccountChange),
-    SetBackupTarget(Box<BackupTarget>),
+    SetBackupTarget {
+        target: Box<BackupTarget>,
+        previous: Option<Box<BackupTarget>>,
+    },
     BackUpAllAccounts,
 }
 
@@ -67,6 +74,7 @@ pub enum AccountChange {
     Regions(Vec<String>),
     AddStandby(String),
     CreateUser { name: String, with_key: bool },
+    RecordUserNames(Vec<String>),
     Resource(ResourceChange),
     StartBackups,
 }
@@ -96,7 +104,7 @@ impl Plan {
         self.changes.push(Change { position, descriptions: vec![description], action });
     }
 
-    pub fn add_wait(&mut self, position: String, action: Action) {
+    pub fn add_unlisted(&mut self, position: String, action: Action) {
         self.changes.push(Change { position, descriptions: Vec::new(), action });
     }
 
@@ -137,11 +145,8 @@ impl Action {
                 let id = id.ok_or_else(|| CliError::Failed(format!("the account {email} was not created")))?;
                 change.run(api, id, report).await?;
             }
-            Self::SetBackupTarget(target) => {
-                let overview = api.call_with_body(backups::SET_TARGET, &*target).await?;
-                if let Some(reason) = overview.read_only_reason {
-                    report.warnings.push(reason);
-                }
+            Self::SetBackupTarget { target, previous } => {
+                backup_target::set(api, &target, previous.as_deref(), &mut report.warnings).await?;
             }
             Self::BackUpAllAccounts => {
                 api.call_with_body(backups::START, &BackupScope::All).await?;
@@ -177,6 +182,9 @@ impl AccountChange {
                     let key = api.call_with_body(endpoint, &CreateUserKey::default()).await?;
                     report.user_keys.push(NewUserKey { account_id: id, key });
                 }
+            }
+            Self::RecordUserNames(names) => {
+                api.call_with_body(accounts::RECORD_USER_NAMES.with_ids(&id), &names).await?;
             }
             Self::Resource(mut change) => {
                 if let ResourceChange::SetBucketPolicy { policy, .. } | ResourceChange::SetUserPolicy { policy, .. } =

@@ -2,7 +2,7 @@
 
 use super::{
     accounts::DeclaredAccount,
-    plan::{ACCOUNT_PLACEHOLDER, AccountChange, AccountKey, Plan},
+    plan::{ACCOUNT_PLACEHOLDER, AccountChange, AccountKey, Action, Plan},
     schema::{Bucket, Reference},
     source::child,
 };
@@ -17,6 +17,9 @@ use bulkhead_model::{AccountId, api::cell::User, names::check_bucket_name};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use toml::Value;
+
+/// The inline policy in which a recovery keeps a user's denials.
+pub const RESTRICTIONS_POLICY_NAME: &str = "BulkheadRestrictions";
 
 /// Checks everything that does not depend on the fleet.
 pub fn validate(account: &DeclaredAccount<'_>) -> Result<(), CliError> {
@@ -35,6 +38,9 @@ pub fn validate(account: &DeclaredAccount<'_>) -> Result<(), CliError> {
             let keys = ["users", name.as_str(), "policies", policy_name.as_str()];
             if !is_iam_name(policy_name, 128) {
                 return Err(account.error(&keys, "a name has 1 to 128 letters, digits and +=,.@_-"));
+            }
+            if policy_name.eq_ignore_ascii_case(RESTRICTIONS_POLICY_NAME) {
+                return Err(account.error(&keys, "this policy holds denials from a recovery; remove it from the file"));
             }
             read_policy(account, &keys, policy)?;
         }
@@ -84,6 +90,40 @@ pub fn is_same_policy(declared: &str, current: Option<&String>, key: &AccountKey
     current.is_some_and(|current| parse(current) == parse(&declared.replace(ACCOUNT_PLACEHOLDER, &id.to_string())))
 }
 
+/// Returns the declared bucket policy with the `Deny` statements that a recovery may have added to the current one, or
+/// `None` if it lacks none. A recovery does not mark its statements, but they never have a `Sid`.
+pub fn with_kept_denials(declared: &str, current: Option<&String>, key: &AccountKey) -> Option<String> {
+    let AccountKey::Existing(id) = key else { return None };
+    let statements_of = |policy: &Json| match &policy["Statement"] {
+        Json::Array(statements) => statements.clone(),
+        statement => vec![statement.clone()],
+    };
+    let meaning_of = |statement: &Json| {
+        let mut fields = statement.as_object().cloned().unwrap_or_default();
+        fields.remove("Sid");
+        normalise(Json::Object(fields), false)
+    };
+
+    let mut policy: Json = serde_json::from_str(&declared.replace(ACCOUNT_PLACEHOLDER, &id.to_string())).ok()?;
+    let mut statements = statements_of(&policy);
+    let declared_meanings: Vec<Json> = statements.iter().map(meaning_of).collect();
+
+    let current: Json = serde_json::from_str(current?).ok()?;
+    let mut kept_denials = statements_of(&current);
+    kept_denials.retain(|statement| {
+        statement["Effect"] == "Deny"
+            && statement.get("Sid").is_none()
+            && !declared_meanings.contains(&meaning_of(statement))
+    });
+    if kept_denials.is_empty() {
+        return None;
+    }
+
+    statements.extend(kept_denials);
+    *policy.get_mut("Statement")? = Json::Array(statements);
+    Some(policy.to_string())
+}
+
 /// Replaces a list of one value with the value, and an account id that is a principal with its ARN.
 fn normalise(value: Json, is_principal: bool) -> Json {
     match value {
@@ -128,10 +168,15 @@ pub async fn plan(
     plan: &mut Plan,
 ) -> Result<(), CliError> {
     let mut users = Vec::new();
+    let mut recorded_users = Vec::new();
     let mut current = AccountResources::default();
     if let AccountKey::Existing(id) = key {
         if !account.table.users.is_empty() {
             users = api.call(accounts::LIST_USERS.with_ids(id)).await?;
+        }
+
+        if account.table.users.keys().any(|name| find_user(&users, name).is_none()) {
+            recorded_users = api.call(accounts::SHOW_WITHDRAWN.with_ids(id)).await?.recorded_users;
         }
 
         let mut user_names = Vec::new();
@@ -145,7 +190,7 @@ pub async fn plan(
     }
 
     // Users come first, because a bucket policy may refer to them.
-    plan_users(account, key, &users, &current, plan)?;
+    plan_users(account, key, &users, &recorded_users, &current, plan)?;
     for (name, bucket) in &account.table.buckets {
         let settings = current.buckets.get(name);
         if settings.is_none()
@@ -156,7 +201,7 @@ pub async fn plan(
             return Err(account.error(&["buckets", name.as_str()], reason));
         }
 
-        for (description, change) in bucket_changes(account, key, name, bucket, settings)? {
+        for (description, change) in bucket_changes(account, key, name, bucket, settings, &mut plan.warnings)? {
             account.add(plan, &["buckets", name.as_str()], &description, key, AccountChange::Resource(change));
         }
     }
@@ -172,12 +217,21 @@ fn plan_users(
     account: &DeclaredAccount<'_>,
     key: &AccountKey,
     users: &[User],
+    recorded_users: &[String],
     current: &AccountResources,
     plan: &mut Plan,
 ) -> Result<(), CliError> {
     for (name, user) in &account.table.users {
         let with_key = user.key.unwrap_or(true);
         match find_user(users, name) {
+            None if recorded_users.contains(&name.to_ascii_lowercase()) => {
+                plan.warnings.push(format!(
+                    "user {name} no longer exists, and was skipped. Remove it from the file, or run \
+                     `bulkhead user create {} {name}` and apply the file again.",
+                    account.table.email
+                ));
+                continue;
+            }
             None => {
                 let description = format!("create user {name}{}", if with_key { ", with an access key" } else { "" });
                 let change = AccountChange::CreateUser { name: name.clone(), with_key };
@@ -203,6 +257,12 @@ fn plan_users(
         }
     }
 
+    if !account.table.users.is_empty() {
+        let change = AccountChange::RecordUserNames(account.table.users.keys().cloned().collect());
+        let position = account.source.position(&["accounts", account.label, "users"]);
+        plan.add_unlisted(position, Action::ChangeAccount(key.clone(), change));
+    }
+
     Ok(())
 }
 
@@ -212,6 +272,7 @@ fn bucket_changes(
     name: &str,
     declared: &Bucket,
     current: Option<&BucketSettings>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<(String, ResourceChange)>, CliError> {
     let bucket = name.to_owned();
     let wants_lock = declared.object_lock == Some(true);
@@ -243,7 +304,15 @@ fn bucket_changes(
     }
 
     if let Some(value) = &declared.policy {
-        let policy = read_policy(account, &["buckets", name, "policy"], value)?;
+        let mut policy = read_policy(account, &["buckets", name, "policy"], value)?;
+        if let Some(extended_policy) = with_kept_denials(&policy, current.policy.as_ref(), key) {
+            policy = extended_policy;
+            warnings.push(format!(
+                "bucket {name} keeps Deny statements that are not in the file, because a recovery may have added them. \
+                 Add them to the file, or remove them with PutBucketPolicy."
+            ));
+        }
+
         if !is_same_policy(&policy, current.policy.as_ref(), key) {
             changes
                 .push((format!("set the policy of bucket {name}"), ResourceChange::SetBucketPolicy { bucket, policy }));

@@ -73,7 +73,7 @@ pub fn plan(desired: DesiredSettings, current: &[Setting], plan: &mut Plan) -> R
             if rollout.target != SettingTarget::Fleet || scalar_of(&rollout.new_value) != value {
                 return Err(error("is being changed; wait for that, or cancel it with `bulkhead setting rollback`"));
             }
-            plan.add_wait(position, Action::WaitForSetting(Box::new(setting.clone())));
+            plan.add_unlisted(position, Action::WaitForSetting(Box::new(setting.clone())));
             continue;
         }
 

@@ -6,12 +6,13 @@ use super::{
     hosts::describe_differences,
     overrides,
     plan::AccountKey,
-    resources::is_same_policy,
+    resources::{is_same_policy, with_kept_denials},
     source::Source,
     tables::{format_document, get, get_str},
     validate,
 };
 use crate::endpoints::host_config::file_digest;
+use bulkhead_api::BackupTarget;
 use std::{fs, path::PathBuf};
 use tempfile::TempDir;
 use toml::Table;
@@ -29,11 +30,13 @@ target = "/mnt/backups"
 struct Fixture {
     dir: TempDir,
     hosts: CurrentHosts,
+    target: Option<BackupTarget>,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let fixture = Self { dir: tempfile::tempdir().expect("a directory"), hosts: CurrentHosts::unconfigured() };
+        let fixture =
+            Self { dir: tempfile::tempdir().expect("a directory"), hosts: CurrentHosts::unconfigured(), target: None };
         for name in ["s3", "other"] {
             let key = rcgen::KeyPair::generate().expect("a key");
             let parameters = rcgen::CertificateParams::new(vec![format!("{name}.example.org")]).expect("a valid name");
@@ -55,7 +58,8 @@ impl Fixture {
         let mut files = HostFiles::new(&source, &self.hosts);
         let merged = overrides::merge(&file, &mut files).map_err(|error| error.to_string())?;
         if let Some(section) = &file.backups {
-            backups::desired_target(&source, section, None, Some(&mut files)).map_err(|error| error.to_string())?;
+            let target = backups::desired_target(&source, section, self.target.as_ref(), Some(&mut files));
+            self.target = Some(target.map_err(|error| error.to_string())?);
         }
 
         let changed_files = files.into_changed_files();
@@ -111,6 +115,7 @@ fn errors_give_the_line_and_no_secret() {
         (PRODUCTION.replace("{ file = \"s3.key\" }", "\"hunter2\""), "line 4: expected { file"),
         (PRODUCTION.replace("operator_networks", "networks"), "line 6: unknown field"),
         ("[settings]\n\ncell.speed = 1".to_owned(), "line 3: settings.cell.speed: no such setting"),
+        (format!("{account}users.u.policies.BulkheadRestrictions = '{{}}'"), "holds denials from a recovery"),
         (format!("{account}quota.bytes = \"lots\""), "line 3: accounts.a.quota.bytes: expected an amount"),
     ] {
         let error = validate(&fixture.write("fleet.toml", &text)).expect_err(expected).to_string();
@@ -119,7 +124,7 @@ fn errors_give_the_line_and_no_secret() {
 }
 
 #[test]
-fn backup_key_is_never_replaced() {
+fn backup_key_is_replaced_only_if_no_target_uses_it() {
     let mut fixture = Fixture::new();
     let text = "[backups]\ntarget = \"/mnt/backups\"\nkey = { file = \"backup.key\" }";
     fixture.write("backup.key", &"0a".repeat(32));
@@ -128,6 +133,34 @@ fn backup_key_is_never_replaced() {
 
     fixture.write("backup.key", &"0b".repeat(32));
     assert!(fixture.apply(text).is_err_and(|error| error.contains("different backup key")));
+
+    fixture.target = None;
+    assert_eq!(fixture.apply(text), Ok(1));
+    assert_eq!(fixture.apply(text), Ok(0));
+    assert_eq!(fixture.hosts.summary.file_digests.len(), 2, "the unused key is kept");
+}
+
+#[test]
+fn new_backup_target_does_not_inherit_the_region() {
+    let mut fixture = Fixture::new();
+    fixture.apply("backups = { target = '/mnt/a', region = 'eu' }").expect("valid");
+    fixture.apply("backups.target = '/mnt/a'").expect("the same target");
+
+    assert!(fixture.apply("backups.target = '/mnt/b'").is_err_and(|error| error.contains("set `region`")));
+    fixture.apply("backups = { target = '/mnt/b', region = 'us' }").expect("valid");
+}
+
+#[test]
+fn bucket_policy_keeps_denials_that_a_recovery_may_have_added() {
+    let key = AccountKey::Existing("123456789012".parse().expect("an id"));
+    let declared = r#"{"Statement": {"Effect": "Allow"}}"#;
+    let recovered = r#"{"Statement": [{"Effect": "Allow"}, {"Effect": "Deny"}]}"#.to_owned();
+    let extended = with_kept_denials(declared, Some(&recovered), &key).expect("a denial is kept");
+    assert!(is_same_policy(&extended, Some(&recovered), &key));
+
+    let named = r#"{"Statement": {"Sid": "a", "Effect": "Deny"}}"#.to_owned();
+    assert_eq!(with_kept_denials(declared, Some(&named), &key), None);
+    assert_eq!(with_kept_denials(&named, Some(&recovered), &key), None);
 }
 
 #[test]

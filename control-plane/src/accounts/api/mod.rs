@@ -13,6 +13,7 @@ mod principals;
 pub mod reservations;
 mod resources;
 mod root_session;
+mod withdrawn;
 
 use super::{
     endpoints,
@@ -78,6 +79,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DELETE_USER_KEY, identities::delete_key)
         .add(endpoints::READ_RESOURCES, resources::read)
         .add(endpoints::CHANGE_RESOURCE, resources::change)
+        .add(endpoints::SHOW_WITHDRAWN, withdrawn::show)
+        .add(endpoints::RECORD_USER_NAMES, withdrawn::record_user_names)
 }
 
 pub async fn create(

@@ -33,9 +33,7 @@ pub async fn read(
     }
 
     let mut session = RootSession::open(&cx, &account).await?;
-    let resources = read_selected(&mut session, selection).await;
-    session.close().await;
-    resources.map(Json)
+    read_selected(&mut session, selection).await.map(Json)
 }
 
 pub async fn change(
@@ -46,10 +44,8 @@ pub async fn change(
     let (action, target, request) = build_request(change);
     let mut session = RootSession::open(&cx, &account).await?;
     let target = format!("{target} of account {}", session.account);
-    let response = session.send(&request, &["BucketAlreadyOwnedByYou"]).await;
-    session.close().await;
+    session.send(&request, &["BucketAlreadyOwnedByYou"]).await?;
 
-    response?;
     record_audit_entry(&cx, action, target).await;
     Ok(StatusCode::NO_CONTENT)
 }

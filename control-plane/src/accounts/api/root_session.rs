@@ -1,10 +1,12 @@
 //! Sends S3 and IAM requests to an account's cell as the account's root user.
 //!
-//! A session has its own access key, which is deleted at the end. Its secret exists only in memory, so a key that is
-//! left behind by a crash cannot be used.
+//! A session has its own access key. A separate task creates the key and deletes it when the session is dropped, so a
+//! cancelled request leaves no key behind. The secret exists only in memory, so a key that outlives a crash cannot be
+//! used.
 
 use super::identities::{cell_error_to_http, resolve_account_cell};
 use crate::{
+    cell_client::CellError,
     context::Context,
     directory::command::Rejection,
     http::error::HttpError,
@@ -17,16 +19,21 @@ use bulkhead_service::client::Client;
 use bytes::Bytes;
 use serde::Deserialize;
 use std::{net::SocketAddr, time::Duration};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
 
-/// How long a session may send requests. The rest of the API request's time is for creating and deleting the key.
+/// How long a session may send requests. The rest of the API request's time is for creating the key.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(9);
+const KEY_DELETION_ATTEMPTS: usize = 3;
 
 pub struct RootSession {
     cx: Context,
     pub account: AccountId,
     cell: CellId,
-    key: AccessKeyId,
+    /// Dropping it deletes the key.
+    _key_guard: oneshot::Sender<()>,
     signer: Signer,
     client: Client,
     /// The S3 addresses of the cell's nodes. The first one is tried first.
@@ -40,6 +47,41 @@ struct IamErrorResponse {
     error: responses::S3Error,
 }
 
+struct TemporaryKey {
+    cx: Context,
+    cell: CellId,
+    account: AccountId,
+    id: AccessKeyId,
+}
+
+impl TemporaryKey {
+    /// Creates the key, sends the result to `created`, and deletes the key after `session_end`.
+    async fn hold(
+        self,
+        secret: String,
+        created: oneshot::Sender<Result<(), CellError>>,
+        session_end: oneshot::Receiver<()>,
+    ) {
+        let Self { cx, cell, account, id } = self;
+        let body = PlaintextSecretKey { secret_access_key: secret };
+        let creation = cx.cell_admin.put_key(&cell, account, &id, &body).await;
+        let has_failed = creation.is_err();
+        drop(created.send(creation));
+        session_end.await.unwrap_or_default();
+
+        // A call that has failed may still create the key.
+        if has_failed {
+            tokio::time::sleep(CELL_CALL_TIMEOUT).await;
+        }
+
+        for _ in 0..KEY_DELETION_ATTEMPTS {
+            let Err(error) = cx.cell_admin.delete_key(&cell, account, &id).await else { return };
+            tracing::warn!(%account, key = %id, %error, "cannot delete a temporary access key");
+            tokio::time::sleep(CELL_CALL_TIMEOUT).await;
+        }
+    }
+}
+
 impl RootSession {
     pub async fn open(cx: &Context, account: &str) -> Result<Self, HttpError> {
         cx.require_directory_not_on_hold().await?;
@@ -48,31 +90,29 @@ impl RootSession {
         let record = record.ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
 
         let key = secrets::generate_access_key_id(&cx.env.rng);
-        let secret = PlaintextSecretKey { secret_access_key: secrets::generate_secret(&cx.env.rng) };
-        cx.cell_admin.put_key(&cell, account, &key, &secret).await.map_err(cell_error_to_http)?;
-
+        let secret = secrets::generate_secret(&cx.env.rng);
         let region = if record.region.is_empty() { "us-east-1" } else { record.region.as_str() };
-        let signer = Signer {
-            region: region.into(),
-            access_key_id: key.to_string(),
-            secret_access_key: secret.secret_access_key.clone(),
-        };
+        let signer =
+            Signer { region: region.into(), access_key_id: key.to_string(), secret_access_key: secret.clone() };
+
+        let (created_sender, created) = oneshot::channel();
+        let (key_guard, session_end) = oneshot::channel();
+        let temporary_key = TemporaryKey { cx: cx.clone(), cell: cell.clone(), account, id: key };
+        cx.env.tasks.spawn("hold a temporary access key", temporary_key.hold(secret, created_sender, session_end));
+        let creation =
+            created.await.map_err(|_| HttpError::execution_failed("cannot create a temporary access key"))?;
+        creation.map_err(cell_error_to_http)?;
+
         Ok(Self {
             cx: cx.clone(),
             account,
             cell,
-            key,
+            _key_guard: key_guard,
             signer,
             client: cx.cell_admin.s3_client(),
             nodes: record.nodes.iter().map(|node| node.s3).collect(),
             deadline: cx.env.clock.now() + SESSION_TIMEOUT,
         })
-    }
-
-    pub async fn close(self) {
-        if let Err(error) = self.cx.cell_admin.delete_key(&self.cell, self.account, &self.key).await {
-            tracing::warn!(account = %self.account, key = %self.key, %error, "cannot delete a temporary access key");
-        }
     }
 
     /// Returns the body of a successful response, or `None` if the response has one of the expected error codes.

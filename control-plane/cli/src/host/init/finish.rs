@@ -57,11 +57,7 @@ pub async fn run(
         return Ok(hosts_output(&hosts).append_text(&text));
     };
 
-    let applied = fleet_file::apply(options, file, false).await;
-    let configured = match &applied {
-        Ok(output) if output.exit_status == 0 => wait_until_configured(&api, wait).await,
-        Ok(_) | Err(_) => Ok(()),
-    };
+    let applied = fleet_file::apply_to_new_fleet(options, file, wait_until_configured(&api, wait)).await;
 
     // Even an application that failed may have set a backup target.
     let saved = recovery_file::save(options, &recovery_path).await.map(|note| recovery_note = note);
@@ -82,7 +78,6 @@ pub async fn run(
     };
     let result = is_applied
         .and(saved)
-        .and(configured)
         .and_then(|()| save_options(host_dir, &InitPlan { file: None, ..plan.clone() }))
         .and_then(|()| closing_text(host_dir, plan, &hosts, &recovery_note));
     let (closing, exit_status) = match result {
