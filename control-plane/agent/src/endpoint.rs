@@ -37,8 +37,7 @@ pub fn router_serves_only_plain_http(host_dir: &HostDir) -> Option<bool> {
 }
 
 impl ConfigGenerator<'_> {
-    /// Computes the desired endpoint of a node. The operator's ports apply only to slot 0, which the first cell of a host
-    /// has.
+    /// Computes the desired endpoint of a node. The operator's ports apply only to slot 0, which is the first cell's.
     ///
     /// # Errors
     /// Fails if a file cannot be read or parsed.

@@ -229,8 +229,10 @@ impl Agent {
             let Some(process) = self.process_manager.find(name)? else { continue };
             self.process_manager.stop(&process.name, StopMode::Graceful, &self.env.clock).await?;
             if name == CONTROL_PLANE_PROCESS {
-                roles::remove_control_plane(&self.host_dir, desired_state)?;
+                roles::remove_control_plane_data(&self.host_dir)?;
             }
+            roles::remove_unneeded_secrets(&self.host_dir, &self.overrides, desired_state)?;
+
             // The process is reported until everything has been deleted.
             self.process_manager.remove_record(name)?;
         }

@@ -214,6 +214,16 @@ async fn node_gets_only_its_allocated_disks_and_waits_until_they_are_mounted() {
 }
 
 #[tokio::test]
+async fn router_does_not_start_without_tls_if_the_others_use_it() {
+    let mut host = TestHost::new();
+    host.runs_router = true;
+    host.routers_serve_only_plain_http = Some(false);
+
+    let report = host.reconcile(HostMode::Serve, "1", &[]).await;
+    assert!(report.processes.is_empty() && report.errors[0].contains("bulkhead apply"), "{report:?}");
+}
+
+#[tokio::test]
 async fn node_is_removed_only_if_desired_state_names_that_node_and_cell() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;

@@ -3,22 +3,22 @@
 //! Only the presentation changes. Manual pages and shell completions are generated from the original definition, so
 //! they still offer the global options for every command.
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 
 /// The top-level commands by task, in the order in which `bulkhead --help` lists them.
-pub const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     (
         "Set up and upgrade a fleet",
         &["dev", "init", "apply", "export", "host", "blueprint", "tls", "dns", "setting", "rollout"],
     ),
     ("Monitor the fleet", &["health", "status", "fleet", "slo", "usage", "audit", "operation"]),
-    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane", "recovery-file"]),
+    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane", "token", "recovery-file"]),
     ("Manage tenants", &["account", "key", "user", "access", "backup"]),
-    ("Authenticate", &["login", "logout", "token"]),
-    ("Work with buckets as a tenant", &["archive", "dedup"]),
+    ("Sign in, and work with buckets", &["login", "logout", "archive", "dedup"]),
 ];
 
-const OVERVIEW_FOOTER: &str = "To try Bulkhead, run `bulkhead dev up`. For details, add --help to a command.";
+const OVERVIEW_FOOTER: &str =
+    "To try Bulkhead, run `bulkhead dev up`. For details, add --help to a command. --version shows the build.";
 const COMMAND_FOOTER: &str = "For global options such as --json and --endpoint, see `bulkhead --help`.";
 const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
@@ -36,6 +36,11 @@ pub fn with_compact_help(root: Command) -> Command {
         .after_help(OVERVIEW_FOOTER)
         .mut_args(|option| option.long_help(None).hide_env_values(true))
         .mut_subcommands(|command| compact_subcommand(command).args(&hidden_options))
+        // The footer mentions these two options, which keeps the overview on one screen.
+        .disable_help_flag(true)
+        .disable_version_flag(true)
+        .arg(Arg::new("help").short('h').long("help").action(ArgAction::Help).global(true).hide(true))
+        .arg(Arg::new("version").short('V').long("version").action(ArgAction::Version).hide(true))
 }
 
 /// The template of `bulkhead --help`. clap cannot group subcommands, so the list is part of the template.

@@ -25,7 +25,7 @@ const HEADER: &str = "# The keys of a Bulkhead fleet and of its backups. Keep it
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Write the fleet's keys and tokens, and the backup target with its key, to one file.
+    /// Write the fleet's keys, tokens and backup target to one file.
     ///
     /// Run this on a control plane host, and again after you change the backup target. An existing file is updated
     /// only if it belongs to this fleet, and it keeps its earlier backup keys.
@@ -34,7 +34,7 @@ pub enum Command {
         /// File to write.
         file: PathBuf,
     },
-    /// Extract the keys and tokens, and print the command that connects a new fleet to the backups.
+    /// Extract the keys, and show how to connect a new fleet to the backups.
     ///
     /// This does not require a running control plane.
     #[command(after_help = "Example: bulkhead recovery-file unpack bulkhead-recovery.toml /var/lib/bulkhead/recovered")]

@@ -1,8 +1,8 @@
 //! Divides a host's disks and memory between the nodes of several cells. Performs no I/O.
 //!
-//! A node has either disks of its own or a fixed share of one disk. A node whose blueprint has a separate index disk may
-//! also keep its index in a share of the host's first disk. A share needs no quota, because a cell refuses data beyond
-//! its capacity, and the share is what the blueprint needs at that capacity.
+//! A node has either disks of its own or a fixed share of one disk. A node whose blueprint has a separate index disk
+//! may also keep its index in a share of the host's first disk. A share needs no quota, because a cell refuses data
+//! beyond its capacity, and the share is what the blueprint needs at that capacity.
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
@@ -100,7 +100,10 @@ pub struct SpareResources {
     pub whole_disks: Vec<DiskReport>,
     /// Whether the node can have the first disk for itself.
     pub has_whole_first_disk: bool,
+    /// Whether the node leaves the first disk to other cells if it can.
+    pub avoids_first_disk: bool,
     inherited_disk_count: usize,
+    /// Whether no other node needs the host. A host that replaces another may still get more nodes.
     is_host_empty: bool,
     is_temporary: bool,
 }
@@ -140,8 +143,11 @@ impl SpareResources {
         Self {
             machine: MachineHardware { memory_bytes, ..machine.clone() },
             has_whole_first_disk: disks.first().is_some_and(is_whole),
+            avoids_first_disk: false,
             inherited_disk_count: whole_disks.iter().filter(|disk| kind.inherits(disk)).count(),
-            is_host_empty: reserved().next().is_none() && !needs_unused_disks,
+            is_host_empty: reserved().next().is_none()
+                && !needs_unused_disks
+                && !matches!(kind, NodeKind::ReplacementIn(_)),
             is_temporary: kind == NodeKind::Temporary,
             whole_disks,
             disks,
@@ -177,7 +183,17 @@ impl SpareResources {
 
         let first_disk = self.disks.first().filter(|_| self.has_whole_first_disk || blueprint.has_index_disk());
         let with_first_disk = own_disks().filter_map(|disks| Some([vec![first_disk?.clone()], disks].concat()));
-        with_first_disk.chain(own_disks().filter(|disks| !disks.is_empty())).chain(shares).collect()
+
+        // An inherited disk cannot take the index, because only the disks for chunks are adopted with their data.
+        let with_own_index = own_disks().filter(|disks| disks.len() > self.inherited_disk_count).map(|mut disks| {
+            disks.swap(0, self.inherited_disk_count);
+            disks
+        });
+
+        match self.avoids_first_disk {
+            true => with_own_index.chain(with_first_disk).chain(shares).collect(),
+            false => with_first_disk.chain(with_own_index).chain(shares).collect(),
+        }
     }
 }
 

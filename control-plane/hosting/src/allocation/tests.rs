@@ -94,12 +94,12 @@ fn successor_prefers_unused_disks_to_those_of_its_predecessor() {
 }
 
 #[test]
-fn replacement_node_takes_the_full_disks_of_its_predecessor() {
+fn replacement_node_takes_the_full_disks_of_its_predecessor_for_chunks() {
     let mut host = TestHost::with_disks(&[100, 500, 500, 500]);
     for disk in &mut host.disks[2..] {
         disk.free_bytes = GIB;
         disk.nodes = vec!["c1-3".into()];
     }
 
-    assert_eq!(host.add("c1-4", &small_with_disks(3), NodeKind::ReplacementIn(&c1())).as_deref(), Ok("023"));
+    assert_eq!(host.add("c1-4", &small_with_disks(3), NodeKind::ReplacementIn(&c1())).as_deref(), Ok("132"));
 }

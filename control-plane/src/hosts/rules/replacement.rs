@@ -13,6 +13,7 @@ use crate::{
     },
     provision::hosts::{maintenance::is_process_ready, rules::ObservedHost},
 };
+use bulkhead_api::CellState;
 use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, NodeRef, ROUTER_PROCESS, node_name};
 use bulkhead_model::api::cell::Member;
 use std::fmt;
@@ -128,9 +129,13 @@ impl ObservedReplacement {
         }
         if !cell::is_routed(&record.state) {
             let state = cell::state_name(&record.state);
-            return should_run.then(|| {
-                wait_for(format!("node {name} to stop; cell {id} is {state} (see `bulkhead cell show {id}`)"))
-            });
+            let advice = match record.state {
+                CellState::Lost => {
+                    format!("to give up its writes, run `bulkhead cell write-off {id} --discard-writes`")
+                }
+                _ => format!("see `bulkhead cell show {id}`"),
+            };
+            return should_run.then(|| wait_for(format!("node {name} to stop; cell {id} is {state} ({advice})")));
         }
 
         if let Some(replacement) = &record.replacement {

@@ -45,7 +45,8 @@ pub fn ignore_refusals_of_full_cell(counts: &mut [RequestCounts]) {
 }
 
 fn is_refused_as_full(counts: &RequestCounts) -> bool {
-    counts.error.as_deref() == Some(CELL_FULL_CODE)
+    let s3_code = counts.error.as_deref();
+    s3_code == Some(CELL_FULL_CODE)
 }
 
 fn describe_failures(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {

@@ -88,7 +88,11 @@ impl HostProvisioner {
 
     pub(super) fn candidates(&self) -> Result<Vec<Candidate>, StoreError> {
         let view = self.directory.local_view();
-        let to_candidate = |host| Ok(Candidate { allocations: self.allocations(&view, &host)?, host });
+        let replacements = read::hosts::running_replacements(&view)?;
+        let to_candidate = |host: ObservedHost| {
+            let is_being_replaced = replacements.iter().any(|(old, _)| *old == host.name);
+            Ok(Candidate { allocations: self.allocations(&view, &host)?, is_being_replaced, host })
+        };
         self.observed_hosts(&view)?.into_iter().map(to_candidate).collect()
     }
 
@@ -101,7 +105,8 @@ impl HostProvisioner {
     ) -> Result<Option<String>, StoreError> {
         let candidates = self.candidates()?;
         let kind = CellPurpose::node_kind(purpose);
-        let request = NodeRequest { cell, blueprint, kind, can_share_hosts: self.can_share_hosts() };
+        let request =
+            NodeRequest { cell, blueprint, kind, can_share_hosts: self.can_share_hosts(), old_index_disk: None };
         let count = blueprint.topology.nodes_per_az as usize;
         Ok(blueprint.topology.azs.iter().find_map(|az| choose_hosts(&candidates, az, request, count).err()))
     }

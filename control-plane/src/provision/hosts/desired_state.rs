@@ -30,8 +30,8 @@ use bulkhead_service::auth::Token;
 use std::{collections::BTreeMap, fs, net::IpAddr, path::Path};
 
 /// The inputs that the desired states of all hosts share: the version of the in-memory index of host records, the
-/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, and the time
-/// at which the configuration of the hosts was changed.
+/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, and the
+/// time at which the configuration of the hosts was changed.
 pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>, Option<Timestamp>);
 
 fn read_text(file: &Path) -> Result<String, ProvisionError> {
@@ -195,7 +195,9 @@ impl HostProvisioner {
     ) -> Result<BTreeMap<FleetSecret, Secret>, ProvisionError> {
         let missing = self.reports.get(name).map(|report| report.missing_secrets).unwrap_or_default();
         let needed = FleetSecret::for_roles(host.roles()).iter().filter(|secret| missing.contains(secret));
-        needed.map(|secret| Ok((*secret, self.secret(*secret)?))).collect()
+        // A fleet that an old build created does not have every secret.
+        let exists = |secret: &&FleetSecret| self.config.host_dir().secret_file(**secret).exists();
+        needed.filter(exists).map(|secret| Ok((*secret, self.secret(*secret)?))).collect()
     }
 
     /// Returns the processes of the roles that were removed from a host. A control plane node keeps running until it

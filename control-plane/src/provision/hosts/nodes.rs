@@ -13,6 +13,7 @@ use crate::{
         command::placement::PlacementCommand,
         read,
         record::{
+            disaster_recovery::UnsentWritesState,
             hosts::{DesiredState, HostRecord, MaintenanceState, PlacedNode},
             placement::CellPurpose,
         },
@@ -94,11 +95,14 @@ impl HostProvisioner {
         desired: DesiredState,
         is_selected: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
-        let is_written_off = read::written_off_cell(&self.directory.local_view(), cell)?.is_some();
+        let may_have_unsent_writes =
+            read::written_off_cell(&self.directory.local_view(), cell)?.is_some_and(|record| {
+                !matches!(record.unsent_writes_state, UnsentWritesState::Saved | UnsentWritesState::Discarded)
+            });
         for host in self.hosts_of_cell(cell, |placed_node| is_selected(placed_node.node_ref.node.node))? {
             // Leave the nodes of a written-off cell unchanged on an unreachable host. Otherwise the host would delete
             // them when it reconnects, although they may hold writes that have not been recovered yet.
-            if is_written_off && host.report.is_none() {
+            if may_have_unsent_writes && host.report.is_none() {
                 continue;
             }
 
@@ -142,7 +146,7 @@ fn find_host_for_in_place_replacement<'h>(
         return None;
     }
 
-    candidates.iter().find(|Candidate { host, .. }| {
+    candidates.iter().filter(|candidate| !candidate.is_being_replaced).find(|Candidate { host, .. }| {
         let cell_nodes = || host.record.nodes.iter().filter(|placed_node| placed_node.node_ref.cell == *cell_ref.id);
         let is_replaceable = |placed_node: &PlacedNode| {
             placed_node.desired == DesiredState::Stop || placed_node.node_ref.node.node == old.node
@@ -156,17 +160,30 @@ fn find_host_for_in_place_replacement<'h>(
 
 /// Returns the resources for a node that replaces another on the same host. If the host has become too small, for
 /// example because a disk has failed, the node gets the remaining disks of the old one. That is better than no node.
-fn allocate_in_place(candidate: &Candidate, request: NodeRequest<'_>) -> Option<NodeAllocation> {
-    let report = candidate.host.report.as_ref()?;
-    candidate.allocate(request).unwrap_or_else(|_| {
-        let (_, old) = candidate.allocations.iter().find(|(node, _)| is_node_of(node, request.cell))?;
-        let is_mounted = |share: &&DiskShare| report.disks.iter().any(|disk| disk.path == share.path);
-        let mut paths: Vec<_> = old.disks.iter().filter(is_mounted).map(|share| share.path.clone()).collect();
-        if old.disks.first().filter(is_mounted).is_none() {
-            paths.insert(0, report.disks.first()?.path.clone());
+///
+/// # Errors
+/// Fails if the node would have to keep its chunks on the disk of another cell.
+fn allocate_in_place(candidate: &Candidate, request: NodeRequest<'_>) -> Result<Option<NodeAllocation>, String> {
+    let too_small_reason = match candidate.allocate(request) {
+        Ok(allocation) => return Ok(allocation),
+        Err(reason) => format!("host {} {reason}; mount another disk", candidate.host.name),
+    };
+
+    let disks = candidate.host.report.as_ref().map(|report| report.disks.as_slice()).unwrap_or_default();
+    let old = candidate.allocations.iter().find(|(node, _)| is_node_of(node, request.cell));
+    let (Some((_, old)), Some(first_disk)) = (old, disks.first()) else { return Ok(None) };
+
+    let is_mounted = |share: &&DiskShare| disks.iter().any(|disk| disk.path == share.path);
+    let mut paths: Vec<_> = old.disks.iter().filter(is_mounted).map(|share| share.path.clone()).collect();
+    if old.disks.first().filter(is_mounted).is_none() {
+        let mut neighbours = candidate.allocations.iter().filter(|(node, _)| !is_node_of(node, request.cell));
+        if neighbours.any(|(_, other)| other.share_of(&first_disk.path).is_some()) {
+            return Err(too_small_reason);
         }
-        Some(NodeAllocation::on_disks(request.blueprint, paths))
-    })
+        paths.insert(0, first_disk.path.clone());
+    }
+
+    Ok(Some(NodeAllocation::on_disks(request.blueprint, paths)))
 }
 
 #[async_trait]
@@ -185,7 +202,13 @@ impl NodeProvisioner for HostProvisioner {
         let hosts = || candidates.iter().map(|candidate| &candidate.host);
         let purpose = read::placement::cell_purpose(&self.directory.local_view(), cell_ref.id)?;
         let kind = CellPurpose::node_kind(purpose.as_ref());
-        let request = NodeRequest { cell: cell_ref.id, blueprint, kind, can_share_hosts: self.can_share_hosts() };
+        let request = NodeRequest {
+            cell: cell_ref.id,
+            blueprint,
+            kind,
+            can_share_hosts: self.can_share_hosts(),
+            old_index_disk: None,
+        };
 
         let azs = &blueprint.topology.azs;
         let mut nodes = Vec::new();
@@ -236,8 +259,17 @@ impl NodeProvisioner for HostProvisioner {
             (self.blueprint_of(&view, cell_ref.id)?, read::placement::cell_purpose(&view, cell_ref.id)?, lost_node)
         };
         let Some(blueprint) = &blueprint else { return Ok(Progress::Pending("the cell is not recorded".into())) };
-        let kind = NodeKind::ReplacementIn(cell_ref.id);
-        let request = NodeRequest { cell: cell_ref.id, blueprint, kind, can_share_hosts: self.can_share_hosts() };
+        let old_name = node_name(cell_ref.id, old.node);
+        let old_allocation = candidates.iter().find_map(|candidate| {
+            candidate.host.record.placed_node(cell_ref.id, old.node).and(candidate.allocations.get(&old_name))
+        });
+        let request = NodeRequest {
+            cell: cell_ref.id,
+            blueprint,
+            kind: NodeKind::ReplacementIn(cell_ref.id),
+            can_share_hosts: self.can_share_hosts(),
+            old_index_disk: old_allocation.and_then(|old| old.disks.first()).map(|disk| disk.path.as_str()),
+        };
 
         let other_host = choose_hosts(&candidates, &old.az, request, 1).map(|mut chosen| chosen.remove(0));
         let same_host = find_host_for_in_place_replacement(&candidates, cell_ref, old, lost_node == Some(old.node));
@@ -248,7 +280,10 @@ impl NodeProvisioner for HostProvisioner {
                     self.retire_node(cell_ref, old.node).await?;
                     return Ok(Progress::Pending(format!("stopping the old node on host {}", candidate.host.name)));
                 }
-                (candidate, allocate_in_place(candidate, request))
+                match allocate_in_place(candidate, request) {
+                    Ok(allocation) => (candidate, allocation),
+                    Err(reason) => return self.no_host_available(reason),
+                }
             }
             (Ok(_), _) => return Ok(Progress::Pending(WAITING_FOR_REPORTS.into())),
             (Err(reason), _) => return self.no_host_available(reason),

@@ -19,6 +19,8 @@ use std::net::SocketAddr;
 pub struct Candidate {
     pub host: ObservedHost,
     pub allocations: Allocations,
+    /// Whether another host is taking over from this one.
+    pub is_being_replaced: bool,
 }
 
 /// The requirements of the nodes that are to be placed.
@@ -29,6 +31,8 @@ pub struct NodeRequest<'a> {
     pub kind: NodeKind<'a>,
     /// Whether the directory's format allows cells to share a host.
     pub can_share_hosts: bool,
+    /// The disk that held the index of the node that is being replaced.
+    pub old_index_disk: Option<&'a str>,
 }
 
 /// The host of a new node. Without an allocation, the node has the whole host.
@@ -39,6 +43,9 @@ impl Candidate {
     pub fn allocate(&self, request: NodeRequest<'_>) -> Result<Option<NodeAllocation>, String> {
         let record = &self.host.record;
         let report = self.host.report.as_ref().ok_or("is not reporting")?;
+        if self.is_being_replaced {
+            return Err("is being replaced".into());
+        }
         if record.maintenance_state != MaintenanceState::None {
             return Err("is being drained or restarted".into());
         }
@@ -48,7 +55,10 @@ impl Candidate {
 
         if request.can_share_hosts && report.agent_build.is_some() {
             allocate_ports(record, NodeId(0)).ok_or("has no ports left")?;
-            let spare = SpareResources::of(&record.machine, report, &self.allocations, request.kind);
+            let mut spare = SpareResources::of(&record.machine, report, &self.allocations, request.kind);
+            // Keep the old node's layout, so that all nodes of a replaced host fit on an equal machine.
+            spare.avoids_first_disk =
+                request.old_index_disk.zip(report.disks.first()).is_some_and(|(old, first)| old != first.path);
             return spare.allocate(request.blueprint).map(Some);
         }
 
@@ -162,15 +172,20 @@ mod tests {
             let allocation = NodeAllocation { endpoint_slot: Some(0), ..NodeAllocation::default() };
             let allocations =
                 host.record.nodes_desired_to_run().map(|node| (node.name(), allocation.clone())).collect();
-            Candidate { host, allocations }
+            Candidate { host, allocations, is_being_replaced: false }
         };
         hosts.into_iter().map(to_candidate).collect()
     }
 
     fn choose(candidates: &[Candidate], id: &str, can_share_hosts: bool, count: usize) -> Result<Vec<String>, String> {
         let blueprint = Blueprint::parse(built_in("small").expect("built in")).expect("valid");
-        let request =
-            NodeRequest { cell: &cell(id), blueprint: &blueprint, kind: NodeKind::Permanent, can_share_hosts };
+        let request = NodeRequest {
+            cell: &cell(id),
+            blueprint: &blueprint,
+            kind: NodeKind::Permanent,
+            old_index_disk: None,
+            can_share_hosts,
+        };
         let placements = choose_hosts(candidates, &candidates[0].host.record.az, request, count)?;
         Ok(placements.iter().map(|(candidate, _)| candidate.host.name.to_string()).collect())
     }

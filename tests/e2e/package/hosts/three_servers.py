@@ -119,7 +119,8 @@ def prepare_files(site):
     [fleet_file] = re.findall(r"```toml\n(.*?)```", PAGE.read_text(), re.DOTALL)
     site.admin.write("/srv/fleet.toml", fleet_file.replace("[backups]\n", '[backups]\nca = { file = "public.crt" }\n'))
     blueprint = (HERE / "modest.toml").read_text().replace("bytes = 1073741824", f"bytes = {CELL_BYTES}")
-    site.admin.write("/srv/modest.toml", blueprint)
+    # The client's requests must leave headroom, or `health` warns.
+    site.admin.write("/srv/modest.toml", blueprint.replace("ts_per_second = 5\n", "ts_per_second = 20\n"))
 
 
 def init(site, options):
