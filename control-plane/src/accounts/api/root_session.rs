@@ -89,7 +89,8 @@ impl RootSession {
         let record = cx.directory.local_cell(&cell)?.filter(|record| !record.nodes.is_empty());
         let record = record.ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
 
-        let key = secrets::generate_access_key_id(&cx.env.rng);
+        // An id that encodes the account needs no record in the directory, so deleting the key leaves no tombstone.
+        let key = AccessKeyId::for_user(account, cx.env.rng.u64());
         let secret = secrets::generate_secret(&cx.env.rng);
         let region = if record.region.is_empty() { "us-east-1" } else { record.region.as_str() };
         let signer =

@@ -85,7 +85,13 @@ impl HostProvisioner {
     /// load test would disturb other cells.
     pub fn plan_trial_cell(&self, cell: &CellId, template: &Blueprint) -> Result<TrialCell, ProvisionError> {
         let candidates = self.candidates()?;
-        let request = NodeRequest { cell, blueprint: template, kind: NodeKind::Permanent, can_share_hosts: false };
+        let request = NodeRequest {
+            cell,
+            blueprint: template,
+            kind: NodeKind::Permanent,
+            old_index_disk: None,
+            can_share_hosts: false,
+        };
         let count = template.topology.nodes_per_az as usize;
         let azs = &template.topology.azs;
         let Some(reason) = azs.iter().find_map(|az| choose_hosts(&candidates, az, request, count).err()) else {

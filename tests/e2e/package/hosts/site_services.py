@@ -109,7 +109,8 @@ class Client:
         assert self.s3.get_object(Bucket=BUCKET, Key=key)["Body"].read() == self.written[key], key
 
     def run(self):
-        while not self.stop.wait(0.5):
+        # A higher rate would use up the headroom of the small cell, and `health` would warn.
+        while not self.stop.wait(1):
             try:
                 if not self.write([500, 30_000][len(self.written) % 2]):
                     self.read(next(iter(self.written)))

@@ -46,6 +46,7 @@ class Site:
         self.work = work
         self.step_started_at = time.monotonic()
         self.client = None
+        self.is_upgraded = released_package is not None
 
         base = work / "base"
         sh(f"mkdir {base}; mount -t tmpfs -o mode=755 tmpfs {base}; tar -C {base} -xf {system}")
@@ -119,8 +120,7 @@ def prepare_files(site):
     [fleet_file] = re.findall(r"```toml\n(.*?)```", PAGE.read_text(), re.DOTALL)
     site.admin.write("/srv/fleet.toml", fleet_file.replace("[backups]\n", '[backups]\nca = { file = "public.crt" }\n'))
     blueprint = (HERE / "modest.toml").read_text().replace("bytes = 1073741824", f"bytes = {CELL_BYTES}")
-    # The client's requests must leave headroom, or `health` warns.
-    site.admin.write("/srv/modest.toml", blueprint.replace("ts_per_second = 5\n", "ts_per_second = 20\n"))
+    site.admin.write("/srv/modest.toml", blueprint)
 
 
 def init(site, options):
@@ -168,6 +168,7 @@ def set_up_and_upgrade_released_fleet(site):
     for machine in site.hosts:
         machine.run("systemctl restart bulkhead-host")
     site.run(f"sudo bulkhead rollout start --finish {SHORT_WAVES}")
+    until("the directory has the new format", lambda: (site.json("rollout status") or {}).get("can_share_hosts"))
     site.finish_step("upgraded the fleet")
 
     site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml; sudo bulkhead apply exported.toml")
@@ -184,6 +185,8 @@ def check_configuration(site):
     context = create_default_context(cafile=site.work / "s3.crt")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
     assert b"<html" in opener.open(f"https://{DOMAIN}:9009/").read()
+
+    site.run("cd /srv; sudo bulkhead tls issue --authority /var/lib/bulkhead/host/tls --name prometheus --out tls")
 
     assert site.json("apply /srv/fleet.toml")["changes"] == []
     site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml")
@@ -248,6 +251,13 @@ def grow(site):
     site.finish_step("replaced the cell with a coded one")
 
 
+def take_identity(machine, lost):
+    sh(f"ip -n {machine.name} address flush dev eth0; ip -n {machine.name} address add {lost.address}/16 dev eth0")
+    sh(f"ip -n {machine.name} link set eth0 address $(ip netns exec {lost.name} cat /sys/class/net/eth0/address)")
+    machine.name = lost.name
+    machine.address = lost.address
+
+
 def replace_server(site):
     lost = site.hosts.pop(0)
     lost.power_off()
@@ -255,9 +265,15 @@ def replace_server(site):
     output = site.run(site.wait_for_remedy("host-down", r"bulkhead host replace [\w-]+"))
     site.finish_step("lost a server")
 
-    add_disks(site, site.spare, site.disks[lost.name])
     # The fleet runs the build that `upgrade` made, for which there is no package.
-    site.run(re.search(JOIN_COMMAND, output)[0].replace("sudo ", "/srv/"), site.spare)
+    join = re.search(JOIN_COMMAND, output)[0].replace("sudo ", "/srv/")
+    if site.is_upgraded:
+        # Here the spare stands for the same server with a new system and blank disks.
+        take_identity(site.spare, lost)
+        add_disks(site, site.spare, [Disk(site.work) for _ in range(3)])
+    else:
+        add_disks(site, site.spare, site.disks[lost.name])
+    site.run(f"{join} --name {site.spare.name}", site.spare)
     site.hosts.append(site.spare)
     names = {machine.name for machine in site.hosts}
     until("the old host is removed", lambda: {host["name"] for host in site.json("host list") or []} == names)
@@ -288,7 +304,7 @@ def main():
     try:
         power_on(site.machines)
         prepare_files(site)
-        (set_up_and_upgrade_released_fleet if len(sys.argv) == 5 else set_up)(site)
+        (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
         for step in (check_configuration, drill, upgrade, grow, replace_server, change_roles):
             step(site)
 
