@@ -195,6 +195,7 @@ impl Fixture {
                 let desired_state = host_provisioner.build_desired_state(&view, &name, &record).expect("readable");
                 let mut report = agent.reconcile(Some(&desired_state)).await.report;
                 report.free_bytes = 1 << 50;
+                report.disks.iter_mut().for_each(|disk| (disk.free_bytes, disk.total_bytes) = (1 << 50, 1 << 50));
                 host_provisioner.reports.record(name.clone(), report);
             }
         });

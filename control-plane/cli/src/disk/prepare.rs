@@ -243,8 +243,7 @@ fn describe(disks: &[PreparedDisk], has_joined: bool) -> String {
 
     if !has_joined {
         text.push_str("Next, run `bulkhead init` or this machine's join command.\n");
-    }
-    if disks.iter().any(|disk| !disk.has_node_data) {
+    } else if disks.iter().any(|disk| !disk.has_node_data) {
         text.push_str(
             "Existing cells do not grow: new disks become a new cell. When a host in each AZ has new disks, run\n\
              `bulkhead cell replace CELL --blueprint fit` to move to a larger cell, or `bulkhead cell stamp` to add \

@@ -87,6 +87,7 @@ class Client:
         self.thread = threading.Thread(target=self.run, daemon=True)
 
         s3.create_bucket(Bucket=BUCKET)
+        self.write(500)
         self.thread.start()
 
     def write(self, size):

@@ -175,7 +175,7 @@ def set_up_and_upgrade_released_fleet(site):
     site.run("cd /srv; sudo bulkhead apply fleet.toml")
     for machine in site.hosts:
         machine.run("rm /etc/bulkhead/host.d/router.toml")
-    site.run("sudo bulkhead recovery-file save /srv/recovery.toml")
+    site.run("mkdir -p /media/safe; sudo bulkhead recovery-file save /media/safe/bulkhead-recovery.toml")
     site.finish_step("moved the configuration into the fleet file")
 
 
@@ -203,6 +203,20 @@ def drill(site):
     site.run("sudo bulkhead backup drill team-a")
     until("the temporary cell is removed", lambda: cell_names(site) == ["c1"])
     site.finish_step("restored a backup into a temporary cell")
+
+
+def restore_elsewhere(site):
+    """Restores the account into a development fleet on the spare, with nothing but the recovery file."""
+    spare = site.spare
+    spare.write("/srv/recovery.toml", site.admin.file("/media/safe/bulkhead-recovery.toml").read_text())
+    output = site.run("cd /srv; bulkhead recovery-file unpack recovery.toml keys", spare)
+    set_target = re.search("bulkhead backup target .*", output)[0]
+
+    spare.run("cd /srv; bulkhead dev up --one-cell --uncertified")
+    site.run(f"cd /srv; {set_target} && bulkhead backup restore --all", spare)
+    assert re.search(r"objects +[1-9]", site.run("cd /srv; bulkhead account show team-a", spare))
+    spare.run("cd /srv; bulkhead dev down && rm -r .bulkhead")
+    site.finish_step("restored the account in another fleet")
 
 
 def upgrade(site):
@@ -299,14 +313,30 @@ def change_roles(site):
     site.finish_step("removed and added a role")
 
 
+def make_mistakes(site):
+    """Keeps the backups on the servers themselves, and configures one server differently."""
+    site.admin.run("install -d -o bulkhead /var/backups/bulkhead/accounts")
+    site.spare.write("/etc/bulkhead/host.d/router.toml", "connections_per_source_max = 500\n")
+    key_file = "/var/lib/bulkhead/host/fleet.d/backup.key"
+    print(site.admin.call(f"bulkhead backup target /var/backups/bulkhead/accounts --key-file {key_file}"))
+
+    def kinds():
+        return {problem["kind"] for problem in (site.json("health") or {}).get("problems", [])}
+
+    until("health reports both mistakes", lambda: kinds() >= {"backup-target-on-fleet-host", "hosts-differ"})
+    print(site.admin.call("bulkhead health").stdout)
+    site.finish_step("health reported two mistakes")
+
+
 def main():
     site = Site(*map(Path, sys.argv[1:]))
     try:
         power_on(site.machines)
         prepare_files(site)
         (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
-        for step in (check_configuration, drill, upgrade, grow, replace_server, change_roles):
+        for step in (check_configuration, drill, restore_elsewhere, upgrade, grow, replace_server, change_roles):
             step(site)
+        make_mistakes(site)
 
         site.client.finish()
         print(f"--- read all {len(site.client.written)} objects back")

@@ -1,7 +1,10 @@
 //! Decides whether a cell failed its load test only because the machines are slow, and derives a blueprint for them.
 
 use crate::{
-    limits::{MEASURED_FAILOVER_GAP_MS, MEASURED_OBJECTIVE_MS, MEASURED_OVERLOAD_PHASE_MS, MEASURED_RATES_MIN},
+    limits::{
+        MEASURED_FAILOVER_GAP_MS, MEASURED_OBJECTIVE_MS, MEASURED_OVERLOAD_PHASE_MS, MEASURED_RATES_MIN,
+        MEASURED_RECOVERY_PHASE_MS,
+    },
     output::render_table,
 };
 use bulkhead_api::certificate::{CertificateStatement, Criterion};
@@ -95,7 +98,7 @@ pub fn derive_blueprint(failed: &Blueprint, served_rate: u64) -> Blueprint {
     certification.tolerance_percent = 100;
     certification.failover_gap_ms = certification.failover_gap_ms.max(MEASURED_FAILOVER_GAP_MS);
     certification.quick.overload_ms = certification.quick.overload_ms.max(MEASURED_OVERLOAD_PHASE_MS);
-    certification.quick.recovery_ms = certification.quick.recovery_ms.max(MEASURED_OVERLOAD_PHASE_MS);
+    certification.quick.recovery_ms = certification.quick.recovery_ms.max(MEASURED_RECOVERY_PHASE_MS);
 
     blueprint.name = format!("{}{NAME_INFIX}{}", original_name(&failed.name), blueprint.capacity.requests_per_second());
     blueprint

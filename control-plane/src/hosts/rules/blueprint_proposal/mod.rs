@@ -68,6 +68,10 @@ pub fn propose_blueprint(name: &str, hosts: &[Host], options: FitOptions<'_>) ->
     let small_blueprint = built_in("small").map(Blueprint::parse).and_then(Result::ok);
     let mut blueprint = small_blueprint.expect("a test checks that the built-in blueprints parse");
     let selected = SelectedHosts::select(hosts, &blueprint.topology.azs, options)?;
+    if let Some(offer) = selected.0.iter().find(|offer| offer.is_shared && offer.report.free_bytes < GIB) {
+        return Err(format!("all disks of host {} are reserved for other cells", offer.name));
+    }
+
     blueprint.name = name.into();
     blueprint.topology.nodes_per_az = (selected.0.len() / blueprint.topology.azs.len()) as u32;
 

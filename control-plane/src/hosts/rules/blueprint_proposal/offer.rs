@@ -14,7 +14,7 @@ const INDEX_SHARE_PERMILLE_MIN: u64 = 5;
 
 #[derive(Debug, Clone)]
 pub(super) struct HostOffer {
-    name: HostName,
+    pub name: HostName,
     pub machine: MachineHardware,
     pub report: HostReport,
     /// Whether the host already runs another cell.

@@ -98,6 +98,9 @@ fn large_hosts_are_divided_between_several_cells() {
         let options = FitOptions { cell_count: Some(cell_count), ..FitOptions::default() };
         assert_eq!(add_cell(&mut hosts, cell, options).expect(cell).data_disk_count(), 4);
     }
+
+    hosts[0].allocations.values_mut().for_each(|allocation| allocation.disks[0].bytes = None);
+    assert!(add_cell(&mut hosts, "c4", FitOptions::default()).is_err_and(|reason| reason.contains("are reserved")));
 }
 
 #[test]

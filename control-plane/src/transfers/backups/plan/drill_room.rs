@@ -5,9 +5,10 @@ use crate::{
     context::Context,
     directory::{
         read,
-        record::{Account, Cell, placement::CellPurpose},
+        record::{Account, Cell, hosts::MaintenanceState, placement::CellPurpose},
         rules::cell,
     },
+    provision::hosts::rules::ObservedHost,
     transfers::backups,
 };
 use bulkhead_api::BackupPoint;
@@ -27,6 +28,13 @@ pub fn accounts_without_room(cx: &Context, view: &dyn StateReader) -> Result<Vec
     if target.is_none_or(|target| target.drill_interval_days == 0 || target.drill_cell.is_some())
         || read::placement::drill_cell(view)?.is_some()
     {
+        return Ok(Vec::new());
+    }
+
+    // A host that is down or restarting takes no new node, however much room it has.
+    let is_unavailable =
+        |host: &ObservedHost| host.report.is_none() || host.record.maintenance_state != MaintenanceState::None;
+    if hosts.observed_hosts(view)?.iter().any(is_unavailable) {
         return Ok(Vec::new());
     }
 
