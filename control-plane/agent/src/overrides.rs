@@ -16,9 +16,6 @@ use std::{
 };
 use toml::{Table, Value};
 
-/// The file that holds the time at which the stored configuration was changed.
-const CHANGED_AT_FILE: &str = ".changed-at";
-
 /// The two folders with override files.
 #[derive(Debug, Clone)]
 pub struct Overrides {
@@ -54,14 +51,14 @@ impl Overrides {
 
     /// Stores the configuration from the control plane, unless the host has a newer one.
     pub fn store(&self, distributed: &DistributedConfig) -> Result<(), HostError> {
-        let stored_changed_at = self.changed_at()?;
-        if stored_changed_at > Some(distributed.changed_at) {
+        let stored = DistributedConfig::load(&self.fleet_dir)?;
+        if stored.as_ref().is_some_and(|stored| stored.changed_at > distributed.changed_at) {
             return Ok(());
         }
 
         self.write_files(&distributed.config)?;
-        if stored_changed_at != Some(distributed.changed_at) {
-            host_dir::write_json(&self.fleet_dir.join(CHANGED_AT_FILE), &distributed.changed_at)?;
+        if stored.as_ref() != Some(distributed) {
+            distributed.save(&self.fleet_dir)?;
         }
         Ok(())
     }
@@ -84,7 +81,7 @@ impl Overrides {
     }
 
     pub fn changed_at(&self) -> Result<Option<Timestamp>, HostError> {
-        host_dir::read_json(&self.fleet_dir.join(CHANGED_AT_FILE))
+        Ok(DistributedConfig::load(&self.fleet_dir)?.map(|stored| stored.changed_at))
     }
 
     /// Returns a digest of each file in `host.d` that changes the configuration from the control plane. Comments and

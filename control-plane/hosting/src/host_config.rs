@@ -2,11 +2,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::protocol::Secret;
+use crate::{error::HostError, host_dir, protocol::Secret};
 use bulkhead_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 /// The folder in a host's data directory that receives the overrides and files.
 pub const DIR_NAME: &str = "fleet.d";
@@ -47,7 +47,29 @@ pub struct DistributedConfig {
     pub config: HostConfig,
 }
 
+impl DistributedConfig {
+    /// The file in [`DIR_NAME`] that holds the configuration as the host received it.
+    const FILE_NAME: &str = ".received.json";
+
+    /// # Errors
+    /// Fails if the file cannot be read or written. The same applies to `save`.
+    pub fn load(dir: &Path) -> Result<Option<Self>, HostError> {
+        host_dir::read_json(&dir.join(Self::FILE_NAME))
+    }
+
+    pub fn save(&self, dir: &Path) -> Result<(), HostError> {
+        host_dir::write_json(&dir.join(Self::FILE_NAME), self)
+    }
+}
+
 impl HostConfig {
+    /// Adds the files of `older` that this configuration lacks, because one of them may be a backup key.
+    pub fn keep_files_of(&mut self, older: &Self) {
+        for (name, file) in &older.files {
+            self.files.entry(name.clone()).or_insert_with(|| file.clone());
+        }
+    }
+
     /// Checks the names and the syntax of the overrides and files.
     ///
     /// # Errors

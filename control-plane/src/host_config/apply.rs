@@ -1,9 +1,8 @@
 //! Applies a change to the configuration of hosts.
 
-use super::command::ConfigureHosts;
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
-    command::{CommandResult, Rejection},
+    command::{CommandResult, Rejection, host_config::ConfigureHosts},
     keys, read,
     record::host_config::{EncryptedHostConfig, HostConfigChangedAt},
 };
@@ -16,7 +15,8 @@ pub fn configure_hosts(changes: &mut ChangeSet<'_>, command: ConfigureHosts) -> 
         return Err(Rejection::Conflict { reason }.into());
     }
 
-    let changed_at = changes.command_time().max(Timestamp(previous_change.map_or(0, |time| time.0 + 1)));
+    let earliest_time = Timestamp(previous_change.map_or(0, |time| time.0 + 1));
+    let changed_at = command.original_changed_at.unwrap_or(changes.command_time()).max(earliest_time);
     changes.put(keys::META, keys::HOST_CONFIG_CHANGED_KEY.into(), &HostConfigChangedAt(changed_at));
     changes.put(keys::META, keys::HOST_CONFIG_KEY.into(), &EncryptedHostConfig(command.encrypted_config));
     changes.audit_action("ConfigureHosts".into(), "all hosts".into());

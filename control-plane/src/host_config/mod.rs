@@ -2,5 +2,4 @@
 
 pub mod api;
 pub mod apply;
-pub mod command;
 pub mod endpoints;

@@ -6,6 +6,7 @@ use crate::{
     directory::{
         command::{
             CommandEnvelope, CommandOutcome, DisasterRecoveryCommand,
+            host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
             workers::WorkerCommand,
@@ -28,7 +29,6 @@ use crate::{
             workers::{StalledReplication, WorkerRecord},
         },
     },
-    host_config::command::ConfigureHosts,
     hosts::record::Invitation,
     rollouts::command::RolloutCommand,
     settings::record::SettingRecord,

@@ -31,14 +31,14 @@ use crate::{
         change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{
             self, Command, CommandEnvelope, CommandOutcome, CommandResult, DirectoryCommand, DisasterRecoveryCommand,
+            host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
             workers::WorkerCommand,
         },
         format, keys,
     },
-    host_config::{self, command::ConfigureHosts},
-    hosts, monitoring,
+    host_config, hosts, monitoring,
     placement::apply::place_account,
     recovery::{
         self,

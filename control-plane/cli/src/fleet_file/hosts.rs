@@ -11,11 +11,18 @@ use bulkhead_agent::config_check::check_host_config;
 use bulkhead_hosting::{
     files::{create_private_dir, to_toml},
     host_config::HostConfig,
+    protocol::Host,
 };
 use toml::Table;
 
 /// Adds the change that gives the hosts these overrides and files.
-pub async fn plan(file: &FleetFile, overrides: Table, files: HostFiles<'_>, plan: &mut Plan) -> Result<(), CliError> {
+pub async fn plan(
+    file: &FleetFile,
+    overrides: Table,
+    files: HostFiles<'_>,
+    all_hosts: &[Host],
+    plan: &mut Plan,
+) -> Result<(), CliError> {
     let source = files.source;
     let current = files.current;
     let first_key = file.first_host_key().unwrap_or("backups");
@@ -33,6 +40,13 @@ pub async fn plan(file: &FleetFile, overrides: Table, files: HostFiles<'_>, plan
         let verb = if current.summary.file_digests.contains_key(name) { "replace" } else { "store" };
         descriptions.push(format!("hosts: {verb} the file {name}"));
     }
+
+    // This is possible only if all control plane hosts were lost, because the directory is restored from any of them.
+    let mut reports = all_hosts.iter().flat_map(|host| &host.report);
+    if reports.any(|report| report.config_changed_at > current.summary.changed_at) {
+        descriptions.push("hosts: replace their configuration, which the directory has lost, with this one".into());
+    }
+
     if descriptions.is_empty() {
         plan.add_unlisted(position, Action::WaitForHosts);
         return Ok(());

@@ -227,7 +227,7 @@ async fn plan_hosts(
         return Err(source.error(&["backups"], format!("{reason}; upgrade its package and restart bulkhead-host")));
     }
 
-    hosts::plan(file, merged_overrides, files, plan).await?;
+    hosts::plan(file, merged_overrides, files, &all_hosts, plan).await?;
     if dry_run {
         plan.warnings.extend(host_wait::warnings(&all_hosts));
     }

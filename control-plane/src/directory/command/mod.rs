@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 pub mod disaster;
 mod envelope;
 pub mod hold;
+pub mod host_config;
 pub mod hosts;
 pub mod outcome;
 pub mod placement;

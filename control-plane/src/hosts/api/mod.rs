@@ -229,6 +229,7 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
         .certificate_expires_at
         .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN));
     let last_etag = report.last_desired_state_etag.take().filter(|_| !needs_tls_renewal);
+    let config_changed_at = report.config_changed_at;
     host_provisioner.reports.record(name.clone(), report);
     if let Some(last_etag) = last_etag {
         cx.env
@@ -242,6 +243,11 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
     // Send the host its desired state (the processes and builds that it should run) only once the directory is known to
     // be up to date. A directory restored from an old snapshot might tell a running node to stop.
     cx.require_directory_verified().await?;
+    if config_changed_at > read::host_config::changed_at(&cx.directory.local_view())?
+        && let Err(error) = host_provisioner.restore_host_config(&cx.env.rng).await
+    {
+        tracing::warn!(%error, "cannot restore the configuration of the hosts yet");
+    }
 
     let view = cx.directory.linearizable_view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;

@@ -4,6 +4,7 @@ use super::{GoldenLines, sample_account_id, sample_cell_id};
 use crate::{
     directory::{
         command::{
+            host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
         },
@@ -14,7 +15,6 @@ use crate::{
             placement::{CellPurpose, StoredAllocation, StoredCellPurpose},
         },
     },
-    host_config::command::ConfigureHosts,
     hosts::apply::tests::node,
     transfers::backups::command::BackupCommand,
 };
@@ -75,7 +75,11 @@ fn directory_format_13_host_encodings_are_stable() {
 
     lines.add("EncryptedHostConfig", &EncryptedHostConfig(vec![2]));
     lines.add("HostConfigChangedAt", &HostConfigChangedAt(Timestamp(3)));
-    let configure = ConfigureHosts { expected_changed_at: Some(Timestamp(3)), encrypted_config: vec![2] };
+    let configure = ConfigureHosts {
+        expected_changed_at: Some(Timestamp(3)),
+        encrypted_config: vec![2],
+        original_changed_at: Some(Timestamp(4)),
+    };
     lines.add_command("ConfigureHosts", configure);
 
     let check = TargetCheck {

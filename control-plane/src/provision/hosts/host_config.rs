@@ -2,11 +2,11 @@
 
 use super::HostProvisioner;
 use crate::{
-    directory::{read, record::hosts::HostRecord},
+    directory::{command::host_config::ConfigureHosts, read, record::hosts::HostRecord},
     provision::{ProvisionError, tokens},
 };
 use bulkhead_hosting::{
-    host_config::{DistributedConfig, HostConfig, Recipients},
+    host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients},
     protocol::FleetSecret,
 };
 use bulkhead_raft_store::StateReader;
@@ -47,6 +47,27 @@ impl HostProvisioner {
         }
 
         Ok(cached.clone())
+    }
+
+    /// Returns the configuration that this machine's agent has stored. A control plane host receives all of it.
+    pub fn local_host_config(&self) -> Result<Option<DistributedConfig>, ProvisionError> {
+        Ok(DistributedConfig::load(&self.config.dir.join(DIR_NAME))?)
+    }
+
+    /// Copies this machine's configuration into the directory if it is newer, which it is after the directory has been
+    /// recovered from an older snapshot or from the cells.
+    pub async fn restore_host_config(&self, rng: &Rng) -> Result<(), ProvisionError> {
+        let Some(DistributedConfig { changed_at, mut config }) = self.local_host_config()? else { return Ok(()) };
+        let current = self.host_config(&self.directory.linearizable_view().await?)?;
+        let expected_changed_at = current.as_ref().map(|current| current.changed_at);
+        if Some(changed_at) <= expected_changed_at {
+            return Ok(());
+        }
+
+        current.iter().for_each(|current| config.keep_files_of(&current.config));
+        let encrypted_config = self.encrypt_host_config(&config, rng)?;
+        let command = ConfigureHosts { expected_changed_at, encrypted_config, original_changed_at: Some(changed_at) };
+        Ok(self.directory.propose(command).await.map(drop)?)
     }
 
     /// Returns the configuration with only the files that the host's roles need.

@@ -16,8 +16,9 @@ use crate::{
     testing::ControlPlaneFixture,
 };
 use bulkhead_hosting::{
+    host_config::{DIR_NAME, DistributedConfig, HostConfig, HostFile, Recipients},
     limits::HEARTBEAT_INTERVAL,
-    protocol::{HostDesiredState, HostReport, HostRoles},
+    protocol::{HostDesiredState, HostReport, HostRoles, Secret},
 };
 use bulkhead_model::{HostName, NodeId};
 use std::pin::pin;
@@ -62,6 +63,24 @@ fn desired_state(provisioner: &HostProvisioner, n: u8) -> HostDesiredState {
     let view = provisioner.directory.local_view();
     let record = read::hosts::host(&view, &host_name(n)).expect("readable").expect("enrolled");
     provisioner.build_desired_state(&view, &host_name(n), &record).expect("readable")
+}
+
+#[tokio::test]
+async fn lost_configuration_is_restored_from_the_host_and_keys_reach_only_their_recipients() {
+    let fixture = ControlPlaneFixture::start().await;
+    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let key = HostFile { content: Secret("k".into()), recipients: Recipients::ControlPlane };
+    let config = HostConfig { files: [("backup.key".into(), key)].into(), ..HostConfig::default() };
+    let stored_on_host = DistributedConfig { changed_at: bulkhead_model::Timestamp(5), config };
+    let dir = provisioner.config.dir.join(DIR_NAME);
+    std::fs::create_dir(&dir).expect("writable");
+    stored_on_host.save(&dir).expect("writable");
+    assert_eq!(desired_state(&provisioner, 1).config, None);
+
+    provisioner.restore_host_config(&fixture.cx.env.rng).await.expect("restored");
+
+    assert_eq!(desired_state(&provisioner, 1).config, Some(stored_on_host));
+    assert!(desired_state(&provisioner, 2).config.expect("configured").config.files.is_empty());
 }
 
 #[tokio::test]

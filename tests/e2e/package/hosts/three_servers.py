@@ -313,6 +313,25 @@ def change_roles(site):
     site.finish_step("removed and added a role")
 
 
+def recover_directory(site):
+    """Recovers the control plane from a snapshot that lacks the latest configuration, as servers.md describes."""
+    host_dir = "/var/lib/bulkhead/host"
+    site.admin.run("sudo bulkhead control-plane backup /srv/directory.snapshot; chmod a+r /srv/directory.snapshot")
+    site.admin.write("/srv/later.toml", '[console]\noperator_networks = ["10.0.0.0/25"]\n')
+    site.run("sudo bulkhead apply /srv/later.toml")
+
+    for machine in site.hosts:
+        machine.run(f"systemctl stop bulkhead-host; bulkhead node stop control-plane; rm -r {host_dir}/control-plane")
+    as_agent = "setpriv --reuid bulkhead --regid bulkhead --clear-groups"
+    site.run(f"{as_agent} bulkhead control-plane recover /srv/directory.snapshot --config {host_dir}/control-plane.toml")
+    for machine in site.hosts:
+        machine.run("bulkhead node start control-plane; systemctl start bulkhead-host")
+
+    until("the configuration is restored", lambda: "10.0.0.0/25" in site.admin.call("bulkhead export").stdout)
+    site.wait_until_healthy()
+    site.finish_step("recovered the control plane")
+
+
 def make_mistakes(site):
     """Keeps the backups on the servers themselves, and configures one server differently."""
     site.admin.run("install -d -o bulkhead /var/backups/bulkhead/accounts")
@@ -336,6 +355,7 @@ def main():
         (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
         for step in (check_configuration, drill, restore_elsewhere, upgrade, grow, replace_server, change_roles):
             step(site)
+        recover_directory(site)
         make_mistakes(site)
 
         site.client.finish()

@@ -1,6 +1,7 @@
 //! The directory command that changes the configuration of hosts.
 
-use crate::directory::{command::DirectoryCommand, format::V13};
+use super::DirectoryCommand;
+use crate::directory::format::V13;
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct ConfigureHosts {
     pub expected_changed_at: Option<Timestamp>,
     pub encrypted_config: Vec<u8>,
+    /// When the configuration was first stored, if the directory has lost it and it is restored from a host.
+    pub original_changed_at: Option<Timestamp>,
 }
 
 impl DirectoryCommand for ConfigureHosts {
