@@ -129,4 +129,5 @@ def test_unusable_backup_target_fails_every_run(fleet, write):
 
     wait("the check of the target", lambda: fleet.json("backup", "list").get("warnings"))
     assert "cannot use the target" in fleet.run("apply", file, "--dry-run").stdout
-    assert "backups.target" in fleet.fails("apply", file)
+    error = fleet.fails("apply", file)
+    assert "fleet.toml, line 7" in error and "declared.key: No such file" in error

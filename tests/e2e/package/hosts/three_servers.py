@@ -313,6 +313,14 @@ def change_roles(site):
     site.finish_step("removed and added a role")
 
 
+def drain(site):
+    first, second = (machine.name for machine in site.hosts[1:])
+    site.run(f"sudo bulkhead host drain {first}")
+    site.admin.refused(f"sudo bulkhead host drain {second} --wait 2", f"waiting for host {first} to return to service")
+    site.run(f"sudo bulkhead host resume {second} && sudo bulkhead host resume {first}")
+    site.finish_step("drained a server")
+
+
 def recover_directory(site):
     """Recovers the control plane from a snapshot that lacks the latest configuration, as servers.md describes."""
     host_dir = "/var/lib/bulkhead/host"
@@ -355,8 +363,8 @@ def main():
         (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
         for step in (check_configuration, drill, restore_elsewhere, upgrade, grow, replace_server, change_roles):
             step(site)
-        recover_directory(site)
-        make_mistakes(site)
+        for step in (drain, recover_directory, make_mistakes):
+            step(site)
 
         site.client.finish()
         print(f"--- read all {len(site.client.written)} objects back")

@@ -26,6 +26,14 @@ impl Feature for Health {
             match (kind, account) {
                 _ if exemptions::is_expected_health_problem(&fleet.history(), &problem) => continue,
                 (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
+                (ProblemKind::BackupTargetUnusable, _) => {
+                    let is_advised = |account: &usize| {
+                        *recommended_action == format!("bulkhead backup start {}", fleet.account_id(*account))
+                    };
+                    if let Some(account) = (0..ACCOUNT_COUNT).find(is_advised) {
+                        backups::back_up(fleet, account).await;
+                    }
+                }
                 (ProblemKind::StandbyBehind, _) if description.contains("written off with its cell") => {
                     fleet.run_suggested_command(recommended_action, "account standby remove").await;
                 }
