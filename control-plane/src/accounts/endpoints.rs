@@ -117,7 +117,7 @@ pub const RECORD_USER_NAMES: Endpoint<Vec<String>, (), 1> = Endpoint::post(
 .require_admin()
 .with_status(204);
 
-/// What an outdated fleet file must not bring back.
+/// The regions and users of an account that an outdated fleet file must not bring back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WithdrawnResources {
     pub regions: Vec<String>,

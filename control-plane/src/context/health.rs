@@ -56,7 +56,7 @@ impl HealthState {
     }
 }
 
-/// What the checks of hosts and of capacity remember from earlier checks.
+/// The state that the checks of hosts and of capacity keep between health checks.
 #[derive(Default)]
 pub struct HealthHistory {
     pub conditions: ConditionAges,
@@ -73,7 +73,7 @@ pub struct ConditionAges {
 }
 
 impl ConditionAges {
-    /// Starts a health check. A condition that the last check did not record has ended.
+    /// Starts a health check, and forgets the conditions that the previous check did not record.
     pub fn start_check(&mut self) {
         self.previous_check = std::mem::take(&mut self.current_check);
     }

@@ -23,6 +23,8 @@ def tenant(fleet):
 def test_an_interrupted_replacement_moves_all_accounts_to_the_successor(fleet, tenant):
     bodies = tenant.fill("data", 3)
     fleet.run("cell", "close", "c1")
+    version = fleet.json("setting", "show", "cell.undo-days")["version"]
+    fleet.run("setting", "set", "cell.undo-days", 9, "--cell", "c1", "--bake-seconds", 0, "--expected-version", version)
     replace = ("cell", "replace", "c1", "--blueprint", "dev")
 
     assert "same command again" in fleet.run(*replace, "--wait", 0).stdout
@@ -33,6 +35,7 @@ def test_an_interrupted_replacement_moves_all_accounts_to_the_successor(fleet, t
     assert (after["c1"]["state"], after["c3"]["successor_of"], tenant.cell()) == ("retired", "c1", "c3")
     assert "successor of c1" in fleet.run("cell", "show", "c3").stdout
     tenant.assert_holds("data", bodies)
+    assert fleet.json("setting", "show", "cell.undo-days")["cells"]["c3"]["value"] == 9
 
     assert "its disks are free" in fleet.run(*replace).stdout
     assert set(cells(fleet)) == {"c1", "c2", "c3"}

@@ -7,12 +7,14 @@ use crate::{
     CliError, Connection, Output,
     blueprint::{self, parse_scheme},
     damage,
-    endpoints::{cells, moves, operations, standbys},
+    endpoints::{cells, moves, operations, settings, standbys},
     operation::{self, WaitOption},
     progress::Progress,
     prompt::Confirmation,
 };
-use bulkhead_api::{AddStandby, Cell, CellState, ClosedBy, Operation, OperationState, Standby, StandbyState};
+use bulkhead_api::{
+    AddStandby, Cell, CellState, ClosedBy, Operation, OperationState, SetSetting, SettingTarget, Standby, StandbyState,
+};
 use bulkhead_control_plane::{
     directory::rules::cell::{is_being_stamped, is_routed, is_routed_or_being_stamped},
     hosts::rules::blueprint_proposal::FitOptions,
@@ -192,6 +194,8 @@ impl ReplaceCommand {
         }
 
         if is_routed(&state) {
+            copy_settings(api, old, new).await?;
+
             // Add the standbys before any account moves, because a cell that has an account of an anti-affinity group
             // rejects the standbys of that group.
             add_standbys(api, old, new).await?;
@@ -207,6 +211,28 @@ impl ReplaceCommand {
         let removal = api.call(cells::RETIRE.with_ids(old)).await?;
         Ok(operation::watch(api, removal, self.wait, "").await?.state == OperationState::Succeeded)
     }
+}
+
+/// Gives the successor the settings that apply only to the old cell, unless it has a value of its own. Otherwise the
+/// accounts could lose a restriction, or keep deleted objects for a shorter time.
+async fn copy_settings(api: &Connection, old: &CellId, new: &CellId) -> Result<(), CliError> {
+    for setting in api.call(settings::LIST).await? {
+        let values = &setting.values;
+        let own_value = |cell: &CellId| values.cell_overrides.get(cell).or(values.wave_overrides.get(cell));
+        let (Some(old_value), None) = (own_value(old), own_value(new)) else { continue };
+
+        let request = SetSetting {
+            value: Some(old_value.value.clone()),
+            percent_overrides: old_value.percent_overrides.clone(),
+            target: SettingTarget::Cell(new.clone()),
+            expected_version: Some(setting.version),
+            bake_seconds: Some(0),
+        };
+        api.call_with_body(settings::SET.with_ids(&setting.name), &request).await?;
+        eprintln!("Copied the setting {} from cell {old} to cell {new}.", setting.name);
+    }
+
+    Ok(())
 }
 
 fn is_successor_of(cell: &Cell, old: &CellId) -> bool {

@@ -48,7 +48,7 @@ pub struct Change {
 
 pub enum Action {
     ConfigureHosts(SetHostConfig),
-    /// Waits for a configuration that an earlier run has stored.
+    /// Waits until the hosts run the configuration that is already stored.
     WaitForHosts,
     SetSetting(String, SetSetting),
     WaitForSetting(Box<Setting>),
