@@ -13,6 +13,7 @@ pytest_plugins = ["support.workspace", "support.schedule", "support.report", "su
 
 from support import shared_fleet
 from support.fleet import Fleet
+from support.standalone import Server
 from support.workspace import programs_directory
 
 Fleet.prints_commands = True
@@ -49,6 +50,16 @@ def fleet(request, programs, scratch):
     if not test.get_closest_marker("unstarted"):
         fleet.up(values, *options)
     return fleet
+
+
+@pytest.fixture
+def server(request, programs, scratch):
+    """A standalone server, which is running unless the test is marked `unstarted`."""
+    server = Server(programs)
+    request.addfinalizer(server.down)
+    if not request.node.get_closest_marker("unstarted"):
+        server.start()
+    return server
 
 
 @pytest.fixture
