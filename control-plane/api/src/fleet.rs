@@ -23,6 +23,8 @@ pub enum CellCertificate {
         issued_at: Timestamp,
         expires_at: Timestamp,
     },
+    /// The cell of a standalone server. It has one node and one copy of its data, and is never certified.
+    Standalone,
 }
 
 /// A cell that was compared when an account was placed.

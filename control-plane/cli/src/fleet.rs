@@ -142,6 +142,7 @@ pub fn format_certificate(certificate: &CellCertificate) -> String {
     match certificate {
         CellCertificate::None => "none".into(),
         CellCertificate::Waived => "WAIVED (for tests)".into(),
+        CellCertificate::Standalone => "standalone (one copy)".into(),
         CellCertificate::Issued { digest, expires_at, .. } => {
             format!("{} until {}", &digest[..digest.len().min(12)], format_time(*expires_at))
         }

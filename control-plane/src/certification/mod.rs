@@ -129,6 +129,7 @@ impl CertificateVerifier {
     ) -> Result<Option<String>, StoreError> {
         let certificate_summary = match &cell.certificate {
             CertificateStatus::Missing => return Ok(Some("it has no certificate".into())),
+            CertificateStatus::Standalone => return Ok(None),
             CertificateStatus::Waived if self.is_waived_for(&cell.blueprint) => return Ok(None),
             CertificateStatus::Waived => {
                 return Ok(Some("it has no certificate, and the configuration requires one".into()));

@@ -52,7 +52,7 @@ pub const V11: u8 = 11;
 /// data during failovers, restores and recoveries.
 pub const V12: u8 = 12;
 /// Added restrictions, the bucket names that stay reserved for written-off accounts, cells that share hosts, the
-/// replacement of hosts, and the configuration of hosts.
+/// replacement of hosts, the configuration of hosts, and the standalone cell.
 pub const V13: u8 = 13;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V13;
@@ -144,9 +144,10 @@ impl Record for AccessKeyRecord {
 
 impl Record for Cell {
     const TYPE_NAME: &'static str = "cell";
-    const NEWEST_FORMAT: u8 = V7;
+    const NEWEST_FORMAT: u8 = V13;
 
     fields_added_later! { |cell| match cell.state {
+            _ if cell.is_standalone() => V13,
             CellState::Provisioning | CellState::Forming | CellState::Active | CellState::Failed { .. } => V1,
             CellState::Requested
             | CellState::Certifying

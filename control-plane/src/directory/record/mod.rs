@@ -208,6 +208,9 @@ pub enum CertificateStatus {
     Waived,
     #[serde(rename = "By")]
     Certified(CertificateSummary),
+    /// The cell of a standalone server, which has one node and one copy, and is never certified. A cell has this status
+    /// from its creation to its end, or never. Since directory format 13.
+    Standalone,
 }
 
 /// Data of a verified certificate. The document itself is a [`CertificateRecord`].
@@ -249,6 +252,11 @@ impl Cell {
             certificate: CertificateStatus::Missing,
             last_operation_id: None,
         }
+    }
+
+    /// Whether this is the cell of a standalone server.
+    pub fn is_standalone(&self) -> bool {
+        self.certificate == CertificateStatus::Standalone
     }
 
     /// Returns whether a recovery of the directory knows only the cell's name, and perhaps its nodes, because the cell
@@ -330,7 +338,7 @@ impl Cell {
     /// Returns the reason why the cell has no valid certificate at `now`, or `None` if it has one or needs none.
     pub fn invalid_certificate_reason(&self, now: Timestamp) -> Option<String> {
         match &self.certificate {
-            CertificateStatus::Waived => None,
+            CertificateStatus::Waived | CertificateStatus::Standalone => None,
             CertificateStatus::Missing => Some("it has no certificate".into()),
             CertificateStatus::Certified(certificate_summary)
                 if certificate_summary.blueprint_hash != self.blueprint_hash =>

@@ -1,11 +1,12 @@
 //! Golden bytes of the records and commands that directory format 13 added. The labels in the golden file never change,
 //! so some are former names of types and variants.
 
-use super::{GoldenLines, sample_account_id, sample_cell_id};
+use super::{GoldenLines, sample_account_id, sample_cell_id, v2::certifying_cell};
 use crate::{
     accounts::command::MergeRestrictions,
     cell_recovery::command::{RecordExpelledWrites, RecordFreshnessMarker},
     directory::record::{
+        CertificateStatus,
         backups::{BackupScheduleChangedAt, BackupTargetChangedAt},
         disaster_recovery::{
             LastFreshnessMarker, ReservedBucketName, StoredRestrictions, UnsentWritesState, WrittenOffCell,
@@ -27,6 +28,7 @@ fn directory_format_13_encodings_match_release() {
 
     let mut lines = GoldenLines::default();
     lines.add("Restrictions", &StoredRestrictions(restrictions.clone()));
+    lines.add("Cell.Standalone", &certifying_cell(CertificateStatus::Standalone));
     lines.add("ReservedName", &ReservedBucketName(sample_account_id()));
     lines.add_command("MergeRestrictions", MergeRestrictions { account: None, restrictions, must_send_to_cell: true });
     lines.add(

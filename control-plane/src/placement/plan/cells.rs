@@ -50,6 +50,7 @@ pub fn to_api_certificate(certificate_status: &record::CertificateStatus) -> Cel
     match certificate_status {
         record::CertificateStatus::Missing => CellCertificate::None,
         record::CertificateStatus::Waived => CellCertificate::Waived,
+        record::CertificateStatus::Standalone => CellCertificate::Standalone,
         record::CertificateStatus::Certified(certificate_summary) => CellCertificate::Issued {
             build: certificate_summary.build.clone(),
             digest: certificate_summary.digest.clone(),
