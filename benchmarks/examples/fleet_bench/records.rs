@@ -74,7 +74,7 @@ pub fn usage(id: AccountId, period_bounds: &[Timestamp]) -> AccountUsageReport {
         traffic,
     };
     let periods = period_bounds.iter().zip(period_bounds.iter().skip(1)).map(period).collect();
-    let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current_size: None }];
+    let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current_size: None, quota: None }];
     AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current_size: None }
 }
 

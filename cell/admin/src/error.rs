@@ -139,7 +139,7 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::NoSuchKey
         | Rejection::NoSuchVersion
         | Rejection::NoSuchUpload => (StatusCode::NOT_FOUND, "not_found"),
-        Rejection::CellFull { .. } | Rejection::AccountQuotaExceeded { .. } => {
+        Rejection::CellFull { .. } | Rejection::AccountQuotaExceeded { .. } | Rejection::BucketQuotaExceeded { .. } => {
             (StatusCode::INSUFFICIENT_STORAGE, "full")
         }
         Rejection::Queue(QueueRejection::AccountHasMessages) => (StatusCode::CONFLICT, "has_messages"),

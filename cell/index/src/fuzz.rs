@@ -19,8 +19,8 @@ use super::{
     move_state::{AccountSecret, KmsKeyRegion, MoveState},
     named_key::{KeyAlias, NamedKey},
     record::{
-        Account, AccountSettingsRecord, Bucket, BucketId, Credential, Object, ObjectHead, OpenUploadEpoch, Part,
-        RateLimitsRecord, Segment, Upload, Usage,
+        Account, AccountSettingsRecord, Bucket, BucketId, BucketQuotaRecord, Credential, Object, ObjectHead,
+        OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
     },
     replication::ReplicationConfig,
     undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, AccountConfigRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
-        KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
+        BucketQuotaRecord, KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
         AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }
 

@@ -140,11 +140,13 @@ pub fn usage_page(
 
     let mut bucket_states = BTreeMap::new();
     let mut current_sizes = BTreeMap::new();
+    let mut quotas = BTreeMap::new();
     for (name, bucket) in account_scan::buckets(view, account)? {
         let Some(state) = keys::buckets::state(bucket.id).get(view)? else { continue };
         let id = state.metering_bucket_id.unwrap_or(bucket.id);
         bucket_names.insert(id, name);
         current_sizes.insert(id, bucket_sizes(view, bucket.id, state.usage)?);
+        quotas.extend(keys::buckets::quota(bucket.id).get(view)?.map(|record| (id, record.0)));
         bucket_states.insert(id, state);
     }
 
@@ -178,11 +180,13 @@ pub fn usage_page(
             });
 
         let periods: Vec<_> = periods.collect();
-        if periods.iter().any(|period| !period.is_empty()) {
+        let quota = quotas.remove(&bucket);
+        if quota.is_some() || periods.iter().any(|period| !period.is_empty()) {
             reports.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,
                 current_size: current_sizes.remove(&bucket),
+                quota,
             });
         }
     }

@@ -8,7 +8,7 @@
 
 use super::{
     feed::{Feed, RowChange},
-    format::V14,
+    format::{V14, V15},
     keys::{
         self,
         row_types::{AccountRowType, BucketRowType},
@@ -236,14 +236,15 @@ impl ImportPage {
     pub fn required_formats(&self) -> impl Iterator<Item = u8> {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
         rows.filter_map(|RowChange { family_index, key, value }| {
-            let is_format_14_row_type = (*family_index == keys::accounts::FAMILY.index
-                && AccountRowType::of(key).is_some_and(AccountRowType::is_queue_row))
-                || (*family_index == keys::buckets::FAMILY.index
-                    && matches!(
-                        BucketRowType::of(key),
-                        Some(BucketRowType::Notifications | BucketRowType::Deduplication)
-                    ));
-            value.as_ref().and_then(|value| value.first().copied()).max(is_format_14_row_type.then_some(V14))
+            let is_queue_row = *family_index == keys::accounts::FAMILY.index
+                && AccountRowType::of(key).is_some_and(AccountRowType::is_queue_row);
+            let row_type_format = match BucketRowType::of(key).filter(|_| *family_index == keys::buckets::FAMILY.index)
+            {
+                Some(BucketRowType::Notifications | BucketRowType::Deduplication) => Some(V14),
+                Some(BucketRowType::Quota) => Some(V15),
+                Some(_) | None => is_queue_row.then_some(V14),
+            };
+            value.as_ref().and_then(|value| value.first().copied()).max(row_type_format)
         })
     }
 }

@@ -9,7 +9,10 @@ use super::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{Quota, ResourceAmounts},
+    api::{
+        control_plane::{Quota, ResourceAmounts},
+        usage::BucketQuota,
+    },
 };
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
@@ -248,6 +251,10 @@ impl AccountSettingsRecord {
         self.reserved_capacity.unwrap_or(ResourceAmounts { bytes, objects, ..ResourceAmounts::default() })
     }
 }
+
+/// The quota of a bucket. It is stored only while it limits something.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketQuotaRecord(pub BucketQuota);
 
 /// The owner and the secret of an access key. The secret is encrypted with the cell's key (AES-256-GCM, with the nonce
 /// in front).

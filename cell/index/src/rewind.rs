@@ -321,10 +321,9 @@ pub fn plan_page(
                         id: Some(current.id),
                         as_of: scope.target_time,
                     };
-                    if changed_settings(view, &past_bucket)?
-                        .iter()
-                        .all(|(kind, _)| matches!(kind, BucketRowType::Replication | BucketRowType::Notifications))
-                    {
+                    if changed_settings(view, &past_bucket)?.iter().all(|(kind, _)| {
+                        matches!(kind, BucketRowType::Replication | BucketRowType::Notifications | BucketRowType::Quota)
+                    }) {
                         return Ok(empty_page(next));
                     }
                     RewindEffect::Revert

@@ -87,7 +87,10 @@ impl LogDelivery {
             Err(
                 error @ (OpError::AccessDenied(_)
                 | OpError::Rejected(
-                    Rejection::NoSuchBucket | Rejection::NoSuchAccount | Rejection::AccountQuotaExceeded { .. },
+                    Rejection::NoSuchBucket
+                    | Rejection::NoSuchAccount
+                    | Rejection::AccountQuotaExceeded { .. }
+                    | Rejection::BucketQuotaExceeded { .. },
                 )),
             ) => {
                 tracing::warn!(%account, bucket, %error, "dropping access logs because the target bucket rejects them");

@@ -11,6 +11,7 @@ pub mod authorise;
 pub mod blob_io;
 pub mod body;
 pub mod bucket;
+pub mod bucket_quota;
 pub mod bucket_settings;
 pub mod caller;
 pub mod change_bucket;

@@ -25,7 +25,7 @@ pub fn check_supported_by_data_format(policy: &Policy, data_format: u8) -> Resul
         return Err(OpError::UpgradeRequired("A policy that refers to replication"));
     }
     if policy.needs_index_format_15() && data_format < bulkhead_cell_index::format::V15 {
-        return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession"));
+        return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession or an admin: action"));
     }
     if policy.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14 {
         return Err(OpError::UpgradeRequired("A policy that refers to SQS, SNS or an action that AWS does not have"));

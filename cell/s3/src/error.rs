@@ -449,7 +449,10 @@ fn from_rejection(rejection: &Rejection) -> Error {
         Rejection::CellFull { dimension, used, max } => return cell_full_error(*dimension, *used, *max),
         // Return `QuotaExceeded`, as other S3-compatible stores do.
         Rejection::AccountQuotaExceeded { dimension, used, max } => {
-            return quota_exceeded_error(*dimension, *used, *max);
+            return quota_exceeded_error("account", *dimension, *used, *max);
+        }
+        Rejection::BucketQuotaExceeded { dimension, used, max } => {
+            return quota_exceeded_error("bucket", *dimension, *used, *max);
         }
         Rejection::TooManyBuckets { .. } => return error_with_rejection_details(Code::TooManyBuckets, rejection),
         Rejection::TooManyKeysInBatch { .. } => return error_with_rejection_details(Code::MalformedXML, rejection),
@@ -579,10 +582,10 @@ fn cell_full_error(dimension: CapacityDimension, used: u64, max: u64) -> Error {
     Error::new(Code::InsufficientStorage, message)
 }
 
-fn quota_exceeded_error(dimension: CapacityDimension, used: u64, max: u64) -> Error {
+fn quota_exceeded_error(subject: &str, dimension: CapacityDimension, used: u64, max: u64) -> Error {
     let usage = format_usage(dimension, used, max);
     let advice = "Delete objects or ask your operator to raise the quota.";
-    Error::new(Code::QuotaExceeded, format!("The request would exceed the account's quota ({usage}). {advice}"))
+    Error::new(Code::QuotaExceeded, format!("The request would exceed the {subject}'s quota ({usage}). {advice}"))
 }
 
 fn format_usage(dimension: CapacityDimension, used: u64, max: u64) -> String {

@@ -3,7 +3,13 @@
 import { s3 } from "../lib/aws.js";
 
 /** @typedef {"bytes" | "objects" | "reads" | "writes" | "lists" | "deletes" | "bytes_in" | "bytes_out"} Figure */
-/** @typedef {{bucket: string | null, periods: Record<Figure, number>[], current?: object}} BucketUsage */
+/**
+ * @typedef {object} BucketUsage
+ * @property {string | null} bucket
+ * @property {Record<Figure, number>[]} periods
+ * @property {object} [current]
+ * @property {{bytes: number | null, objects: number | null}} [quota]
+ */
 /** @typedef {{used: number, quota: number | null}} QuotaUsage */
 /**
  * @typedef {object} Usage

@@ -143,6 +143,12 @@ function bucketsCard(buckets, range) {
   const total = ({ periods }, ...figures) => sum(periods.flatMap((period) => figures.map((name) => period[name])));
   /** @param {BucketUsage} used */
   const rank = (used) => (used.current ? latest(used).bytes : -1);
+  /** @type {(used: BucketUsage, figure: "bytes" | "objects", format: (value: number) => string) => string} */
+  const withQuota = (used, figure, format) => {
+    if (!used.current) return "–";
+    const quota = used.quota?.[figure] ?? null;
+    return format(latest(used)[figure]) + (quota === null ? "" : ` of ${format(quota)}`);
+  };
   const sorted = [...buckets].sort((a, b) => rank(b) - rank(a));
   const fetchPage = async (cursor = "0") => {
     const end = Number(cursor) + BUCKETS_PER_PAGE;
@@ -152,13 +158,8 @@ function bucketsCard(buckets, range) {
     label: "Usage by bucket",
     columns: [
       { title: "Bucket", kind: "text", cell: bucketName },
-      { title: "Storage", kind: "number", cell: (used) => (used.current ? bytes(latest(used).bytes) : "–") },
-      {
-        title: "Objects",
-        kind: "number",
-        optional: true,
-        cell: (used) => (used.current ? number(latest(used).objects) : "–"),
-      },
+      { title: "Storage", kind: "number", cell: (used) => withQuota(used, "bytes", bytes) },
+      { title: "Objects", kind: "number", optional: true, cell: (used) => withQuota(used, "objects", number) },
       { title: "Requests", kind: "number", cell: (used) => number(total(used, ...Object.values(REQUESTS))) },
       { title: "Uploaded", kind: "number", optional: true, cell: (used) => bytes(total(used, "bytes_in")) },
       { title: "Downloaded", kind: "number", optional: true, cell: (used) => bytes(total(used, "bytes_out")) },

@@ -40,6 +40,10 @@ const S3_EXTENSION_CALLS: [Call; 5] = [
     Call::GetAccountUsage,
 ];
 
+/// The actions that `s3:*` does not cover, and that only a policy of a user, group or role can allow. They have the
+/// same names as in MinIO.
+const ADMIN_ACTIONS: [&str; 2] = ["admin:GetBucketQuota", "admin:SetBucketQuota"];
+
 /// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActionTarget {
@@ -85,6 +89,7 @@ static ACTIONS: LazyLock<Vec<(&'static str, ActionTarget)>> = LazyLock::new(|| {
     targets.extend(
         ACTIONS_WITHOUT_CALL.into_iter().chain(REPLICATION_ACTIONS).map(|action| (action, ActionTarget::Object)),
     );
+    targets.extend(ADMIN_ACTIONS.map(|action| (action, ActionTarget::Account)));
     targets.extend(IDENTITY_ACTIONS.iter().map(|action| (action.permission, ActionTarget::Identity)));
     targets.extend(KMS_ACTIONS.iter().map(|action| (action.permission, ActionTarget::KmsKey)));
     for service in [MessagingService::Sqs, MessagingService::Sns] {
@@ -115,7 +120,8 @@ pub struct ActionSet {
     /// Whether one of the parsed patterns matches only actions that require format 14 of a cell's index: those of
     /// queues and topics, and Bulkhead's extensions to S3 and STS.
     pub needs_index_format_14: bool,
-    /// Whether one of the parsed patterns matches only `sts:RevokeSession`, which requires format 15 of a cell's index.
+    /// Whether one of the parsed patterns matches only `sts:RevokeSession` or [`ADMIN_ACTIONS`], which require format
+    /// 15 of a cell's index.
     pub needs_index_format_15: bool,
 }
 
@@ -144,7 +150,7 @@ impl ActionSet {
                 if pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true) {
                     *is_member = true;
                     matched = true;
-                    is_only_format_15 &= *action == "sts:RevokeSession";
+                    is_only_format_15 &= *action == "sts:RevokeSession" || ADMIN_ACTIONS.contains(action);
                     is_only_kms &= *target == ActionTarget::KmsKey;
                     is_only_replication &= REPLICATION_ACTIONS.contains(action);
                     is_only_format_14 &= matches!(target, ActionTarget::Messaging(_))
@@ -224,6 +230,18 @@ mod tests {
         let needs_index_format_14 = |name| parse_actions(&[name]).expect("known").needs_index_format_14;
         assert!(STS_EXTENSIONS.into_iter().all(needs_index_format_14));
         assert!(!needs_index_format_14("sts:Get*"));
+    }
+
+    #[test]
+    fn quota_actions_are_not_s3_actions_and_need_index_format_15() {
+        let admin_actions = parse_actions(&["admin:*"]).expect("known");
+        let s3_actions = parse_actions(&["s3:*"]).expect("known");
+        for call in [Call::GetBucketQuota, Call::PutBucketQuota] {
+            assert!(admin_actions.contains(call.permission()) && !s3_actions.contains(call.permission()));
+        }
+
+        assert!(admin_actions.needs_index_format_15);
+        assert!(!parse_actions(&["*"]).expect("all").needs_index_format_15);
     }
 
     #[test]

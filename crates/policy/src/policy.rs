@@ -207,7 +207,7 @@ impl Policy {
         })
     }
 
-    /// Whether the policy refers to `sts:RevokeSession`, which requires format 15 of a cell's index.
+    /// Whether the policy refers to `sts:RevokeSession` or an `admin:` action, which require index format 15.
     pub fn needs_index_format_15(&self) -> bool {
         self.statements.iter().any(|statement| statement.actions.needs_index_format_15)
     }

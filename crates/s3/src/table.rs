@@ -60,6 +60,8 @@ macro_rules! calls {
         ListenBucketNotification:           GET    Bucket,  Read,   Lookup,                  Nothing,  ["events"], "s3:ListenBucketNotification" => listen::handle;
         GetBucketDeduplication:             GET    Bucket,  Read,   Lookup,                  Nothing,  ["deduplication"], "s3:GetBucketDeduplication" => deduplication::get;
         PutBucketDeduplication:             PUT    Bucket,  Write,  Commit,                  Document, ["deduplication"], "s3:PutBucketDeduplication" => deduplication::put;
+        GetBucketQuota:                     GET    Bucket,  Read,   Lookup,                  Nothing,  ["bucket-quota"], "admin:GetBucketQuota" => quota::get;
+        PutBucketQuota:                     PUT    Bucket,  Write,  Commit,                  Document, ["bucket-quota"], "admin:SetBucketQuota" => quota::put;
         ListDeletedObjects:                 GET    Bucket,  List,   ListPage("max-keys"),    Nothing,  ["undo-log"], "s3:ListBucketVersions" => list_deleted_objects::handle;
         GetAccountUsage:                    GET    Account, List,   ListPage("max-buckets"), Nothing,  ["account-usage"], "s3:GetAccountUsage" => get_account_usage::handle;
         // Bulkhead's extensions for the `bulkhead archive` command.

@@ -11,12 +11,12 @@ use crate::{
     keys::{self, row_types::BucketRowType},
     lifecycle::Lifecycle,
     metering::StorageMeter,
-    record::{Bucket, BucketId, Usage},
+    record::{Bucket, BucketId, BucketQuotaRecord, Usage},
     sharing::DeduplicationEnabled,
     version::{BucketMode, BucketTags, ObjectLockConfig, Tags, Versioning},
 };
 use bulkhead_cell_limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX};
-use bulkhead_model::{AccountId, ClaimId, fence, tombstone::DeletedResource};
+use bulkhead_model::{AccountId, ClaimId, api::usage::BucketQuota, fence, tombstone::DeletedResource};
 use std::collections::BTreeSet;
 
 /// Creates a bucket, unless its claim has been fenced (invalidated).
@@ -187,6 +187,7 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
         BucketChange::Deduplication { enabled: true } => {
             transaction.put(keys::buckets::deduplication(id), &DeduplicationEnabled)
         }
+        BucketChange::Quota(quota) => set_quota(transaction, id, quota)?,
         BucketChange::Website(None) => transaction.delete(keys::buckets::website(id)),
         BucketChange::Website(Some(website)) => transaction.put(keys::buckets::website(id), &website),
         BucketChange::Encryption { default, allows_customer_keys } => {
@@ -237,6 +238,18 @@ fn merge_tags(
 fn set_tags(transaction: &mut Transaction<'_>, bucket: BucketId, tags: Tags) {
     let row = keys::buckets::tags(bucket);
     if tags.is_empty() { transaction.delete(row) } else { transaction.put(row, &BucketTags(tags)) }
+}
+
+fn set_quota(transaction: &mut Transaction<'_>, bucket: BucketId, quota: BucketQuota) -> ApplyResult<()> {
+    let row = keys::buckets::quota(bucket);
+    if quota != BucketQuota::NONE {
+        transaction.put(row, &BucketQuotaRecord(quota));
+    } else if transaction.get(&row)?.is_some() {
+        // Even the deletion of a missing row would stall a standby in a cell with an older format.
+        transaction.delete(row);
+    }
+
+    Ok(())
 }
 
 fn set_access(

@@ -96,7 +96,7 @@ fn expire(
                 return Ok(None);
             }
 
-            write::run_batch(transaction, (bucket, bucket_state), UsageLimit::QuotaAndCapacity, |writer| {
+            write::run_batch(transaction, (bucket, bucket_state), UsageLimit::AccountQuotaAndCapacity, |writer| {
                 // As in S3, lifecycle deletions are not replicated.
                 writer.delete_current(key, DeleteMarkerReplication::Never, |_| Ok(()))?;
                 Ok(Some(writer.freed_bytes()))
@@ -142,7 +142,7 @@ fn remove_version(
     target: ObjectRef<'_>,
     version_id: ClientVersionId,
 ) -> ApplyResult<Option<u64>> {
-    write::run_batch(transaction, (target.bucket, bucket_state), UsageLimit::QuotaAndCapacity, |writer| {
+    write::run_batch(transaction, (target.bucket, bucket_state), UsageLimit::AccountQuotaAndCapacity, |writer| {
         writer.delete_version(target.key, version_id, false, |_| Ok(()))?;
         Ok(Some(writer.freed_bytes()))
     })

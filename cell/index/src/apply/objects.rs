@@ -84,7 +84,7 @@ pub(super) fn delete(
     let state = usage::load_bucket_state(transaction, bucket)?;
     let versioning = state.mode.versioning;
     let mut outcomes = Vec::with_capacity(objects.len());
-    write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+    write::run_batch(transaction, (bucket, state), UsageLimit::AccountQuotaAndCapacity, |writer| {
         for object in objects {
             outcomes.push(match delete_one(writer, &object, bypass_governance) {
                 Ok(delete_result) => Ok(delete_result),

@@ -129,7 +129,7 @@ fn store_delete_marker(
     {
         return Ok(());
     }
-    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::AccountQuotaAndCapacity, |writer| {
         writer.put_replica_delete_marker(object_ref.key, id)
     })
 }
@@ -173,7 +173,7 @@ fn store_restored(
         ..object
     };
 
-    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::AccountQuotaAndCapacity, |writer| {
         writer
             .write_preserving_null_version(object_ref.key, |writer| {
                 writer.put(object_ref.key, &WriteCondition::default(), object, content)

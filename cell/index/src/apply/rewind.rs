@@ -336,9 +336,9 @@ impl Rewinder<'_, '_> {
 
         for (row_type, value) in rewind::changed_settings(view, &bucket_at(target_time))? {
             // Do not rewind the replication and notification rules of an existing bucket, because their destinations
-            // rely on them.
+            // rely on them. Its quota is kept too, like that of the account.
             let is_preserved = current_bucket.is_some()
-                && (row_type == BucketRowType::Notifications
+                && (matches!(row_type, BucketRowType::Notifications | BucketRowType::Quota)
                     || (row_type == BucketRowType::Replication && self.rewind.has_data_loss_safeguards));
             if !is_preserved
                 && settings_changed_since_start.iter().all(|(changed_row_type, _)| *changed_row_type != row_type)

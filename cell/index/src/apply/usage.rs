@@ -1,5 +1,5 @@
-//! Counts usage, and enforces the account's quota and the cell's capacity. The bytes and objects of a bucket, its
-//! account and the cell are updated together, are exact, and never exceed the capacity.
+//! Counts usage, and enforces the quotas of buckets and accounts and the cell's capacity. The bytes and objects of a
+//! bucket, its account and the cell are updated together, are exact, and never exceed the capacity.
 //!
 //! Parts of uploads in progress count as bytes, but not as objects.
 
@@ -9,7 +9,7 @@ use crate::{
     command::{CapacityDimension, CommandResponse, Rejection},
     format::V15,
     keys,
-    record::{BucketId, Usage},
+    record::{BucketId, BucketQuotaRecord, Usage},
     sharing::stored_size,
 };
 use bulkhead_model::AccountId;
@@ -69,8 +69,29 @@ pub(super) fn load_bucket_state(transaction: &Transaction<'_>, bucket: BucketId)
     Ok(transaction.get(&keys::buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?)
 }
 
-/// Checks that a change fits the cell's capacity and the account's quota. A change with no net growth always fits.
-pub(super) fn check_limits(transaction: &Transaction<'_>, state: &BucketState, change: UsageChange) -> ApplyResult<()> {
+/// Checks that a change fits the cell's capacity and the quotas of the account and the bucket. A change with no net
+/// growth always fits.
+pub(super) fn check_limits(
+    transaction: &Transaction<'_>,
+    bucket: BucketId,
+    state: &BucketState,
+    change: UsageChange,
+) -> ApplyResult<()> {
+    check_account_quota_and_capacity(transaction, state, change)?;
+
+    let Some(BucketQuotaRecord(quota)) = transaction.get(&keys::buckets::quota(bucket))? else { return Ok(()) };
+    match exceeded_quota(state.usage, change.apply_to(state.usage), quota.bytes, quota.objects) {
+        Some((dimension, used, max)) => Err(Rejection::BucketQuotaExceeded { dimension, used, max }.into()),
+        None => Ok(()),
+    }
+}
+
+/// Like [`check_limits`], but ignores the bucket's quota.
+pub(super) fn check_account_quota_and_capacity(
+    transaction: &Transaction<'_>,
+    state: &BucketState,
+    change: UsageChange,
+) -> ApplyResult<()> {
     check_capacity(transaction, state, change)?;
     let totals = transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?;
     let used = Usage { objects: totals.usage.objects + change.exempt_delete_markers, ..totals.usage };
@@ -143,14 +164,14 @@ pub(super) fn check_capacity(
     Ok(())
 }
 
-/// Checks a change of a bucket's usage against the quota and capacity, and applies it.
+/// Checks a change of a bucket's usage against the quotas and the capacity, and applies it.
 pub(super) fn check_and_apply(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &BucketState,
     change: UsageChange,
 ) -> ApplyResult<()> {
-    check_limits(transaction, state, change)?;
+    check_limits(transaction, bucket, state, change)?;
     apply_unchecked(transaction, bucket, state, change)
 }
 
@@ -206,16 +227,29 @@ fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, u
     }
 
     let Some(settings) = transaction.get(&keys::accounts::settings(account))? else { return Ok(()) };
+    match exceeded_quota(used, usage_after, settings.bytes_max, settings.objects_max) {
+        Some((dimension, used, max)) => Err(Rejection::AccountQuotaExceeded { dimension, used, max }.into()),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first dimension that grows beyond its quota, with its current usage and that quota.
+fn exceeded_quota(
+    used: Usage,
+    usage_after: Usage,
+    bytes_max: Option<u64>,
+    objects_max: Option<u64>,
+) -> Option<(CapacityDimension, u64, u64)> {
     for (dimension, used, usage_after, max) in [
-        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, settings.bytes_max),
-        (CapacityDimension::Objects, used.objects, usage_after.objects, settings.objects_max),
+        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, bytes_max),
+        (CapacityDimension::Objects, used.objects, usage_after.objects, objects_max),
     ] {
         if let Some(max) = max.filter(|max| usage_after > used && usage_after > *max) {
-            return Err(Rejection::AccountQuotaExceeded { dimension, used, max }.into());
+            return Some((dimension, used, max));
         }
     }
 
-    Ok(())
+    None
 }
 
 /// Subtracts a deleted bucket and everything in it from the totals of its account and the cell.

@@ -34,7 +34,9 @@ use super::{
     website::WebsiteConfig,
 };
 use crate::replication::ReplicationCommand;
-use bulkhead_model::{AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp};
+use bulkhead_model::{
+    AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp, api::usage::BucketQuota,
+};
 use bulkhead_s3::Call;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -337,6 +339,8 @@ pub enum BucketChange {
     Notifications { rules: NotificationRules, sends_test_event: bool },
     /// Sets whether new objects are deduplicated. Needs format 14.
     Deduplication { enabled: bool },
+    /// Replaces the quota. Lowering it deletes nothing. Needs format 15.
+    Quota(BucketQuota),
 }
 
 impl BucketChange {
@@ -359,6 +363,7 @@ impl BucketChange {
             Self::SuspendAcceleration => Call::PutBucketAccelerateConfiguration,
             Self::Notifications { .. } => Call::PutBucketNotificationConfiguration,
             Self::Deduplication { .. } => Call::PutBucketDeduplication,
+            Self::Quota(_) => Call::PutBucketQuota,
         }
     }
 
@@ -377,6 +382,7 @@ impl BucketChange {
             Self::Encryption { .. } => 10,
             Self::Replication(rules) => rules.as_ref().map_or(13, Record::version),
             Self::SuspendAcceleration | Self::Notifications { .. } | Self::Deduplication { .. } => 14,
+            Self::Quota(_) => 15,
         }
     }
 }

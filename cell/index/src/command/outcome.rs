@@ -213,6 +213,8 @@ pub enum Rejection {
     /// bytes must be stored again.
     #[error("the request refers to stored data that the account cannot share")]
     BlobNotShareable,
+    #[error("the bucket holds {used} of at most {max} {dimension}")]
+    BucketQuotaExceeded { dimension: CapacityDimension, used: u64, max: u64 },
 }
 
 /// Why a bucket's versioning or object lock setting cannot be changed.
@@ -255,6 +257,7 @@ impl Rejection {
             | Self::BadDigest
             | Self::CellFull { .. }
             | Self::AccountQuotaExceeded { .. }
+            | Self::BucketQuotaExceeded { .. }
             | Self::TooManyBuckets { .. }
             | Self::TooManyAccessKeys { .. }
             | Self::TooManyUploads { .. }

@@ -26,8 +26,8 @@ use super::{
     notification::{Listeners, NotificationRules},
     queue::{Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueBacklog, topic::Topic},
     record::{
-        Account, AccountSettingsRecord, BlobId, Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Credential,
-        Object, ObjectHead, OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
+        Account, AccountSettingsRecord, BlobId, Bucket, BucketQuotaRecord, Checksum, ChecksumAlgorithm, ContentHeaders,
+        Credential, Object, ObjectHead, OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
     },
     relocation::BlobAncestry,
     replication::{LatestReplicationJob, ReplicationConfig, ReplicationStatus},
@@ -74,8 +74,8 @@ const V13: u8 = 13;
 /// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during
 /// failovers and restores.
 pub const V14: u8 = 14;
-/// Adds restrictions (recorded withdrawals of access), the recovery of cells, and the history of rewritten
-/// deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
+/// Adds restrictions (recorded withdrawals of access), the recovery of cells, bucket quotas, and the history of
+/// rewritten deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V15;
@@ -174,6 +174,7 @@ records! {
     UncheckedAccountRecord => "an unchecked account",
     GcProtectedEpochs => "the epochs that a recovery keeps",
     BlobAncestry => "the ancestry of a blob",
+    BucketQuotaRecord => "a bucket's quota",
     StoredRestriction => "a restriction",
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
@@ -372,7 +373,7 @@ impl Record for CommandResponse {
 
 impl Record for Rejection {
     const TYPE_NAME: &'static str = "a refusal";
-    const NEWEST_FORMAT: u8 = V14;
+    const NEWEST_FORMAT: u8 = V15;
 
     fn version(&self) -> u8 {
         match self {
@@ -394,6 +395,7 @@ impl Record for Rejection {
             Self::UnexpectedAccountState(_) | Self::ClockBehind => V11,
             Self::RewindInProgress | Self::OutsideUndoLog => V12,
             Self::MayBeLastCopy | Self::BlobNotShareable | Self::Queue(_) => V14,
+            Self::BucketQuotaExceeded { .. } => V15,
             Self::AccountMoved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -424,7 +426,7 @@ impl Record for Rejection {
 
 impl Record for RecordedOutcome {
     const TYPE_NAME: &'static str = "a recorded outcome";
-    const NEWEST_FORMAT: u8 = V14;
+    const NEWEST_FORMAT: u8 = V15;
 
     fn version(&self) -> u8 {
         self.outcome.version()

@@ -18,6 +18,7 @@
 //! | `0d`, bucket id | [`ReplicationConfig`], if there are rules |
 //! | `0e`, bucket id | [`NotificationRules`], if there are rules |
 //! | `0f`, bucket id | [`DeduplicationEnabled`], while it is enabled |
+//! | `10`, bucket id | [`BucketQuotaRecord`], if there is a quota |
 
 use super::{
     Row, parse_utf8,
@@ -31,7 +32,7 @@ use crate::{
     digest::BucketDigest,
     lifecycle::Lifecycle,
     notification::NotificationRules,
-    record::{Bucket, BucketId},
+    record::{Bucket, BucketId, BucketQuotaRecord},
     replication::ReplicationConfig,
     sharing::DeduplicationEnabled,
     version::BucketTags,
@@ -160,6 +161,10 @@ pub fn notifications(bucket: BucketId) -> Row<NotificationRules> {
 
 pub fn deduplication(bucket: BucketId) -> Row<DeduplicationEnabled> {
     Row::new(FAMILY, key_with_row_type(BucketRowType::Deduplication as u8, &bucket.0.to_be_bytes()))
+}
+
+pub fn quota(bucket: BucketId) -> Row<BucketQuotaRecord> {
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Quota as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {

@@ -118,5 +118,6 @@ row_types! {
         Replication = 13: Tenant,
         Notifications = 14: Tenant,
         Deduplication = 15: Tenant,
+        Quota = 16: Tenant,
     }
 }

@@ -4,7 +4,7 @@ use super::{
     acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, deduplication, delete_objects,
     fixed_settings, lifecycle, listen, locks, logging, notifications,
     object_reads::parse_range,
-    parse_copy_source_header, public_access, replication,
+    parse_copy_source_header, public_access, quota, replication,
     shared::{decode_continuation_token, encode_continuation_token},
     tags, versioning, website,
 };
@@ -34,6 +34,7 @@ pub fn fuzz_xml_documents(input: &[u8]) {
     assert_round_trip(input, logging::parse_configuration, |logging| logging::write_configuration(logging.as_ref()));
     assert_round_trip(input, parse_bucket_encryption, bucket_encryption::write);
     assert_round_trip(input, deduplication::read, |enabled| deduplication::write(*enabled));
+    assert_round_trip(input, quota::read, |bucket_quota| quota::write(*bucket_quota));
     assert_round_trip(input, cors::read, |rules| cors::write(rules));
     assert_round_trip(input, public_access::parse_configuration, |public_access_block| {
         public_access::write_configuration(*public_access_block)

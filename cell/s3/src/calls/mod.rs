@@ -45,6 +45,7 @@ mod policy;
 mod post_object;
 mod public_access;
 mod put_object;
+mod quota;
 mod replication;
 mod resource_tags;
 mod restore_object;

@@ -3,13 +3,16 @@
 use super::harness::{TestCell, delete_request, get_request, test_data, wait_until};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Rejection},
+    format::V14,
     index::RequestMetadata,
     record::AccountSettingsRecord,
     testing::account,
 };
 use bulkhead_cell_ops::{
-    OpError, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object, list_buckets,
+    OpError, bucket_quota, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object,
+    list_buckets,
 };
+use bulkhead_model::api::usage::BucketQuota;
 use bulkhead_s3::Call;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,6 +95,20 @@ async fn bucket_name_belongs_to_one_account() {
     assert_eq!(list_names(1, Some(1), None).await, (vec!["another".to_owned()], Some("another".to_owned())));
     assert_eq!(list_names(1, Some(1), Some("another")).await, (vec!["bucket".to_owned()], None));
     assert_eq!(list_names(2, None, None).await, (vec![], None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quota_needs_the_owner_and_an_upgraded_cell() {
+    let cell = TestCell::start_with_older_node(V14).await;
+    cell.create_bucket("bucket").await;
+    let quota = BucketQuota { bytes: Some(1), objects: None };
+
+    let result = bucket_quota::set(cell.node(0), &cell.root_caller(2), "bucket", quota).await;
+    assert!(matches!(result, Err(OpError::AccessDenied(_))), "{result:?}");
+
+    let result = bucket_quota::set(cell.node(0), &cell.root_caller(1), "bucket", quota).await;
+    assert!(matches!(result, Err(OpError::UpgradeRequired(_))), "{result:?}");
+    assert_eq!(bucket_quota::get(cell.node(0), &cell.root_caller(1), "bucket").await.ok(), Some(BucketQuota::NONE));
 }
 
 #[tokio::test(flavor = "multi_thread")]

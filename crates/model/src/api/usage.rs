@@ -74,6 +74,21 @@ pub struct DataSize {
     pub stored_bytes: u64,
 }
 
+/// The maximum that one bucket may store. The quota of its account applies as well.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct BucketQuota {
+    /// Bytes of versions and parts, before deduplication.
+    pub bytes: Option<u64>,
+    /// Versions, including delete markers.
+    pub objects: Option<u64>,
+}
+
+impl BucketQuota {
+    /// No quota.
+    pub const NONE: Self = Self { bytes: None, objects: None };
+}
+
 /// The messages in all queues of an account or a cell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueUsage {
@@ -115,6 +130,9 @@ pub struct BucketUsageReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "current")]
     pub current_size: Option<DataSize>,
+    /// The bucket's current quota. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<BucketQuota>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

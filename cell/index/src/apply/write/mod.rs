@@ -50,8 +50,11 @@ pub(super) struct ObjectRef<'c> {
 /// The limits that the usage must stay within after a batch of writes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum UsageLimit {
-    /// The account's quota and the cell's capacity.
+    /// The quotas of the bucket and the account, and the cell's capacity.
     QuotaAndCapacity,
+    /// The account's quota and the cell's capacity. Used for deletions, which may add delete markers, and for restores
+    /// from a backup.
+    AccountQuotaAndCapacity,
     /// Only the cell's capacity. Used to restore objects that the account had before.
     CapacityOnly,
 }
@@ -344,7 +347,12 @@ impl BucketWriter<'_, '_> {
 
     fn check_limit(&self, change: UsageChange) -> ApplyResult<()> {
         match self.limit {
-            UsageLimit::QuotaAndCapacity => usage::check_limits(self.transaction, &self.bucket_state, change),
+            UsageLimit::QuotaAndCapacity => {
+                usage::check_limits(self.transaction, self.bucket, &self.bucket_state, change)
+            }
+            UsageLimit::AccountQuotaAndCapacity => {
+                usage::check_account_quota_and_capacity(self.transaction, &self.bucket_state, change)
+            }
             UsageLimit::CapacityOnly => usage::check_capacity(self.transaction, &self.bucket_state, change),
         }
     }
