@@ -80,13 +80,16 @@ pub enum Command {
         /// Account name, email address or id.
         account: AccountRef,
     },
-    /// Change an account's storage quotas.
+    /// Change the storage quotas of an account or of one of its buckets.
     ///
     /// Quotas that you do not specify are unchanged. A reservation that exceeds the new quota is reduced to match it.
     #[command(after_help = "Example: bulkhead account quota team-a --bytes 500GiB --objects none")]
     Quota {
         /// Account name, email address or id.
         account: AccountRef,
+        /// Change the quotas of this bucket instead of the account's.
+        #[arg(long, value_name = "NAME", conflicts_with = "buckets")]
+        bucket: Option<String>,
         #[command(flatten)]
         quota: account_limits::QuotaOptions,
     },
@@ -283,7 +286,8 @@ impl Command {
                 let name = api.account_names([explanation.account_id]).await.label_for(explanation.account_id);
                 Ok(Output::new(placement_text(name, &explanation), &explanation))
             }
-            Self::Quota { account, quota } => {
+            Self::Quota { account, bucket: Some(bucket), quota } => quota.set_for_bucket(api, &account, bucket).await,
+            Self::Quota { account, bucket: None, quota } => {
                 let current = api.call(accounts::SHOW.with_ids(&account)).await?;
                 let account =
                     api.call_with_body(accounts::SET_QUOTA.with_ids(&account), &quota.apply_to(current.quota)).await?;

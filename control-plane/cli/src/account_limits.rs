@@ -1,13 +1,22 @@
 //! Options for an account's limits, quotas and reservations, and their text output.
 
 use crate::{
-    Connection, amount,
-    endpoints::{cells, monitoring},
+    CliError, Connection, Output,
+    account_ref::AccountRef,
+    amount,
+    endpoints::{
+        accounts::{self, ResourceChange, ResourceSelection},
+        cells, monitoring,
+    },
+    output::key_value_lines,
 };
 use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, LimitKind,
-    api::control_plane::{Quota, Reservation, ResourceKind},
+    api::{
+        control_plane::{Quota, Reservation, ResourceKind},
+        usage::BucketQuota,
+    },
     text::{format_bytes, format_count},
 };
 use clap::Args;
@@ -136,6 +145,29 @@ impl QuotaOptions {
             buckets: apply(self.buckets, quota.buckets),
         }
     }
+
+    /// Applies the specified options to the quota of one of the account's buckets, and shows the result.
+    pub(crate) async fn set_for_bucket(
+        &self,
+        api: &Connection,
+        account: &AccountRef,
+        bucket: String,
+    ) -> Result<Output, CliError> {
+        let selection = ResourceSelection { buckets: vec![bucket.clone()], ..ResourceSelection::default() };
+        let resources = api.call_with_body(accounts::READ_RESOURCES.with_ids(account), &selection).await?;
+        let Some(current) = resources.buckets.get(&bucket).map(|settings| settings.quota) else {
+            return Err(CliError::Failed(format!("account {account} has no bucket {bucket}")));
+        };
+
+        let changed = self.apply_to(Quota { bytes: current.bytes, objects: current.objects, buckets: None });
+        let quota = BucketQuota { bytes: changed.bytes, objects: changed.objects };
+        if quota != current {
+            let change = ResourceChange::SetBucketQuota { bucket: bucket.clone(), quota };
+            api.call_with_body(accounts::CHANGE_RESOURCE.with_ids(account), &change).await?;
+        }
+
+        Ok(Output::new(key_value_lines(&[("bucket", bucket), ("quota", bucket_quota_text(quota))]), &quota))
+    }
 }
 
 /// The capacity to reserve for a new account.
@@ -241,6 +273,11 @@ pub fn quota_text(quota: &Quota) -> String {
         quota.objects.map(|objects| format_count(objects, "object")),
         quota.buckets.map(|buckets| format_count(buckets, "bucket")),
     ])
+}
+
+/// Formats the quota of a bucket, such as `1.0 GiB, 100 objects`.
+pub fn bucket_quota_text(quota: BucketQuota) -> String {
+    quota_text(&Quota { bytes: quota.bytes, objects: quota.objects, buckets: None })
 }
 
 fn list_or_none(parts: [Option<String>; 3]) -> String {

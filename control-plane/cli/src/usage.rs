@@ -6,6 +6,7 @@ use super::{
     output::{format_time, render_table},
 };
 use crate::{
+    account_limits::bucket_quota_text,
     account_names::account_label,
     endpoints::{cells, monitoring},
     limits::CONCURRENT_USAGE_FETCHES_MAX,
@@ -220,6 +221,7 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
 
     let text = render_table(headings, rows.iter().map(format_row), "No usage in this period.")
         + &sizes_table
+        + &bucket_quotas_table(report, by_bucket)
         + &queues_table(report);
     // If no cell has any accounts, the report has no time up to which its figures are final, so omit the note about
     // that time.
@@ -258,6 +260,22 @@ fn logical_and_stored_sizes_table(report: &UsageReport, by_bucket: bool) -> Stri
         .into_iter()
         .map(|(name, sizes)| [name, format_bytes(sizes.logical_bytes), format_bytes(sizes.stored_bytes)]);
     format!("\nCurrent sizes with shared data:\n{}", render_table(headings, rows, ""))
+}
+
+/// Formats a table of the buckets that have a quota. Returns an empty string if there are none, or if the report is not
+/// shown by bucket.
+fn bucket_quotas_table(report: &UsageReport, by_bucket: bool) -> String {
+    let mut rows = Vec::new();
+    for usage in report.accounts.iter().flat_map(|account| &account.buckets) {
+        if let (Some(bucket), Some(size), Some(quota)) = (&usage.bucket, usage.current_size, usage.quota) {
+            rows.push([bucket.clone(), format_bytes(size.logical_bytes), bucket_quota_text(quota)]);
+        }
+    }
+
+    if !by_bucket || rows.is_empty() {
+        return String::new();
+    }
+    format!("\nCurrent bucket quotas:\n{}", render_table(["bucket", "size", "quota"], rows, ""))
 }
 
 /// Formats a table of the accounts that use message queues, largest first. Returns an empty string if there are none.

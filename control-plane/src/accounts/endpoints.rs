@@ -12,6 +12,7 @@ use bulkhead_model::{
     api::{
         cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserKey},
         control_plane::{Quota, Reservation},
+        usage::BucketQuota,
     },
 };
 use schemars::JsonSchema;
@@ -152,6 +153,8 @@ pub struct BucketSettings {
     pub object_lock: bool,
     pub retention: Option<DefaultRetention>,
     pub policy: Option<String>,
+    #[serde(default)]
+    pub quota: BucketQuota,
 }
 
 /// How long Object Lock protects new objects. Exactly one of `days` and `years` is set.
@@ -186,6 +189,11 @@ pub enum ResourceChange {
     SetObjectLock {
         bucket: String,
         retention: Option<DefaultRetention>,
+    },
+    /// Replaces the quota.
+    SetBucketQuota {
+        bucket: String,
+        quota: BucketQuota,
     },
     SetBucketPolicy {
         bucket: String,

@@ -21,6 +21,7 @@ policy = {{ file = "policy.json" }}
 
 [accounts.team.buckets.declared-photos]
 versioning = true
+quota = {{ bytes = "3MiB" }}
 
 [accounts.team.users.reader]
 policies.read = '{{"Version": "2012-10-17", "Statement": {{"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}}}'
@@ -74,6 +75,7 @@ def test_file_is_applied_once_and_omissions_change_nothing(fleet, write):
 
     exported = fleet.run("export").stdout
     assert "declared-records" in exported and team.key["secret_access_key"] not in exported
+    assert 'quota = { bytes = "3MiB" }' in exported
     windows_text = "\ufeff" + (TEAM + OTHER_SECTIONS).replace("\n", "\r\n")
     for text in (windows_text, exported, "", '[accounts.team]\nemail = "team@example.org"'):
         assert fleet.json("apply", write(text))["changes"] == [], text

@@ -72,7 +72,7 @@ impl DeclaredAccount<'_> {
     }
 
     /// Parses a number such as 1000 or "500GiB". Returns `None` for the word `unset`.
-    fn amount(&self, keys: &[&str], value: &Value, unset: &str) -> Result<Option<u64>, CliError> {
+    pub fn amount(&self, keys: &[&str], value: &Value, unset: &str) -> Result<Option<u64>, CliError> {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         if text == unset {
             return Ok(None);

@@ -183,11 +183,16 @@ async fn add_resources(api: &Connection, account: &Account, table: &mut schema::
     }
 
     for (name, settings) in current.buckets {
+        let mut quota = Table::new();
+        quota.extend(settings.quota.bytes.map(|bytes| ("bytes".to_owned(), to_size(bytes))));
+        quota.extend(settings.quota.objects.map(|objects| ("objects".to_owned(), to_integer(objects))));
+
         let bucket = Bucket {
             versioning: settings.versioning.then_some(true),
             object_lock: settings.object_lock.then_some(true),
             retention: settings.retention,
             policy: settings.policy.map(Value::String),
+            quota,
         };
         table.buckets.insert(name, bucket);
     }

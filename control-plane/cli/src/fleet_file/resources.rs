@@ -8,12 +8,17 @@ use super::{
 };
 use crate::{
     CliError, Connection,
+    account_limits::bucket_quota_text,
     endpoints::accounts::{
         self, AccountResources, BucketSettings, ResourceChange, ResourceSelection, SELECTED_RESOURCES_MAX,
     },
 };
 use bulkhead_control_plane::buckets::endpoints as buckets;
-use bulkhead_model::{AccountId, api::cell::User, names::check_bucket_name};
+use bulkhead_model::{
+    AccountId,
+    api::{cell::User, usage::BucketQuota},
+    names::check_bucket_name,
+};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use toml::Value;
@@ -49,6 +54,7 @@ pub fn validate(account: &DeclaredAccount<'_>) -> Result<(), CliError> {
     for (name, bucket) in &account.table.buckets {
         let keys = ["buckets", name.as_str()];
         check_bucket_name(name).map_err(|error| account.error(&keys, error))?;
+        bucket_quota(account, name, bucket, BucketQuota::NONE)?;
         if let Some(policy) = &bucket.policy {
             read_policy(account, &child(&keys, &["policy"]), policy)?;
         }
@@ -67,6 +73,25 @@ pub fn validate(account: &DeclaredAccount<'_>) -> Result<(), CliError> {
     }
 
     Ok(())
+}
+
+/// Returns `quota` with the file's values.
+fn bucket_quota(
+    account: &DeclaredAccount<'_>,
+    bucket_name: &str,
+    bucket: &Bucket,
+    mut quota: BucketQuota,
+) -> Result<BucketQuota, CliError> {
+    for (name, value) in bucket.quota.iter() {
+        let keys = ["buckets", bucket_name, "quota", name.as_str()];
+        let field = match name.as_str() {
+            "bytes" => &mut quota.bytes,
+            "objects" => &mut quota.objects,
+            _ => return Err(account.error(&keys, "no such quota; expected bytes or objects")),
+        };
+        *field = account.amount(&keys, value, "none")?;
+    }
+    Ok(quota)
 }
 
 fn read_policy(account: &DeclaredAccount<'_>, keys: &[&str], value: &Value) -> Result<String, CliError> {
@@ -282,7 +307,7 @@ fn bucket_changes(
         changes.push((description, ResourceChange::CreateBucket { bucket: bucket.clone(), object_lock: wants_lock }));
     }
 
-    let new_bucket = BucketSettings { versioning: wants_lock, object_lock: wants_lock, retention: None, policy: None };
+    let new_bucket = BucketSettings { versioning: wants_lock, object_lock: wants_lock, ..BucketSettings::default() };
     let current = current.unwrap_or(&new_bucket);
     if current.object_lock && (declared.object_lock == Some(false) || declared.versioning == Some(false)) {
         return Err(account.error(&["buckets", name], "the bucket has Object Lock, which cannot be turned off"));
@@ -301,6 +326,13 @@ fn bucket_changes(
             format!("{subject} of bucket {name}"),
             ResourceChange::SetObjectLock { bucket: bucket.clone(), retention },
         ));
+    }
+
+    let quota = bucket_quota(account, name, declared, current.quota)?;
+    if quota != current.quota {
+        let old_text = bucket_quota_text(current.quota);
+        let description = format!("set the quota of bucket {name} to {} (was {old_text})", bucket_quota_text(quota));
+        changes.push((description, ResourceChange::SetBucketQuota { bucket: bucket.clone(), quota }));
     }
 
     if let Some(value) = &declared.policy {

@@ -188,6 +188,8 @@ pub struct Bucket {
     pub retention: Option<DefaultRetention>,
     /// JSON text, or a [`Reference`].
     pub policy: Option<Value>,
+    #[serde(default)]
+    pub quota: Table,
 }
 
 #[derive(Serialize, Deserialize)]

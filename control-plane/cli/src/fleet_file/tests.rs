@@ -117,6 +117,7 @@ fn errors_give_the_line_and_no_secret() {
         ("[settings]\n\ncell.speed = 1".to_owned(), "line 3: settings.cell.speed: no such setting"),
         (format!("{account}users.u.policies.BulkheadRestrictions = '{{}}'"), "holds denials from a recovery"),
         (format!("{account}quota.bytes = \"lots\""), "line 3: accounts.a.quota.bytes: expected an amount"),
+        (format!("{account}buckets.logs.quota.size = 1"), "accounts.a.buckets.logs.quota.size: no such quota"),
     ] {
         let error = validate(&fixture.write("fleet.toml", &text)).expect_err(expected).to_string();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");

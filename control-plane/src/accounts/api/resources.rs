@@ -18,6 +18,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_model::api::usage::BucketQuota;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
@@ -41,10 +42,18 @@ pub async fn change(
     Path(account): Path<String>,
     JsonBody(change): JsonBody<ResourceChange>,
 ) -> Result<StatusCode, HttpError> {
+    let sets_quota = matches!(change, ResourceChange::SetBucketQuota { .. });
     let (action, target, request) = build_request(change);
     let mut session = RootSession::open(&cx, &account).await?;
     let target = format!("{target} of account {}", session.account);
-    session.send(&request, &["BucketAlreadyOwnedByYou"]).await?;
+
+    // A build without bucket quotas takes the request for a malformed CreateBucket.
+    let expected_code = if sets_quota { "MalformedXML" } else { "BucketAlreadyOwnedByYou" };
+    if session.send(&request, &[expected_code]).await?.is_none() && sets_quota {
+        return Err(HttpError::conflict(
+            "the account's cell runs a build without bucket quotas; upgrade the cell first",
+        ));
+    }
 
     record_audit_entry(&cx, action, target).await;
     Ok(StatusCode::NO_CONTENT)
@@ -72,6 +81,9 @@ fn build_request(change: ResourceChange) -> (&'static str, String, Request) {
         }
         ResourceChange::SetObjectLock { bucket, retention } => {
             ("PutObjectLockConfiguration", bucket, "object-lock", format_object_lock(retention))
+        }
+        ResourceChange::SetBucketQuota { bucket, quota } => {
+            ("PutBucketQuota", bucket, "bucket-quota", format_quota(quota))
         }
         ResourceChange::SetBucketPolicy { bucket, policy } => ("PutBucketPolicy", bucket, "policy", policy),
     };
@@ -106,6 +118,17 @@ fn parse_retention(document: &str) -> Option<DefaultRetention> {
     let number = |name: &str| element_texts(document, name).first().and_then(|text| text.parse::<u32>().ok());
     let mode = if is_compliance { DefaultRetentionMode::Compliance } else { DefaultRetentionMode::Governance };
     Some(DefaultRetention { mode, days: number("Days"), years: number("Years") })
+}
+
+fn format_quota(quota: BucketQuota) -> String {
+    let bytes = quota.bytes.map(|bytes| format!("<Bytes>{bytes}</Bytes>")).unwrap_or_default();
+    let objects = quota.objects.map(|objects| format!("<Objects>{objects}</Objects>")).unwrap_or_default();
+    format!("<QuotaConfiguration>{bytes}{objects}</QuotaConfiguration>")
+}
+
+fn parse_quota(document: &str) -> BucketQuota {
+    let number = |name: &str| element_texts(document, name).first().and_then(|text| text.parse::<u64>().ok());
+    BucketQuota { bytes: number("Bytes"), objects: number("Objects") }
 }
 
 /// Returns the text of each element with this name. The elements that are read here contain no escaped characters.
@@ -144,12 +167,15 @@ async fn read_bucket(session: &mut RootSession, bucket: &str) -> Result<BucketSe
     let versioning = session.send(&get("versioning"), &[]).await?.map(to_text).unwrap_or_default();
     let object_lock = session.send(&get("object-lock"), &["ObjectLockConfigurationNotFoundError"]).await?.map(to_text);
     let policy = session.send(&get("policy"), &["NoSuchBucketPolicy"]).await?.map(to_text);
+    // A build without bucket quotas responds with a listing, which `max-keys` keeps empty.
+    let quota = session.send(&get("bucket-quota").query("max-keys", "0"), &[]).await?.map(to_text).unwrap_or_default();
 
     Ok(BucketSettings {
         versioning: element_texts(&versioning, "Status") == ["Enabled"],
         object_lock: object_lock.is_some(),
         retention: object_lock.as_deref().and_then(parse_retention),
         policy,
+        quota: parse_quota(&quota),
     })
 }
 
@@ -177,6 +203,13 @@ mod tests {
         let retention = DefaultRetention { mode: DefaultRetentionMode::Compliance, days: None, years: Some(2) };
         for retention in [None, Some(retention)] {
             assert_eq!(parse_retention(&format_object_lock(retention)), retention);
+        }
+    }
+
+    #[test]
+    fn quota_is_read_as_it_was_written() {
+        for quota in [BucketQuota::NONE, BucketQuota { bytes: Some(1 << 40), objects: Some(0) }] {
+            assert_eq!(parse_quota(&format_quota(quota)), quota);
         }
     }
 }
