@@ -46,8 +46,11 @@ impl Blueprint {
     /// its cache.
     ///
     /// The upper limit equals the disk space that a node reserves so that it can recover the memtables when its disk is
-    /// full.
+    /// full. A standalone node reserves less, and has smaller memtables.
     pub fn index_memtable_bytes(&self) -> u64 {
+        if self.is_standalone() {
+            return 32 * MIB;
+        }
         (4 * self.index_bytes_per_second()).min(self.sizes.index_cache_bytes / 4).clamp(64 * MIB, 256 * MIB)
     }
 

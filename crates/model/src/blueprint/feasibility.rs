@@ -21,6 +21,11 @@ impl Blueprint {
     /// # Errors
     /// Returns [`BlueprintError::Invalid`] with the first value that cannot be achieved, the reason and the remedy.
     pub fn check_feasible(&self) -> Result<(), BlueprintError> {
+        if self.is_standalone() {
+            let reason = "only `bulkhead server` creates a cell with one copy";
+            return Err(self.invalid_error("redundancy.replicate.copies", "1".into(), "3".into(), reason));
+        }
+
         Self::validated(self.clone())?.check_software_limits()?;
         if self.machine.is_some() && (self.data_disk_count() > 1 || self.has_index_disk()) {
             let reason = "Terraform gives each node one volume; remove [machine] to use your own servers";

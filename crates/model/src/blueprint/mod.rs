@@ -7,6 +7,7 @@ mod erasure_coding;
 pub mod feasibility;
 pub mod hardware;
 pub mod sizing;
+pub mod standalone;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -91,7 +92,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
-    /// Exactly three: a majority must survive the loss of any one.
+    /// Exactly three, because a majority must survive the loss of any one. Only [`Blueprint::standalone`] has one.
     pub azs: Vec<Az>,
     pub nodes_per_az: u32,
     /// Three or five; see [`Blueprint::voter_count`] for the default. The other nodes are learners.
@@ -274,8 +275,11 @@ impl Blueprint {
         rates.into_iter().chain([put_p99_ms, get_p99_ms, list_p99_ms]).all(|value| value > 0)
     }
 
-    /// The default quota of a new account.
+    /// The default quota of a new account. A standalone cell has none.
     pub fn account_quota(&self) -> Quota {
+        if self.is_standalone() {
+            return Quota::default();
+        }
         self.account_quota.for_capacity(self.capacity.bytes, self.capacity.objects)
     }
 
@@ -296,6 +300,6 @@ impl Blueprint {
 
     /// Returns the total number of nodes in all AZs.
     pub fn node_count(&self) -> u32 {
-        self.topology.nodes_per_az * 3
+        self.topology.nodes_per_az * if self.is_standalone() { 1 } else { 3 }
     }
 }

@@ -16,6 +16,10 @@ pub(super) fn format_value(field: &str, number: u64) -> String {
 
 impl Blueprint {
     pub(super) fn validated(blueprint: Self) -> Result<Self, BlueprintError> {
+        if blueprint == Self::standalone() {
+            return Ok(blueprint);
+        }
+
         blueprint.validate_topology_and_sizes()?;
         blueprint.validate_voters()?;
         blueprint.validate_hardware()?;
