@@ -52,7 +52,7 @@ use crate::{
 };
 use bulkhead_hosting::bootstrap::{BootstrapError, BootstrapMode};
 use bulkhead_model::api::control_plane::FleetProcess;
-use bulkhead_raft_store::{FormGroupError, MemoryDisk, OpenError, Replica, ReplicaConfig};
+use bulkhead_raft_store::{FormGroupError, MembershipError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     client::{Client, FailoverClient},
@@ -79,6 +79,8 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error(transparent)]
     FormGroup(#[from] FormGroupError),
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
     #[error("cannot listen on {address}: {reason}")]
     Listen { address: SocketAddr, reason: std::io::Error },
     #[error(transparent)]
@@ -156,6 +158,7 @@ impl Node {
             voters => config.bootstraps_raft_group().then_some(voters),
         };
 
+        prepare_sole_node(&replica, &config).await?;
         let job_runner = JobRunner::new(env.clone());
         job_runner.start(FormGroupJob::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
@@ -366,6 +369,13 @@ async fn open_replica(
     }
 
     Ok(Replica::open(replica_config, Arc::new(DirectoryMachine), env.clone()).await?)
+}
+
+/// If this is the control plane's only node, makes it the leader before its jobs start, and records its address, which
+/// may have changed since the last start.
+async fn prepare_sole_node(replica: &Replica, config: &Config) -> Result<(), MembershipError> {
+    let own_member = config.voters().into_iter().find(|member| member.node == config.node);
+    replica.prepare_sole_node(own_member.map_or(config.peer, |member| member.peer_address)).await
 }
 
 fn start_jobs(

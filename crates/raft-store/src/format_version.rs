@@ -138,7 +138,7 @@ impl FormatVersionRaiser {
 
 /// Returns whether this build may raise the format version. A build that is on trial (can still be rolled back) may do
 /// so only in a new group, which has no earlier build to roll back to.
-fn may_raise_version(current_version: u8, machine: &dyn StateMachine) -> bool {
+pub(crate) fn may_raise_version(current_version: u8, machine: &dyn StateMachine) -> bool {
     current_version == BASE_FORMAT_VERSION || !machine.is_on_trial()
 }
 

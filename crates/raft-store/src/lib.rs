@@ -42,6 +42,7 @@ mod scrub;
 mod slots;
 mod slow_leader;
 mod snapshot;
+mod sole_node;
 mod status_reports;
 mod store;
 mod types;

@@ -109,7 +109,7 @@ pub const SLOW_LEADER_COOLDOWN: Duration = Duration::from_secs(10);
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two status reports to the other members.
 pub const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two status reports while the node has no peers.
+/// The time between two status reports while the node has no peers and is not the leader.
 pub const STATUS_REPORT_INTERVAL_WITHOUT_PEERS: Duration = Duration::from_millis(100);
 /// The timeout for the response to a status report.
 pub const STATUS_REPORT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -107,9 +107,12 @@ impl RaftMonitor {
             if retention.record_sample(now, log_end, appended_bytes) {
                 let applied = position_after(raft_metrics.last_applied.as_ref());
                 self.server.checkpoints.discard_obsolete_transfer(applied, &self.server.leader_ops.env.tasks);
-                let purge_to = self.log_pins.compute_purge_position(
-                    &self.purge_inputs(&raft_metrics, retention.purgeable_entry_count(now), purged_to).await,
-                );
+                // Entries are retained for followers. Without any, they would only take space and slow down a restart.
+                let past_retention = retention.purgeable_entry_count(now);
+                let is_sole_node = raft_metrics.membership_config.membership().nodes().count() == 1;
+                let purgeable_before = if is_sole_node { log_end } else { past_retention };
+                let purge_inputs = self.purge_inputs(&raft_metrics, purgeable_before, purged_to).await;
+                let purge_to = self.log_pins.compute_purge_position(&purge_inputs);
 
                 if purge_to > purged_to {
                     purged_to = purge_to;

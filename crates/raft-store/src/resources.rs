@@ -36,7 +36,7 @@ impl Default for ResourceLimits {
 }
 
 impl ResourceLimits {
-    /// Returns the resources for the index of a cell with this blueprint. No value is lower than its default.
+    /// Returns the resources for the index of a cell with this blueprint.
     pub fn from_blueprint(blueprint: &Blueprint) -> Self {
         let capacity = &blueprint.capacity;
         Self {

@@ -8,6 +8,7 @@ use crate::{
     identity::NodeIdentity,
     limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_INTERVAL_WITHOUT_PEERS, STATUS_REPORT_TIMEOUT},
     network::{PeerRpc, path, wire},
+    propose::{Leader, current_leader},
     types::{Peer, Raft},
 };
 use bulkhead_model::{NodeId, Timestamp};
@@ -121,9 +122,10 @@ impl StatusReporter {
         loop {
             let started_at = self.clock.now();
             // Poll more often while this node has no peers, so that it learns the other members' wall-clock times soon
-            // after it joins a group.
-            let interval =
-                if self.run_round().await == 0 { STATUS_REPORT_INTERVAL_WITHOUT_PEERS } else { STATUS_REPORT_INTERVAL };
+            // after it joins a group. A leader is already in its group.
+            let is_leader = matches!(current_leader(&self.raft, self.node_id), Leader::ThisNode);
+            let may_join_group = self.run_round().await == 0 && !is_leader;
+            let interval = if may_join_group { STATUS_REPORT_INTERVAL_WITHOUT_PEERS } else { STATUS_REPORT_INTERVAL };
             self.clock.sleep_coarse((started_at + interval).saturating_duration_since(self.clock.now())).await;
         }
     }

@@ -193,16 +193,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes, forms a group from them and waits until they are ready.
-    pub async fn start_three_node_group(checkpoint_log_bytes: u64) -> Self {
-        let mut cluster = Self {
+    /// Returns a cluster without nodes.
+    pub fn empty(checkpoint_log_bytes: u64) -> Self {
+        Self {
             nodes: BTreeMap::new(),
             checkpoint_log_bytes,
             wrap_peer_api: Box::new(|api| api),
             start_count: 0,
             port_reservations: Vec::new(),
-        };
+        }
+    }
 
+    /// Starts three nodes, forms a group from them and waits until they are ready.
+    pub async fn start_three_node_group(checkpoint_log_bytes: u64) -> Self {
+        let mut cluster = Self::empty(checkpoint_log_bytes);
         for id in 1..=3 {
             cluster.add_node(id).await;
         }

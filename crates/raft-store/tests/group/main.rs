@@ -9,4 +9,5 @@ mod membership_changes;
 mod partition;
 mod quorum;
 mod slots;
+mod sole_node;
 mod versions;
