@@ -63,7 +63,7 @@ async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> any
 
     let env = Env::system();
     let disk = Arc::new(CountingDisk { disk: RealDisk::open(&arguments.dir)?, syncs: Arc::default() });
-    let config = LocalStoreConfig { node: NodeId(1), extent_bytes: arguments.extent_bytes, chunk_bytes };
+    let config = LocalStoreConfig::new(NodeId(1), arguments.extent_bytes, chunk_bytes);
     let store = Arc::new(LocalStore::open(config, Arc::clone(&disk) as Arc<dyn Disk>, &env).await?);
 
     // A first put creates the extent file, so that its creation is not included in the measurement.

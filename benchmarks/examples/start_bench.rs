@@ -24,7 +24,7 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const CONFIG: LocalStoreConfig = LocalStoreConfig { node: NodeId(1), extent_bytes: 1 << 30, chunk_bytes: 1 << 20 };
+const CONFIG: LocalStoreConfig = LocalStoreConfig::new(NodeId(1), 1 << 30, 1 << 20);
 const CHUNKS_PER_EXTENT: u32 = 1_016;
 
 /// Measures the start time and memory of a chunk store.

@@ -4,7 +4,14 @@ use crate::{config::Config, node::SimulatedDisks};
 use bulkhead_cell_admin::disks::SavedDiskChanges;
 use bulkhead_cell_chunks::{ChunkDirectories, DiskFactory, LocalStore, LocalStoreConfig, OpenError};
 use bulkhead_service::Env;
-use std::sync::Arc;
+use std::{io, path::Path, sync::Arc};
+
+/// Scales the chunk store of a standalone node to the file system that holds `data_dir`.
+pub(crate) fn scale_to_disk(store_config: LocalStoreConfig, data_dir: &Path) -> io::Result<LocalStoreConfig> {
+    let stat = rustix::fs::statvfs(data_dir)?;
+    let [total_bytes, free_bytes] = [stat.f_blocks, stat.f_bavail].map(|blocks| blocks.saturating_mul(stat.f_frsize));
+    Ok(store_config.scaled_to_shared_disk(total_bytes, free_bytes))
+}
 
 fn chunk_directories(config: &Config) -> Result<ChunkDirectories, OpenError> {
     let unreadable_error = |source| OpenError::Io { operation: "listing the disks", source };

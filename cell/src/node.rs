@@ -8,6 +8,10 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
+mod standalone;
+
+pub use standalone::release_startup_reserve;
+
 use crate::{
     clock,
     config::Config,
@@ -39,12 +43,12 @@ use bulkhead_cell_jobs::{
     JobContext, JobRunner, MaintenanceJobs, coding, purge::PurgeRequests, startup_reserve::StartupReserve,
     stats::SharedJobState, throttling::TenantLoad,
 };
-use bulkhead_cell_limits::ROUTER_STALL_TIMEOUT;
+use bulkhead_cell_limits::{ROUTER_STALL_TIMEOUT, standalone::STARTUP_RESERVE_BYTES};
 use bulkhead_cell_ops::{
     NodeContext, control_plane_client::ControlPlaneClient, encryption::startup, faults::FaultInjector,
     journal::Journals,
 };
-use bulkhead_cell_s3::RequestGuards;
+use bulkhead_cell_s3::{RequestGuards, S3Service};
 use bulkhead_model::{
     EffectiveLimits, NodeId,
     api::{cell::Member, control_plane::FleetProcess},
@@ -82,6 +86,10 @@ pub enum StartError {
     #[error(transparent)]
     Redundancy(#[from] redundancy::RedundancyError),
     #[error(transparent)]
+    FormGroup(#[from] bulkhead_raft_store::FormGroupError),
+    #[error("cannot record the node's address in the index")]
+    RecordAddress(#[from] bulkhead_raft_store::MembershipError),
+    #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for {listener} on {address}: {reason}")]
     Listen { listener: &'static str, address: SocketAddr, reason: std::io::Error },
@@ -102,9 +110,13 @@ pub struct SimulatedDisks {
 /// A running node.
 pub struct Node {
     env: Env,
+    member: Member,
     replica: Replica,
     chunks: ChunkStore,
     endpoint: Arc<PublicEndpoint>,
+    s3: S3Service,
+    metrics: Metrics,
+    readiness_check: health::ReadinessCheck,
     /// The servers in the order in which they are drained, so that requests finish before the services that they use.
     servers: Vec<ServerHandle>,
 }
@@ -144,6 +156,9 @@ impl Node {
         let sizes = config.blueprint.sizes.clone();
         let (replica, chunks, startup_reserve_job) = open_stores(&config, disks, &transport, &env).await?;
         chunks.configure(&config.blueprint);
+        if config.blueprint.is_standalone() {
+            replica.prepare_sole_node(config_file.peer).await?;
+        }
 
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (routes, index) = Routes::start(&config, index, &transport, &env).await;
@@ -162,8 +177,7 @@ impl Node {
                 .with_admission(admission.clone())
                 .with_fault_injector(fault_injector.clone());
 
-        env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
-        env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
+        start_membership_and_clock_tasks(&replica, &chunks, &env);
         let job_state = Arc::default();
         let settings = start_settings_sync(&config, control_plane.clone(), &env);
 
@@ -217,21 +231,16 @@ impl Node {
             readiness_check: readiness_check(&node_context, &limiter),
         };
 
-        let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&admin_state.readiness_check));
-        let voucher_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
-        let s3 = bulkhead_cell_s3::build_service(
-            node_context,
-            cell_key,
-            voucher_key,
-            RequestGuards { limiter, quarantine },
-            &s3_identity(&config),
-        );
+        let readiness_check = Arc::clone(&admin_state.readiness_check);
+        let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&readiness_check));
+        let s3 = build_s3_service(&config, node_context, cell_key, RequestGuards { limiter, quarantine });
+        let metrics = bulkhead_cell_admin::with_gauges(metrics, admin_state.clone());
 
-        let servers =
-            serve(&config, &transport, Services { peer: peer_routes, admin: admin_state, metrics, s3 }, &endpoint)
-                .await?;
+        let services = Services { peer: peer_routes, admin: admin_state, metrics: metrics.clone(), s3: s3.clone() };
+        let servers = serve(&config, &transport, services, &endpoint).await?;
         report_tls_certificates(&config, transport, Arc::clone(&endpoint), control_plane, &env);
-        Ok(Self { env, replica, chunks, endpoint, servers })
+        let member = Member { node: config_file.node, az: config_file.az.clone(), peer_address: config_file.peer };
+        Ok(Self { env, member, replica, chunks, endpoint, s3, metrics, readiness_check, servers })
     }
 
     /// Waits until the node can no longer run, and returns the reason.
@@ -268,7 +277,7 @@ struct Services {
     peer: axum::Router,
     admin: AdminState,
     metrics: Metrics,
-    s3: bulkhead_cell_s3::S3Service,
+    s3: S3Service,
 }
 
 /// Opens all listeners. Returns the internal ones in the order in which they are drained.
@@ -295,8 +304,7 @@ async fn serve(
 
     let [cell_summary_routes, node_summary_routes] =
         summary_collector.routes(config.admin_token.clone(), config.peer_token.clone());
-    let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
-    let admin_routes = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
+    let admin_routes = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), services.metrics);
     let s3 = endpoint.with_status_handler(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
         [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_listener_options()]
@@ -355,7 +363,7 @@ fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecur
 /// Returns the configuration of a node's chunk store. A blueprint gives the plaintext size of a chunk, to which
 /// encryption adds authentication tags.
 pub fn chunk_store_config(node: NodeId, sizes: &NodeSizes) -> LocalStoreConfig {
-    LocalStoreConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: encrypted_size(sizes.chunk_bytes) }
+    LocalStoreConfig::new(node, sizes.extent_bytes, encrypted_size(sizes.chunk_bytes))
 }
 
 /// Opens the index and the chunk store. If the disk is full, first releases the space that was reserved for startup.
@@ -367,7 +375,7 @@ async fn open_stores(
     env: &Env,
 ) -> Result<(Replica, ChunkStore, Option<StartupReserve>), StartError> {
     let sizes = &config.blueprint.sizes;
-    let store_config = chunk_store_config(config.file.node, sizes);
+    let mut store_config = chunk_store_config(config.file.node, sizes);
     let index_config = replica_config(config, sizes, transport);
     let state_machine = Arc::new(
         IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure_config()),
@@ -382,13 +390,19 @@ async fn open_stores(
         return Ok((replica, ChunkStore::new(local_store, peers, env.clone()), None));
     }
 
-    let mut startup_reserve = StartupReserve::new(&config.file.data, store_config.reserve_bytes(), env.tasks.clone());
+    let data_dir = &config.file.data;
+    let is_standalone = config.blueprint.is_standalone();
+    redundancy::ensure_standalone_unchanged(data_dir, &index_config.dir, is_standalone)?;
+    if is_standalone {
+        store_config = disks::scale_to_disk(store_config, data_dir)?;
+    }
+
+    let mut startup_reserve = StartupReserve::new(data_dir, store_config.reserve_bytes(), env.tasks.clone());
+    if is_standalone {
+        startup_reserve = startup_reserve.with_full_size(STARTUP_RESERVE_BYTES);
+    }
     startup_reserve.release_if_disk_full();
-    redundancy::ensure_erasure_config_unchanged(
-        &config.file.data,
-        &index_config.dir,
-        config.blueprint.erasure_config(),
-    )?;
+    redundancy::ensure_erasure_config_unchanged(data_dir, &index_config.dir, config.blueprint.erasure_config())?;
 
     let replica = Replica::open(index_config, state_machine, env.clone()).await?;
     if config.blueprint.is_dev() {
@@ -397,6 +411,15 @@ async fn open_stores(
 
     let chunks = ChunkStore::new(disks::open(config, store_config, env).await?, peers, env.clone());
     Ok((replica, chunks, Some(startup_reserve)))
+}
+
+fn start_membership_and_clock_tasks(replica: &Replica, chunks: &ChunkStore, env: &Env) {
+    env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
+    // A standalone node follows its machine's clock. No peer could confirm a jump, so the node's time would stay wrong
+    // after the machine was suspended or its clock was corrected.
+    if !chunks.is_standalone() {
+        env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
+    }
 }
 
 /// Adds the node's journals of requests, and starts their jobs.
@@ -492,11 +515,16 @@ fn open_quarantine(config: &Config, env: &Env) -> Quarantine {
     }
 
     let dir = config.file.data.join("poison");
-    Quarantine::open(&dir, config.file.node, env.clock.clone()).unwrap_or_else(|error| {
+    let quarantine = Quarantine::open(&dir, config.file.node, env.clock.clone()).unwrap_or_else(|error| {
         tracing::error!(dir = %dir.display(), %error, "requests that crash this process will not be recognised: \
             requests in flight are not recorded");
         Quarantine::without_persistence(config.file.node, env.clock.clone())
-    })
+    });
+
+    if config.blueprint.is_standalone() {
+        quarantine.mark_standalone();
+    }
+    quarantine
 }
 
 fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
@@ -515,13 +543,15 @@ fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
     }
 }
 
-fn s3_identity(config: &Config) -> bulkhead_cell_s3::NodeIdentity {
-    bulkhead_cell_s3::NodeIdentity {
+fn build_s3_service(config: &Config, node_context: NodeContext, cell_key: CellKey, guards: RequestGuards) -> S3Service {
+    let voucher_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
+    let identity = bulkhead_cell_s3::NodeIdentity {
         cell: config.file.cell.clone(),
         node: config.file.node,
         region: config.file.region.clone(),
         domains: config.file.domains.clone(),
-    }
+    };
+    bulkhead_cell_s3::build_service(node_context, cell_key, voucher_key, guards, &identity)
 }
 
 /// Loads the settings saved on disk, and keeps them in sync with the control plane.
@@ -572,7 +602,7 @@ pub async fn sync_chunk_topology(env: Env, replica: Replica, chunks: ChunkStore)
 }
 
 fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health::ReadinessCheck {
-    let NodeContext { index, keyring, env, .. } = node_context.clone();
+    let NodeContext { index, chunks, keyring, env, .. } = node_context.clone();
     let limiter = limiter.clone();
     let check: health::ReadinessCheck = Arc::new(move || {
         let replica = index.replica();
@@ -594,6 +624,8 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
                 .push("the control plane to check the index, which is older than its last freshness marker".to_owned());
         } else if status.members.len() > 1 && !limiter.have_earlier_rate_leases_expired() {
             waiting_for.push("rate-limit leases to expire".to_owned());
+        } else {
+            waiting_for.extend(standalone::not_ready_reason(replica, &chunks));
         }
 
         // Check the encryption keys here as well as at startup. A node that started without data learns which keys the
@@ -604,6 +636,9 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
         waiting_for
     });
 
-    env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&check)));
+    // A standalone node is only one part of its process, and is ready before the other parts.
+    if !node_context.chunks.is_standalone() {
+        env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&check)));
+    }
     check
 }

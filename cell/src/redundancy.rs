@@ -1,7 +1,8 @@
 //! Prevents a node from starting if its blueprint's `[redundancy]` section differs from the one with which its index
 //! was created.
 //!
-//! The index applies commands according to that section, so a change would make the replicas diverge.
+//! The index applies commands according to that section, so a change would make the replicas diverge. A change from or
+//! to the standalone blueprint would also leave the data with fewer copies than the cell promises.
 
 use bulkhead_model::erasure::ErasureConfig;
 use bulkhead_service::durable;
@@ -12,6 +13,8 @@ use std::{
 
 /// Only nodes of erasure-coded cells have this file. An index without it belongs to a replicated cell.
 const ERASURE_CONFIG_FILE: &str = "erasure.json";
+/// Only the node of a standalone cell has this file.
+const STANDALONE_FILE: &str = "one-copy";
 
 /// Why the blueprint's redundancy was not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -28,8 +31,44 @@ pub enum RedundancyError {
         .path.display()
     )]
     WasReplicated { path: PathBuf },
+    #[error(
+        "{} holds the data of a standalone server, which has only one copy; start it with `bulkhead server`, and use \
+         `bulkhead cell replace` to move its accounts to an ordinary cell",
+        .data_dir.display()
+    )]
+    WasStandalone { data_dir: PathBuf },
+    #[error(
+        "{} holds a node of an ordinary cell, which cannot become a standalone server; restore the node's blueprint, \
+         or start the server in an empty directory",
+        .data_dir.display()
+    )]
+    WasNotStandalone { data_dir: PathBuf },
     #[error("cannot check or record the node's redundancy in {}", .path.display())]
     Io { path: PathBuf, source: io::Error },
+}
+
+/// Checks that the node in `data_dir` is started as standalone if and only if it was created so. A new standalone node
+/// records that instead. Must run before the index is opened.
+pub(crate) fn ensure_standalone_unchanged(
+    data_dir: &Path,
+    index_dir: &Path,
+    is_standalone: bool,
+) -> Result<(), RedundancyError> {
+    let path = data_dir.join(STANDALONE_FILE);
+    let io_error = |source| RedundancyError::Io { path: path.clone(), source };
+    match (path.try_exists().map_err(io_error)?, is_standalone) {
+        (true, true) | (false, false) => Ok(()),
+        (true, false) => Err(RedundancyError::WasStandalone { data_dir: data_dir.to_owned() }),
+        (false, true) => {
+            if has_files(index_dir).map_err(io_error)? {
+                return Err(RedundancyError::WasNotStandalone { data_dir: data_dir.to_owned() });
+            }
+            let text = b"This node belongs to a standalone server. Do not delete this file.\n";
+            fs::create_dir_all(data_dir)
+                .and_then(|()| durable::replace(&path, durable::DEFAULT_MODE, text))
+                .map_err(io_error)
+        }
+    }
 }
 
 /// Compares `configured` with the erasure-coding configuration that is recorded in `data_dir`. A new erasure-coded node
@@ -71,6 +110,20 @@ fn has_files(dir: &Path) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_cannot_become_or_stop_being_standalone() {
+        for is_standalone in [false, true] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let data_dir = dir.path().join("data");
+            let index_dir = dir.path().join("data/index");
+            ensure_standalone_unchanged(&data_dir, &index_dir, is_standalone).expect("a new node starts");
+            fs::create_dir_all(index_dir.join("state")).expect("writable");
+
+            assert!(ensure_standalone_unchanged(&data_dir, &index_dir, !is_standalone).is_err());
+            ensure_standalone_unchanged(&data_dir, &index_dir, is_standalone).expect("the node restarts unchanged");
+        }
+    }
 
     #[test]
     fn changed_redundancy_is_rejected() {

@@ -1,7 +1,7 @@
 //! Admin calls for the cell as a whole: forming its Raft group, reporting its status, and resolving claims. A claim is
 //! an account's reservation of a bucket name, and resolving it determines whether the bucket was created.
 
-use super::{AdminState, accounts::parse_json, error::AdminError};
+use super::{AdminState, accounts::parse_json, error::AdminError, members::reject_if_standalone};
 use axum::{Json, body::Bytes, extract::State};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
@@ -17,6 +17,9 @@ use http::StatusCode;
 /// `POST /admin/v1/form`
 pub(super) async fn form_raft_group(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let FormRaftGroup { members } = parse_json(&body)?;
+    if members.len() > 1 {
+        reject_if_standalone(&admin)?;
+    }
     admin.index.replica().form_group_with_voters(&members, admin.properties.voter_count).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -10,8 +10,20 @@ use std::collections::BTreeSet;
 /// `POST /admin/v1/members`
 pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let member: Member = parse_json(&body)?;
+    reject_if_standalone(&admin)?;
     admin.await_membership_change(admin.index.replica().add_learner(&member)).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Rejects a call that would add nodes or disks to a standalone cell. It keeps one copy of each chunk, so it could not
+/// move its chunks to them or survive their removal.
+pub(super) fn reject_if_standalone(admin: &AdminState) -> Result<(), AdminError> {
+    if !admin.chunk_store.is_standalone() {
+        return Ok(());
+    }
+    let message = "a standalone cell has exactly one node and one disk; enlarge its file system, or move its accounts \
+        to an ordinary cell with `bulkhead cell replace`";
+    Err(AdminError::InvalidRequest(message.into()))
 }
 
 /// `POST /admin/v1/scrub`: requests a full-speed scrub of this node before another node is replaced, and reports
@@ -52,7 +64,25 @@ pub(super) async fn set_voters(State(admin): State<AdminState>, body: Bytes) -> 
 mod tests {
     use super::*;
     use crate::tests::TestNode;
-    use bulkhead_model::erasure::ErasureScheme;
+    use bulkhead_model::{Blueprint, erasure::ErasureScheme};
+
+    #[tokio::test]
+    async fn standalone_cell_accepts_no_further_nodes_or_disks() {
+        let node = TestNode::start_with_raft_group().await;
+        node.admin.chunk_store.configure(&Blueprint::standalone());
+        let state = || State(node.admin.clone());
+        let member = r#"{"node":2,"az":"az-b","peer":"127.0.0.1:1"}"#;
+        let members = format!(r#"{{"members":[{member},{member}]}}"#);
+
+        for result in [
+            add(state(), member.into()).await.map(drop),
+            crate::cell::form_raft_group(state(), members.into()).await.map(drop),
+            crate::disks::add(state(), r#"{"path":"/no/such/disk"}"#.into()).await.map(drop),
+        ] {
+            let message = result.expect_err("the call is rejected").to_string();
+            assert!(message.contains("a standalone cell"), "{message}");
+        }
+    }
 
     #[tokio::test]
     async fn azs_of_erasure_coded_cell_cannot_change() {

@@ -41,7 +41,7 @@ pub async fn open_chunk_stores(
     let loopback = Arc::new(LoopbackTransport::default());
     let mut stores = Vec::new();
     for (node, disk) in (1..).map(NodeId).zip(disks) {
-        let config = LocalStoreConfig { node, extent_bytes, chunk_bytes };
+        let config = LocalStoreConfig::new(node, extent_bytes, chunk_bytes);
         let disk = Arc::new(disk.clone());
         let store = ChunkStore::open(config, disk, loopback.clone(), env.clone())
             .await

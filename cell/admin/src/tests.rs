@@ -49,7 +49,7 @@ impl TestNode {
     async fn start_without_raft_group() -> Self {
         let env = Env::for_tests(1);
         let dir = TempDir::new().expect("a temporary directory");
-        let local_config = LocalStoreConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
+        let local_config = LocalStoreConfig::new(NodeId(1), 1 << 20, 64 << 10);
         let disk = Arc::new(FaultyDisk::new(1, 1 << 40));
         let chunks = ChunkStore::open(local_config, disk, Arc::new(LoopbackTransport::default()), env.clone())
             .await

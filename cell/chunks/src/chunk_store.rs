@@ -1,8 +1,8 @@
 //! A node's handle to the cell's chunk store, which writes and reads chunks that are replicated across the AZs. The
 //! handle is cheap to clone.
 //!
-//! A put succeeds only when two copies in different AZs are durable. A failed put may leave unreferenced copies, which
-//! are garbage.
+//! A put succeeds only when two copies in different AZs are durable, or the only copy of a standalone cell. A failed
+//! put may leave unreferenced copies, which are garbage.
 
 use crate::{
     ChunkId, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError, Topology,
@@ -28,7 +28,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -48,6 +48,8 @@ pub(super) struct ChunkStoreInner {
     pub local_store: Arc<LocalStore>,
     pub peer_transport: Arc<dyn PeerTransport>,
     pub topology: ArcSwapOption<Topology>,
+    /// Set from the blueprint, and never inferred from the number of nodes in `topology`.
+    pub is_standalone: AtomicBool,
     pub circuit_breakers: PeerCircuitBreakers,
     pub disk_space: DiskSpaceTracker,
     pub repair_queue: RepairQueue,
@@ -87,6 +89,7 @@ impl ChunkStore {
             local_store: Arc::new(local_store),
             peer_transport,
             topology: ArcSwapOption::empty(),
+            is_standalone: AtomicBool::new(false),
             circuit_breakers: PeerCircuitBreakers::default(),
             disk_space: DiskSpaceTracker::default(),
             repair_queue: RepairQueue::new(node),
@@ -103,8 +106,10 @@ impl ChunkStore {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Applies a blueprint's buffer sizes and latency objectives. Call it once, before [`crate::peer::routes`].
+    /// Applies a blueprint's number of copies, buffer sizes and latency objectives. Call it once, before
+    /// [`crate::peer::routes`].
     pub fn configure(&self, blueprint: &Blueprint) {
+        self.inner.is_standalone.store(blueprint.is_standalone(), Ordering::Relaxed);
         let ChunkStoreInner { local_store, third_copy_memory_permits, peer_buffer_bytes, .. } = &*self.inner;
         let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
         third_copy_memory_permits
@@ -135,7 +140,7 @@ impl ChunkStore {
     }
 
     /// Stores a chunk. On return it is durable on two nodes in different AZs, and the third copy continues in the
-    /// background.
+    /// background. In a standalone cell, it is durable on this node.
     ///
     /// Retrying a put with the same id and bytes is harmless.
     ///

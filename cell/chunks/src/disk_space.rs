@@ -161,7 +161,7 @@ impl PeerStatusExchange for ChunkStore {
     }
 
     fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let shortfall = self.local_store().reserve_shortfall();
+        let shortfall = self.local_shortfall();
         let mut response = vec![(shortfall == 0).into()];
         // Append the shortfall only if it was requested, because an older build treats any response of more than one
         // byte as meaning that the disk has space.

@@ -86,7 +86,7 @@ impl DiskStore {
             chunk_index: Arc::default(),
             health: Arc::new(DiskHealth::new(path, env.clock.now())),
             trash: Arc::default(),
-            spare_extents: Arc::new(SpareExtents::new(config.extent_bytes, config.reserve_bytes())),
+            spare_extents: Arc::new(SpareExtents::new(config.extent_bytes, config.spare_reserve_bytes())),
         };
 
         let pacer = Pacer::new(env.clock.clone());
@@ -162,6 +162,7 @@ impl DiskStore {
             node: config.node,
             extent_bytes: config.extent_bytes,
             reserve_bytes: config.reserve_bytes(),
+            compaction_reserve_bytes: config.compaction_reserve_bytes(),
             has_metadata_index: self.has_metadata_index(),
             clock: self.clock.clone(),
             rng: self.rng.clone(),

@@ -40,6 +40,7 @@ pub mod repair;
 pub mod repair_queue;
 mod scan;
 mod spares;
+mod standalone;
 pub mod stats;
 pub mod trash;
 mod writer;

@@ -16,7 +16,10 @@ use crate::{
 use bulkhead_cell_limits::THIRD_COPY_BUDGET_TIMEOUT;
 use bulkhead_model::{NodeId, api::cell::Member};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
@@ -36,7 +39,7 @@ struct ReplicatedWrite {
     failures: Vec<(NodeId, ReplicaWriteError)>,
 }
 
-/// Stores a chunk on [`WRITE_QUORUM`] of its replicas.
+/// Stores a chunk on [`WRITE_QUORUM`] of its replicas, or on the only node of a standalone cell.
 ///
 /// # Errors
 /// See [`PutError`].
@@ -94,10 +97,11 @@ impl ReplicatedWrite {
 
     /// Waits until enough copies are durable, or until that has become impossible.
     async fn wait_until_durable(&mut self) -> Result<(), PutError> {
-        // A single-node cell needs only one copy. Such cells exist only in simulations, which use them for speed.
-        let is_single_node =
+        // Simulations also run ordinary cells with a single node, for speed. No real process can take that path.
+        let is_simulated_single_node =
             self.store.env.tasks.simulated_disk_delay().is_some() && self.store.replica_nodes(self.chunk.id).len() == 1;
-        let required_count = if is_single_node { 1 } else { WRITE_QUORUM };
+        let keeps_one_copy = self.store.is_standalone.load(Ordering::Relaxed) || is_simulated_single_node;
+        let required_count = if keeps_one_copy { 1 } else { WRITE_QUORUM };
         while self.durable_count < required_count {
             while self.durable_count + self.copies_in_flight.len() < required_count
                 && let Some(member) = self.next_fallback_node()
@@ -106,7 +110,7 @@ impl ReplicatedWrite {
             }
 
             if self.durable_count + self.copies_in_flight.len() < required_count {
-                return Err(put_error(self.durable_count, &self.failures));
+                return Err(put_error(self.durable_count, required_count, &self.failures));
             }
             if let Some((node, outcome)) = self.copies_in_flight.next().await {
                 self.on_copy_finished(node, outcome);
@@ -223,7 +227,7 @@ impl ReplicatedWrite {
 }
 
 /// Returns the error for a put that could not store enough copies.
-fn put_error(durable_count: usize, failures: &[(NodeId, ReplicaWriteError)]) -> PutError {
+fn put_error(durable_count: usize, required_count: usize, failures: &[(NodeId, ReplicaWriteError)]) -> PutError {
     let any_error = |predicate: fn(&ReplicaWriteError) -> bool| failures.iter().any(|(_, error)| predicate(error));
     let all_errors = |predicate: fn(&ReplicaWriteError) -> bool| failures.iter().all(|(_, error)| predicate(error));
     if any_error(|error| matches!(error, ReplicaWriteError::ContentConflict)) {
@@ -238,7 +242,7 @@ fn put_error(durable_count: usize, failures: &[(NodeId, ReplicaWriteError)]) -> 
 
     let reason = failures.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
     let reason = if reason.is_empty() { "the cell has too few nodes".to_owned() } else { reason };
-    PutError::NotEnoughReplicas { durable: durable_count, needed: WRITE_QUORUM, reason }
+    PutError::NotEnoughReplicas { durable: durable_count, needed: required_count, reason }
 }
 
 #[cfg(test)]
@@ -251,7 +255,7 @@ mod tests {
         let full = ReplicaWriteError::DiskFull;
         let error_for = |errors: &[ReplicaWriteError]| {
             let failures: Vec<_> = errors.iter().cloned().map(|error| (NodeId(1), error)).collect();
-            put_error(0, &failures)
+            put_error(0, WRITE_QUORUM, &failures)
         };
 
         assert_eq!(error_for(&[full.clone(), full.clone()]), PutError::DiskFull);

@@ -153,6 +153,11 @@ impl DiskStore {
         if self.is_monitored { disk.last_free_bytes().filter(|_| !disk.is_closed()) } else { disk.free_bytes().ok() }
     }
 
+    /// Returns the size of the file system as of the last measurement of its free space, if known.
+    pub(crate) fn total_bytes(&self) -> Option<u64> {
+        self.components.disk.total_bytes()
+    }
+
     /// Returns the number of bytes by which the disk's free space is below its reserve (the space that ordinary writes
     /// must leave free), or 0 if the free space is unknown.
     pub fn reserve_shortfall(&self) -> u64 {

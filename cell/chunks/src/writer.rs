@@ -32,8 +32,8 @@ use crate::{
     spares::SpareExtents,
 };
 use bulkhead_cell_limits::{
-    CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, COMPACTION_WRITE_DELAY_MAX, EXTENT_GROWTH_BYTES_MIN,
-    EXTENT_GROWTH_DIVISOR, PREFILL_TRIGGER_FILL_TIME,
+    CHUNK_BATCH_BYTES_MAX, COMPACTION_WRITE_DELAY_MAX, EXTENT_GROWTH_BYTES_MIN, EXTENT_GROWTH_DIVISOR,
+    PREFILL_TRIGGER_FILL_TIME,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
@@ -95,6 +95,8 @@ pub struct ExtentWriter {
     pub extent_bytes: u64,
     /// Ordinary writes create no extent that would leave fewer than this many bytes free.
     pub reserve_bytes: u64,
+    /// The part of `reserve_bytes` that compaction must leave free for the metadata index.
+    pub compaction_reserve_bytes: u64,
     /// Whether the node's metadata index is on this disk.
     pub has_metadata_index: bool,
     pub clock: Clock,
@@ -449,7 +451,7 @@ impl ExtentWriter {
     /// space.
     fn compaction_extent_len(&self, free_bytes: u64) -> u64 {
         if self.has_metadata_index {
-            return if free_bytes >= self.extent_bytes + COMPACTION_RESERVE_BYTES { self.extent_bytes } else { 0 };
+            return if free_bytes >= self.extent_bytes + self.compaction_reserve_bytes { self.extent_bytes } else { 0 };
         }
         // Allow a smaller extent. Older builds shared one reserve between all disks, and may have left less than a full
         // extent free on this one.

@@ -2,6 +2,7 @@
 //! within their disk space, and refreshes the list of buckets with access logging.
 
 use super::Job;
+use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::index::IndexHandle;
 use bulkhead_cell_limits::journals::{JOURNAL_SYNC_INTERVAL, UNDELIVERED_BYTES_MAX};
 use bulkhead_cell_ops::journal::Journals;
@@ -12,6 +13,7 @@ use std::{io, sync::Arc, time::Duration};
 pub struct JournalMaintenance {
     pub journals: Arc<Journals>,
     pub index: IndexHandle,
+    pub chunks: ChunkStore,
     pub settings: LiveSettings,
     pub tasks: Tasks,
 }
@@ -23,7 +25,14 @@ impl Job for JournalMaintenance {
     async fn step(&mut self) -> io::Result<Duration> {
         let journals = Arc::clone(&self.journals);
         let index = self.index.clone();
-        let bytes_max = self.settings.number(&AUDIT_JOURNAL_BYTES_MAX, None);
+        // The journals keep growing on a full disk, so their default sizes are too large for a small one.
+        let disk_share_bytes = self.chunks.journal_bytes_max().unwrap_or(u64::MAX);
+        let undelivered_bytes_max = UNDELIVERED_BYTES_MAX.min(disk_share_bytes);
+        let mut bytes_max = self.settings.number(&AUDIT_JOURNAL_BYTES_MAX, None);
+        if !self.settings.is_set(&AUDIT_JOURNAL_BYTES_MAX) {
+            bytes_max = bytes_max.min(disk_share_bytes);
+        }
+
         let maintain = move || {
             let change_journal = &journals.change_journal.journal;
             let access_journal = &journals.access_logs.journal;
@@ -31,7 +40,7 @@ impl Job for JournalMaintenance {
             let results = [
                 journals.access_logs.refresh_logged_buckets(&index.local_view()).map_err(io::Error::other),
                 change_journal.trim(bytes_max).map(drop),
-                access_journal.trim(UNDELIVERED_BYTES_MAX).map(|bytes| access_journal.record_lost_bytes(bytes)),
+                access_journal.trim(undelivered_bytes_max).map(|bytes| access_journal.record_lost_bytes(bytes)),
                 change_journal.sync(),
                 access_journal.sync(),
             ];

@@ -104,6 +104,9 @@ impl MaintenanceJobs {
         runner.start(ticks::TickJob::new(index.clone(), env.clone()));
         runner.start(discarded_rows::DiscardedRowCleanup::new(index.clone(), env.clone()));
         runner.start(upload_epochs::UploadEpochRotation { index, env });
+        if cx.chunks.is_standalone() {
+            runner.start(upload_epochs::FullDiskEpochRotation(cx.clone()));
+        }
         runner.start(garbage::GarbageCollector::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census_interval));
 
@@ -154,8 +157,14 @@ pub fn start_deferred_work_and_encryption_jobs(
 
 /// Starts the jobs that maintain the node's request journals and deliver access logs.
 pub fn start_journal_jobs(node_cx: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &JobRunner) {
-    let NodeContext { index, settings, env, .. } = node_cx.clone();
-    runner.start(journals::JournalMaintenance { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
+    let NodeContext { index, chunks, settings, env, .. } = node_cx.clone();
+    runner.start(journals::JournalMaintenance {
+        journals: Arc::clone(journals),
+        index,
+        chunks,
+        settings,
+        tasks: env.tasks,
+    });
     runner.start(log_delivery::LogDelivery::new(node_cx.clone(), Arc::clone(journals), region.to_owned()));
 }
 

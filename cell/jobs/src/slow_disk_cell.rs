@@ -59,7 +59,7 @@ impl SlowDiskCell {
                 additional_dirs: paths[1..].to_vec(),
                 first_dir_accepts_writes: true,
             };
-            let config = LocalStoreConfig { node: member.node, extent_bytes: 1 << 20, chunk_bytes: CHUNK_LEN };
+            let config = LocalStoreConfig::new(member.node, 1 << 20, CHUNK_LEN);
             let local_store =
                 LocalStore::open_disks(config, directories, disk_factory, &cell.env).await.expect("opens");
             let store = ChunkStore::new(local_store, loopback.clone(), cell.env.clone());

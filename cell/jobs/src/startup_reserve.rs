@@ -28,6 +28,7 @@ pub struct StartupReserve {
     dir: PathBuf,
     /// The free space that ordinary writes must leave, in addition to this file.
     disk_reserve_bytes: u64,
+    full_size_bytes: u64,
     tasks: Tasks,
     /// The index replica whose WAL determines the size of the file. If this is `None`, the file has its full size.
     index: Option<Replica>,
@@ -51,7 +52,20 @@ impl Job for StartupReserve {
 
 impl StartupReserve {
     pub fn new(dir: &Path, disk_reserve_bytes: u64, tasks: Tasks) -> Self {
-        Self { dir: dir.to_owned(), disk_reserve_bytes, tasks, index: None, wal_activity: WalActivity::default() }
+        Self {
+            dir: dir.to_owned(),
+            disk_reserve_bytes,
+            full_size_bytes: STARTUP_RESERVE_BYTES,
+            tasks,
+            index: None,
+            wal_activity: WalActivity::default(),
+        }
+    }
+
+    /// Replaces the full size of the file, for an index that needs less space to start.
+    #[must_use]
+    pub fn with_full_size(self, full_size_bytes: u64) -> Self {
+        Self { full_size_bytes, ..self }
     }
 
     /// Makes the size of the file follow the WAL of `index`.
@@ -64,7 +78,7 @@ impl StartupReserve {
         let bytes = self.file_bytes();
         match self
             .free_bytes()
-            .and_then(|free_bytes| if free_bytes < STARTUP_RESERVE_BYTES { self.remove() } else { Ok(false) })
+            .and_then(|free_bytes| if free_bytes < self.full_size_bytes { self.remove() } else { Ok(false) })
         {
             Ok(true) => tracing::warn!(bytes, "the disk is full; using the space reserved for startup"),
             Ok(false) => {}
@@ -94,7 +108,7 @@ impl StartupReserve {
         let available_bytes = self.free_bytes()?.saturating_add(current_bytes).saturating_sub(self.disk_reserve_bytes);
         let wal_bytes = self.index.as_ref().map(Replica::state_wal_bytes).transpose()?;
 
-        let target = target_bytes(current_bytes, available_bytes, wal_bytes);
+        let target = target_bytes(self.full_size_bytes, current_bytes, available_bytes, wal_bytes);
         let open = || OpenOptions::new().create(true).truncate(false).write(true).open(self.file_path());
         if target > current_bytes {
             fallocate(open()?, FallocateFlags::empty(), 0, target)?;
@@ -122,15 +136,15 @@ impl StartupReserve {
 
 /// Returns the size that the file should have. `available_bytes` is the free space plus the current size of the file,
 /// minus `disk_reserve_bytes`.
-fn target_bytes(current_bytes: u64, available_bytes: u64, wal_bytes: Option<u64>) -> u64 {
+fn target_bytes(full_size_bytes: u64, current_bytes: u64, available_bytes: u64, wal_bytes: Option<u64>) -> u64 {
     let wal_based_bytes = wal_bytes.map(|bytes| {
         let rounded = bytes - bytes % STARTUP_RESERVE_STEP_BYTES;
-        (STARTUP_RESERVE_BYTES_MIN + 2 * rounded).min(STARTUP_RESERVE_BYTES)
+        (STARTUP_RESERVE_BYTES_MIN + 2 * rounded).min(full_size_bytes)
     });
 
     match wal_based_bytes {
         Some(wal_based_bytes) if available_bytes >= STARTUP_RESERVE_SCALING_FREE_BYTES => wal_based_bytes,
-        _ if available_bytes >= STARTUP_RESERVE_BYTES => STARTUP_RESERVE_BYTES,
+        _ if available_bytes >= full_size_bytes => full_size_bytes,
         Some(wal_based_bytes) if current_bytes > 0 => wal_based_bytes.max(current_bytes),
         _ => current_bytes,
     }
@@ -160,6 +174,10 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    fn target_bytes(current_bytes: u64, available_bytes: u64, wal_bytes: Option<u64>) -> u64 {
+        super::target_bytes(STARTUP_RESERVE_BYTES, current_bytes, available_bytes, wal_bytes)
+    }
 
     #[test]
     fn file_size_follows_the_wal_while_space_is_ample() {

@@ -2,9 +2,9 @@
 //! every few minutes, so that the old ones can be closed once their uploads have finished. A blob that is unreferenced
 //! when its epoch closes can never be referenced, so it is garbage.
 
-use super::{Job, JobProgress};
+use super::{Job, JobContext, JobProgress};
 use bulkhead_cell_index::index::{IndexHandle, SubmitError};
-use bulkhead_cell_limits::{EPOCH_OPEN_TIMEOUT, EPOCH_ROTATION_INTERVAL};
+use bulkhead_cell_limits::{EPOCH_OPEN_TIMEOUT, EPOCH_ROTATION_INTERVAL, standalone::FULL_DISK_RECLAIM_INTERVAL};
 use bulkhead_service::Env;
 use std::time::Duration;
 
@@ -29,5 +29,22 @@ impl Job for UploadEpochRotation {
 
     fn progress(&self) -> JobProgress {
         [("open", self.index.open_upload_epoch_count() as u64)].into()
+    }
+}
+
+/// Rotates the upload epoch more often while a standalone node's disk is full, so that deleted objects and failed
+/// uploads are freed sooner. No new upload starts meanwhile, so the number of open epochs does not grow.
+pub struct FullDiskEpochRotation(pub JobContext);
+
+impl Job for FullDiskEpochRotation {
+    const NAME: &'static str = "full disk";
+    type Error = SubmitError;
+
+    async fn step(&mut self) -> Result<Duration, SubmitError> {
+        let JobContext { index, chunks, env, .. } = &self.0;
+        if chunks.is_standalone_and_full() {
+            index.rotate_upload_epoch(env.clock.now() + EPOCH_OPEN_TIMEOUT).await?;
+        }
+        Ok(FULL_DISK_RECLAIM_INTERVAL)
     }
 }

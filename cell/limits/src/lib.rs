@@ -24,6 +24,7 @@ pub mod queues;
 mod s3;
 pub mod sns;
 pub mod sqs;
+pub mod standalone;
 pub mod undo;
 pub mod usage;
 

@@ -141,7 +141,7 @@ impl NodeContext {
     /// Fails if the index cannot be read.
     pub fn has_inline_capacity(&self) -> Result<bool, OpError> {
         let Some(limit) = self.capacity.inline_bytes else { return Ok(true) };
-        Ok(self.index.local_view().inline_bytes()? < limit)
+        Ok(self.index.local_view().inline_bytes()? < limit.min(self.chunks.inline_bytes_max().unwrap_or(u64::MAX)))
     }
 
     /// Replaces the admission control.

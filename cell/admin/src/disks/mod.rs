@@ -12,7 +12,7 @@ pub use adopt::DiskAdoptionJob;
 pub use label::DiskLabelJob;
 pub use saved::SavedDiskChanges;
 
-use super::{AdminState, accounts::parse_json, error::AdminError, storage};
+use super::{AdminState, accounts::parse_json, error::AdminError, members::reject_if_standalone, storage};
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::{DiskChangeError, DiskOutage, DiskStore, health::DiskState};
 use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
@@ -68,6 +68,7 @@ impl AdminState {
         &self,
         change: impl Future<Output = Result<NodeDisk, AdminError>> + Send + 'static,
     ) -> Result<Json<NodeDisk>, AdminError> {
+        reject_if_standalone(self)?;
         let busy_error =
             |_| AdminError::DiskChangeFailed("the node is already adding or replacing a disk; retry later".into());
         let guard = Arc::clone(&self.disk_changes.change_lock).try_lock_owned().map_err(busy_error)?;

@@ -55,7 +55,7 @@ pub struct QuarantinedShape {
     pub scope: EnforcementScope,
 }
 
-/// Where a quarantine applies.
+/// Where a quarantine applies. The variants are ordered from the narrowest to the widest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EnforcementScope {
     /// The shape is rejected on the node that crashed. Other nodes may execute it.

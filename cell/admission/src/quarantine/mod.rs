@@ -43,6 +43,8 @@ pub struct Quarantine(Arc<Shared>);
 
 struct Shared {
     node: NodeId,
+    /// Whether the cell has no other node.
+    is_standalone: AtomicBool,
     clock: Clock,
     /// State that outlives the process; `None` if its files cannot be used.
     persistent: Option<PersistentState>,
@@ -117,6 +119,13 @@ impl Quarantine {
         Self::new(None, CrashLog::default(), node, clock)
     }
 
+    /// Makes the node execute suspects one at a time where it would otherwise leave them to the other nodes, because a
+    /// standalone cell has none.
+    pub fn mark_standalone(&self) {
+        self.0.is_standalone.store(true, Ordering::Relaxed);
+        self.recompute_from_crash_log();
+    }
+
     fn with_persistence(in_flight_file: InFlightFile, dir: &Path, node: NodeId, clock: Clock) -> Self {
         let persistent = PersistentState {
             dir: dir.to_owned(),
@@ -132,6 +141,7 @@ impl Quarantine {
     fn new(persistent: Option<PersistentState>, crash_log: CrashLog, node: NodeId, clock: Clock) -> Self {
         let shared = Shared {
             node,
+            is_standalone: AtomicBool::new(false),
             clock,
             persistent,
             crash_log: Mutex::new(crash_log),
@@ -194,7 +204,13 @@ impl Quarantine {
 
     /// Returns the shapes that are currently quarantined on this node.
     pub fn quarantined_shapes(&self) -> Vec<QuarantinedShape> {
-        self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall_time())
+        let mut shapes = self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall_time());
+        if self.0.is_standalone.load(Ordering::Relaxed) {
+            for shape in &mut shapes {
+                shape.scope = shape.scope.max(EnforcementScope::OneAtATime);
+            }
+        }
+        shapes
     }
 
     /// Lifts the quarantine of a shape, immediately on this node, and on the other nodes at the next exchange of crash
@@ -364,6 +380,24 @@ mod tests {
 
         clock.set_manual_time(START.plus(bulkhead_cell_limits::QUARANTINE_DURATION + Duration::from_secs(6)));
         assert_eq!(rejection_scope(&third_node, 1), None, "the quarantine ends by itself");
+    }
+
+    #[test]
+    fn standalone_node_rejects_a_request_only_after_its_second_crash() {
+        let clock = Clock::manual(START);
+        let dir = temp_dir();
+        let node = open(&dir, 1, &clock, false);
+        let _leaked = ManuallyDrop::new([node.start_request(&shape(1)).ok(), node.start_request(&shape(2)).ok()]);
+
+        let node = open(&dir, 1, &clock, true);
+        node.mark_standalone();
+        execute(&node, 2);
+        let _leaked = ManuallyDrop::new(node.start_request(&shape(1)).expect("no other node can execute it"));
+
+        clock.set_manual_time(START.plus(Duration::from_secs(5)));
+        let node = open(&dir, 1, &clock, true);
+        node.mark_standalone();
+        assert_eq!((rejection_scope(&node, 1), rejection_scope(&node, 2)), (Some(EnforcementScope::Cell), None));
     }
 
     #[test]

@@ -158,10 +158,14 @@ impl Disk for WatchedDisk {
         self.track_call(|| self.inner.remove(name))
     }
 
+    /// Also updates the total size, because a file system can be enlarged while it is in use.
     fn free_bytes(&self) -> io::Result<u64> {
-        let result = self.track_call(|| self.inner.free_bytes());
-        self.state.lock().free_bytes = result.as_ref().ok().copied();
-        result
+        let result = self.track_call(|| Ok((self.inner.free_bytes()?, self.inner.total_bytes())));
+        let (free_bytes, total_bytes) = result.as_ref().ok().copied().unzip();
+        let mut state = self.state.lock();
+        state.free_bytes = free_bytes;
+        state.total_bytes = state.total_bytes.max(total_bytes.flatten());
+        result.map(|(free_bytes, _)| free_bytes)
     }
 
     fn total_bytes(&self) -> Option<u64> {

@@ -25,7 +25,7 @@ use crate::{
     payload::VerifiedBlocks,
 };
 use arc_swap::ArcSwap;
-use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DISK_RESERVE_BYTES};
+use bulkhead_cell_limits::{CHUNK_BYTES_MAX, COMPACTION_RESERVE_BYTES, DISK_RESERVE_BYTES, standalone};
 use bulkhead_model::NodeId;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -48,9 +48,16 @@ pub struct LocalStoreConfig {
     pub extent_bytes: u64,
     /// The size in bytes of the chunks into which this cell splits blobs.
     pub chunk_bytes: u32,
+    /// Replaces [`DISK_RESERVE_BYTES`] on a standalone node, which shares its disk with other programs.
+    pub shared_disk_reserve_bytes: Option<u64>,
 }
 
 impl LocalStoreConfig {
+    /// Returns the configuration of a node that has its disks to itself.
+    pub const fn new(node: NodeId, extent_bytes: u64, chunk_bytes: u32) -> Self {
+        Self { node, extent_bytes, chunk_bytes, shared_disk_reserve_bytes: None }
+    }
+
     /// Returns the size in bytes of the largest chunk that the store accepts. It can exceed `chunk_bytes`, because
     /// another cell may use larger chunks, and encrypted chunks cannot be split when they are copied to this cell.
     pub fn chunk_bytes_max(&self) -> u32 {
@@ -62,7 +69,22 @@ impl LocalStoreConfig {
     /// Returns the bytes that ordinary writes must leave free on a disk: space for the Raft log and the metadata index,
     /// plus one extent for compaction.
     pub fn reserve_bytes(&self) -> u64 {
-        DISK_RESERVE_BYTES.saturating_add(self.extent_bytes)
+        self.shared_disk_reserve_bytes.unwrap_or(DISK_RESERVE_BYTES).saturating_add(self.extent_bytes)
+    }
+
+    /// Returns the bytes that compaction must leave free on the disk with the metadata index.
+    pub(crate) fn compaction_reserve_bytes(&self) -> u64 {
+        if self.shared_disk_reserve_bytes.is_some() {
+            standalone::COMPACTION_RESERVE_BYTES
+        } else {
+            COMPACTION_RESERVE_BYTES
+        }
+    }
+
+    /// Returns the bytes that files kept for reuse must leave free. No files are kept on a shared disk, because other
+    /// programs should get the space of deleted data.
+    pub(crate) fn spare_reserve_bytes(&self) -> u64 {
+        if self.shared_disk_reserve_bytes.is_some() { u64::MAX } else { self.reserve_bytes() }
     }
 }
 

@@ -57,7 +57,7 @@ fn member(node: u64, peer_address: SocketAddr) -> Member {
 }
 
 async fn open_store(node: u64) -> ChunkStore {
-    let config = LocalStoreConfig { node: NodeId(node), extent_bytes: 2 << 20, chunk_bytes: CHUNK_LEN };
+    let config = LocalStoreConfig::new(NodeId(node), 2 << 20, CHUNK_LEN);
     let disk = Arc::new(FaultyDisk::new(node, 1 << 40));
     ChunkStore::open(config, disk, Arc::new(peer_client("p")), Env::system()).await.expect("the store opens")
 }

@@ -12,8 +12,7 @@ use crate::{
 use bulkhead_cell_limits::{EXTENT_GROWTH_BYTES_MIN, EXTENT_GROWTH_DIVISOR};
 use std::ops::Range;
 
-const LARGE_EXTENT_CONFIG: LocalStoreConfig =
-    LocalStoreConfig { node: NodeId(1), extent_bytes: 64 << 20, chunk_bytes: CHUNK_BYTES };
+const LARGE_EXTENT_CONFIG: LocalStoreConfig = LocalStoreConfig::new(NodeId(1), 64 << 20, CHUNK_BYTES);
 /// The number of chunks that fit into a new extent before it has to grow.
 const CHUNKS_BEFORE_GROWTH: u64 = 6;
 

@@ -9,7 +9,7 @@ use crate::{
     spares::SpareExtents,
     writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
 };
-use bulkhead_cell_limits::{DISK_RESERVE_BYTES, PENDING_WRITE_BYTES_MAX};
+use bulkhead_cell_limits::{COMPACTION_RESERVE_BYTES, DISK_RESERVE_BYTES, PENDING_WRITE_BYTES_MAX};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 type OutcomeReceiver = oneshot::Receiver<Result<WriteOutcome, ReplicaWriteError>>;
@@ -61,6 +61,7 @@ fn writer(
         node: NodeId(1),
         extent_bytes: EXTENT_BYTES,
         reserve_bytes: DISK_RESERVE_BYTES,
+        compaction_reserve_bytes: COMPACTION_RESERVE_BYTES,
         clock: env.clock.clone(),
         rng: env.rng.clone(),
         queue,

@@ -15,6 +15,7 @@ mod replication;
 mod shard_disks;
 mod shard_extents;
 mod spares;
+mod standalone;
 mod throughput;
 
 use crate::{
@@ -35,7 +36,7 @@ pub const CHUNK_BYTES: u32 = 200 << 10;
 const LARGE_DISK_BYTES: u64 = 1 << 40;
 
 pub fn config(node: u64) -> LocalStoreConfig {
-    LocalStoreConfig { node: NodeId(node), extent_bytes: EXTENT_BYTES, chunk_bytes: CHUNK_BYTES }
+    LocalStoreConfig::new(NodeId(node), EXTENT_BYTES, CHUNK_BYTES)
 }
 
 pub fn chunk_id(number: u64) -> ChunkId {

@@ -31,7 +31,7 @@ use bulkhead_cell_chunks::{ChunkId, Topology};
 use bulkhead_cell_index::blob_liveness::BlobLiveness;
 use bulkhead_cell_limits::{
     CENSUS_PAGE_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_QUEUED_REPAIRS_MAX, CENSUS_TIMEOUT,
-    URGENT_REPAIRS_QUEUED_MAX,
+    URGENT_REPAIRS_QUEUED_MAX, standalone::FULL_DISK_RECLAIM_INTERVAL,
 };
 use enqueue::RepairEnqueuer;
 use std::{sync::Arc, time::Duration};
@@ -45,6 +45,8 @@ pub struct Census {
     interval: Duration,
     /// When the next census starts, unless nodes or disks change first.
     due_at: Instant,
+    /// When the next census starts if a standalone node's disk is full. Only a census frees failed uploads.
+    due_at_if_full: Instant,
     running_census: Option<RunningCensus>,
     /// The census pauses while the repair queue has at least this many entries.
     queued_repairs_max: usize,
@@ -116,6 +118,7 @@ impl Job for Census {
 
         let interval = self.enqueuer.finish_census(self.interval);
         self.due_at = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
+        self.due_at_if_full = self.cx.env.clock.now() + FULL_DISK_RECLAIM_INTERVAL;
         Ok(CENSUS_POLL_INTERVAL)
     }
 
@@ -141,6 +144,7 @@ impl Census {
             enqueuer,
             interval,
             due_at: cx.env.clock.now(),
+            due_at_if_full: cx.env.clock.now(),
             running_census: None,
             queued_repairs_max: CENSUS_QUEUED_REPAIRS_MAX,
             cx,
@@ -180,8 +184,9 @@ impl Census {
         let unplaceable_shards = stats.redundancy.lock().unplaceable_shards;
         let has_disk_for_shards_now = unplaceable_shards
             .is_some_and(|unplaceable_shards| chunks.local_store().has_disk_for(unplaceable_shards.example));
+        let due_at = if chunks.is_standalone_and_full() { self.due_at_if_full } else { self.due_at };
         let is_due =
-            env.clock.now() >= self.due_at || has_disk_for_shards_now || stats.total_missing_count(chunks).is_none();
+            env.clock.now() >= due_at || has_disk_for_shards_now || stats.total_missing_count(chunks).is_none();
         if !is_due || topology.is_none() || !index.replica().status().is_ready {
             return CENSUS_POLL_INTERVAL;
         }

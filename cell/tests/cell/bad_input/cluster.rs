@@ -42,7 +42,7 @@ pub struct Cluster {
     pub s3_addresses: Vec<SocketAddr>,
     admin: AdminClient,
     nodes: Vec<(AdminClient, Node)>,
-    _data_dir: TempDir,
+    pub data_dir: TempDir,
 }
 
 impl Cluster {
@@ -78,11 +78,39 @@ impl Cluster {
         }
 
         let s3_addresses = configs.iter().map(|config| config.file.s3).collect();
-        let cluster = Self { env, s3_addresses, admin, nodes, _data_dir: data_dir };
+        Self { env, s3_addresses, admin, nodes, data_dir }.with_first_account().await
+    }
+
+    /// Starts a standalone cell and waits until it is ready.
+    pub async fn start_standalone() -> Self {
+        let env = Env::system();
+        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let (config, node) = start_standalone_node(&env, data_dir.path()).await;
+        for _ in 0..2 {
+            node.form_standalone_group().await.expect("forming the group is idempotent");
+        }
+        tokio::time::timeout(TIMEOUT, node.wait_until_ready()).await.expect("the node becomes ready");
+
+        let admin = || AdminClient { env: env.clone(), address: config.file.admin };
+        let nodes = vec![(admin(), node)];
+        Self { admin: admin(), env, s3_addresses: vec![config.file.s3], nodes, data_dir }.with_first_account().await
+    }
+
+    /// Restarts the node of a standalone cell with other ports, and returns it as soon as it has started.
+    pub async fn restart_standalone(&mut self) -> &Node {
+        self.nodes.remove(0).1.stop(TIMEOUT).await;
+        let (config, node) = start_standalone_node(&self.env, self.data_dir.path()).await;
+        self.s3_addresses = vec![config.file.s3];
+        self.admin.address = config.file.admin;
+        self.nodes.push((AdminClient { env: self.env.clone(), address: config.file.admin }, node));
+        &self.nodes[0].1
+    }
+
+    async fn with_first_account(self) -> Self {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        cluster.put_account(account).await;
-        cluster.client_with_new_key(account, ACCESS_KEY).await;
-        cluster
+        self.put_account(account).await;
+        self.client_with_new_key(account, ACCESS_KEY).await;
+        self
     }
 
     /// Creates an account without access keys.
@@ -142,6 +170,20 @@ impl Cluster {
             clock_skew: time::Duration::ZERO,
             signing_service: "s3",
         }
+    }
+}
+
+async fn start_standalone_node(env: &Env, data_dir: &Path) -> (Config, Node) {
+    let config = node_config(data_dir, 1, "standalone", start_fake_control_plane(env).await);
+    let config = Config { blueprint: Blueprint::standalone(), ..config };
+    let deadline = env.clock.now() + TIMEOUT;
+    loop {
+        match Node::start(config.clone(), Env::system(), Metrics::without_global_recorder()).await {
+            Ok(node) => return (config, node),
+            // An earlier instance of the node closes its files in the background.
+            Err(error) => assert!(env.clock.now() < deadline, "{error:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -15,6 +15,7 @@ mod non_owners;
 mod parser_limits;
 mod principals;
 mod purged;
+mod standalone;
 mod tolerated_input;
 mod versions;
 mod website;
