@@ -18,6 +18,9 @@ const CELL_CASES: &[Case] = &[
     ("the_same_seed_gives_the_same_run", same_seed_gives_same_run),
     ("no_answer_is_lost_stale_or_corrupt_whatever_fails", faults_cause_no_lost_stale_or_corrupt_data),
     ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
+    ("standalone_cell_loses_nothing_in_crashes_and_power_cuts", || {
+        run_seed_range(faults::STANDALONE_SEEDS.start, if is_extended_test_run() { 32 } else { 4 })
+    }),
     ("coding_loses_nothing_whatever_fails", erasure_coding_loses_no_data_under_faults),
     ("an_account_moves_whatever_fails", account_moves_succeed_under_faults),
     ("coding_survives_a_crash_or_power_cut_at_each_step", || run_seed_range(CodingScenario::Crashes.first_seed(), 3)),

@@ -4,7 +4,7 @@
 use crate::{
     coding::scenarios::CodingScenario,
     disk_slots,
-    faults::{FIRST_SEED_WITH_MOVES, PROFILE_CYCLE},
+    faults::{FIRST_SEED_WITH_MOVES, PROFILE_CYCLE, STANDALONE_SEEDS},
 };
 use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 
@@ -31,6 +31,8 @@ pub struct CellLayout {
     pub erasure: Option<ErasureConfig>,
     /// The cell has the capacity for only a few objects.
     pub has_tiny_capacity: bool,
+    /// The cell has one node, and keeps one copy.
+    pub is_standalone: bool,
 }
 
 impl CellLayout {
@@ -43,6 +45,7 @@ impl CellLayout {
         inline_bytes_cap: None,
         erasure: None,
         has_tiny_capacity: false,
+        is_standalone: false,
     };
 
     /// An erasure-coded cell. Blobs are coded immediately, because most objects of a run are overwritten within a
@@ -60,6 +63,10 @@ impl CellLayout {
     /// Chooses the layout for a seed. Among the seeds without erasure coding, every fourth pass through
     /// [`PROFILE_CYCLE`] has several disks per node, and a third of those seeds have nine nodes.
     pub fn for_seed(seed: u64) -> Self {
+        if STANDALONE_SEEDS.contains(&seed) {
+            return Self { is_standalone: true, ..Self::MINIMAL };
+        }
+
         if let Some(scenario) = CodingScenario::for_seed(seed) {
             let coded = Self::erasure_coded(ErasureScheme::FivePlusFour);
             if scenario == CodingScenario::ReplacementsInNineNodeCell {

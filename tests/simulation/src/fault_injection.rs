@@ -1,7 +1,7 @@
 //! Starts and ends the faults of the cell simulation, and restarts machines that have crashed.
 
 use crate::{
-    faults::{AZ_COUNT, AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
+    faults::{AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
     host::{CrashKind, Host, NORMAL_DISK_LATENCY_MAX},
     net::{AckKind, AckTrigger, CLIENT_HOST, HostId, is_node},
     node_replacement::NodeReplacement,
@@ -386,7 +386,7 @@ impl CellSimulation {
             self.start_host(id);
         }
         (0..self.routers.len()).for_each(|router_index| self.start_router(router_index));
-        debug_assert!(self.node_ids().len() >= AZ_COUNT, "every AZ has a node");
+        debug_assert!(self.node_ids().len() >= self.fault_profile.total_azs(), "every AZ has a node");
     }
 }
 

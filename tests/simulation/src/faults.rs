@@ -3,6 +3,7 @@
 use crate::{host::CrashKind, net::AckKind};
 use bulkhead_cell_chunks::disk;
 use bulkhead_service::env::Rng;
+use std::ops::Range;
 
 /// One of the cell's three AZs, counted from 1. The AZs of a second cell are numbered 4 to 6.
 pub type AzNumber = usize;
@@ -139,8 +140,12 @@ pub enum FaultProfile {
     Long,
     /// The account moves between two cells, which suffer crashes, power cuts and network faults.
     Moves,
+    /// The only node of a standalone cell crashes and loses power.
+    Standalone,
 }
 
+/// The seeds that use [`FaultProfile::Standalone`].
+pub const STANDALONE_SEEDS: Range<u64> = 400_000..500_000;
 /// The first of the seeds that use [`FaultProfile::Moves`].
 pub const FIRST_SEED_WITH_MOVES: u64 = 1_000_000;
 
@@ -169,11 +174,17 @@ impl FaultProfile {
         if seed >= FIRST_SEED_WITH_MOVES {
             return Self::Moves;
         }
+        if STANDALONE_SEEDS.contains(&seed) {
+            return Self::Standalone;
+        }
         PROFILE_CYCLE[usize::try_from(seed % PROFILE_CYCLE.len() as u64).expect("the index fits in usize")]
     }
 
     /// The number of AZs in all cells together.
     pub fn total_azs(self) -> usize {
+        if self == Self::Standalone {
+            return 1;
+        }
         if self == Self::Moves { 2 * AZ_COUNT } else { AZ_COUNT }
     }
 
@@ -186,7 +197,7 @@ impl FaultProfile {
     pub fn think_time_max_ms(self) -> u64 {
         match self {
             Self::Long | Self::MembershipChanges => 120,
-            Self::PowerCuts | Self::Elections => 80,
+            Self::PowerCuts | Self::Elections | Self::Standalone => 80,
             Self::NoFaults | Self::Crashes | Self::Network | Self::Disks | Self::All => 250,
             Self::Routers | Self::Moves => 120,
         }
@@ -195,7 +206,7 @@ impl FaultProfile {
     /// Returns the number of Raft log bytes between two checkpoints.
     pub fn checkpoint_log_bytes(self) -> u64 {
         match self {
-            Self::Long | Self::MembershipChanges => 16 << 10,
+            Self::Long | Self::MembershipChanges | Self::Standalone => 16 << 10,
             Self::NoFaults
             | Self::Crashes
             | Self::Network
@@ -214,6 +225,7 @@ impl FaultProfile {
         let pick = |faults: &[fn(&Rng) -> Fault]| faults[random_index(rng, faults.len())](rng);
         let (fault, max_delay_ms, max_duration_ms) = match self {
             Self::NoFaults => return None,
+            Self::Standalone => (standalone_fault(rng), 2_500, 1_000),
             Self::Crashes => (pick(&[random_crash, random_crash, random_crash, random_router_crash]), 3_000, 6_000),
             Self::Network => (pick(&[network_fault, network_fault, router_link_fault]), 3_000, 6_000),
             Self::Disks => (
@@ -420,6 +432,17 @@ fn random_power_cut(rng: &Rng) -> Fault {
     };
 
     Fault::PowerCutAfterAck(ack_kind, target, rng.below(6))
+}
+
+/// Returns a fault that a cell with one copy must survive without losing data.
+fn standalone_fault(rng: &Rng) -> Fault {
+    match rng.below(8) {
+        0 | 1 => Fault::CrashAll(random_crash_kind(rng)),
+        2 | 3 => Fault::PowerCutAfterAck(AckKind::Outcome, PowerCutTarget::Sender, rng.below(6)),
+        4 | 5 => Fault::PowerCutDuringIo(1 + rng.below(8)),
+        6 => Fault::LogSyncFailure(1),
+        _ => slow_disks(rng),
+    }
 }
 
 fn power_cut_after_vote(rng: &Rng) -> Fault {

@@ -489,6 +489,9 @@ impl BootConfig {
     async fn boot(self, env: Env) -> Result<NodeHandles, String> {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = self.layout.inline_bytes_cap;
+        if self.layout.is_standalone {
+            blueprint = Blueprint { sizes: blueprint.sizes, ..Blueprint::standalone() };
+        }
         if let Some(erasure) = self.layout.erasure {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
@@ -502,6 +505,9 @@ impl BootConfig {
         let node = self.member.node;
         let (replica, chunk_store) = self.open_stores(&blueprint, &env).await?;
         chunk_store.configure(&blueprint);
+        if self.layout.is_standalone {
+            replica.prepare_sole_node(self.member.peer_address).await.map_err(|error| error.to_string())?;
+        }
 
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
         let control_plane_client =

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Seeds from 1,000,000 on have two cells, between which the account moves. Seeds from 500,000 and from 1,500,000 on
-//! have erasure coding, and those from 900,000 to 999,999 are its scripted scenarios.
+//! have erasure coding, and those from 900,000 to 999,999 are its scripted scenarios. Seeds from
+//! 400,000 to 499,999 have a standalone cell.
 //!
 //! The routers, HTTP, the nodes' S3 layer with signatures, consensus, the index's `apply`, the object operations, the
 //! chunk store and its replication, and the wire formats between nodes are the real code. The network, disks, clocks

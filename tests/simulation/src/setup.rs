@@ -71,7 +71,8 @@ impl CellSimulation {
                 .all(|host| host.machine.as_ref().is_some_and(|machine| machine.handles.get().is_some()))
         })?;
 
-        for (cell_index, name) in CELL_NAMES.iter().enumerate().take(self.fault_profile.total_azs() / AZ_COUNT) {
+        for (cell_index, name) in CELL_NAMES.iter().enumerate().take(self.fault_profile.total_azs().div_ceil(AZ_COUNT))
+        {
             let machine = self.hosts[cell_index * AZ_COUNT].machine.as_ref().ok_or("a first node is down")?;
             let handles = machine.handles.get().cloned().ok_or("a first node is not open")?;
             let members: Vec<_> =
