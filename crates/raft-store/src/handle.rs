@@ -391,7 +391,20 @@ impl Replica {
     /// Fails if this node is not the leader, a node is not in the group, a slot would be empty, or another change is in
     /// progress.
     pub fn set_members<'a>(&'a self, members: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership_manager().set_members(members).await })
+        self.set_members_with_learner(members, None)
+    }
+
+    /// Like [`Replica::set_members`], but the node `learner`, if it is in the group and not among `members`, stays in
+    /// the group without a vote. The group must not have slots.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Replica::set_members`].
+    pub fn set_members_with_learner<'a>(
+        &'a self,
+        members: &'a [NodeId],
+        learner: Option<NodeId>,
+    ) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership_manager().set_members(members, learner).await })
     }
 
     /// Transfers leadership to `to`, if this node is the leader. Returns at once; watch the status for the result.

@@ -219,8 +219,8 @@ impl MembershipManager<'_> {
 
     /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is not among them, this
     /// call only transfers leadership and returns an error, because removing the leader would stop writes for the
-    /// duration of an election.
-    pub async fn set_members(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
+    /// duration of an election. The node `learner` does not leave the group, but only loses its vote.
+    pub async fn set_members(&self, nodes: &[NodeId], learner: Option<NodeId>) -> Result<(), MembershipError> {
         let ids: BTreeSet<u64> = nodes.iter().map(|id| id.0).collect();
         if ids.is_empty() || ids.len() != nodes.len() {
             return Err(MembershipError("specify at least one voter, without duplicates".into()));
@@ -243,7 +243,9 @@ impl MembershipManager<'_> {
         }
 
         // openraft removes the voters that leave, but not the learners.
-        let removed_learners: BTreeSet<u64> = membership.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
+        let is_kept = |id: &u64| learner == Some(NodeId(*id));
+        let removed_learners: BTreeSet<u64> =
+            membership.non_write_voter_ids().filter(|id| !ids.contains(id) && !is_kept(id)).collect();
         if current_voters == voters && removed_learners.is_empty() && membership.get_joint_config().len() == 1 {
             return Ok(());
         }
@@ -262,13 +264,19 @@ impl MembershipManager<'_> {
             return Err(MembershipError(format!("node {leader} is transferring leadership before it is removed")));
         }
 
+        // openraft keeps either all voters that leave or none. A repeated call removes the others, now learners.
+        let keeps_former_voters = current_voters.difference(&voters).any(is_kept);
         let change = ChangeMembers::Batch(vec![
             ChangeMembers::RemoveNodes(removed_learners),
             ChangeMembers::SetNodes(replacements),
             ChangeMembers::ReplaceAllVoters(voters),
         ]);
 
-        self.raft.change_membership_if(change, false, precondition).await.map(drop).map_err(membership_error)
+        self.raft
+            .change_membership_if(change, keeps_former_voters, precondition)
+            .await
+            .map(drop)
+            .map_err(membership_error)
     }
 
     /// Decides which new node inherits the slot of each leaving member. Returns `None` if no slots are inherited, in

@@ -75,6 +75,38 @@ async fn leadership_can_be_transferred_and_a_voter_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leader_can_become_a_learner_that_serves_until_it_is_removed() {
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
+    add_learner(&mut cluster, 4).await;
+    set_voters(&cluster, &[1, 2, 3, 4]).await;
+
+    let demoted = cluster.leader().await;
+    let voter_ids: Vec<u64> = (1..=4).filter(|id| *id != demoted.0).collect();
+    let voters: Vec<NodeId> = voter_ids.iter().copied().map(NodeId).collect();
+    let retry_deadline = deadline();
+    for _ in 0..2 {
+        loop {
+            let leader = cluster.leader().await;
+            match cluster.node(leader.0).replica.set_members_with_learner(&voters, Some(demoted)).await {
+                Ok(()) => break,
+                Err(error) => assert!(now() < retry_deadline, "{error}"),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    let learners = |cluster: &Cluster| cluster.node(voter_ids[0]).replica.status().learners;
+    cluster.wait_until("the old leader is a learner", |cluster| learners(cluster).len() == 1).await;
+    cluster.node(demoted.0).replica.propose(put_command("k", "v"), deadline()).await.expect("proposed");
+    let view = cluster.node(demoted.0).replica.linearizable_view(deadline()).await.expect("a view");
+    assert_eq!(read_value(&view, "k"), Some("v".into()));
+
+    set_voters(&cluster, &voter_ids).await;
+    cluster.wait_until("the learner has left the group", |cluster| learners(cluster).is_empty()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replacing_all_voters_under_load_loses_no_writes() {
     let mut cluster = Cluster::start_three_node_group(1 << 20).await;
     let stop = AtomicBool::new(false);
