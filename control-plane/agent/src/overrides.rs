@@ -4,7 +4,7 @@
 use bulkhead_hosting::{
     error::{HostError, io_error_at},
     files::{create_private_dir, to_toml, write_atomically},
-    host_config::{DIR_NAME, DistributedConfig, HostConfig, OVERRIDE_FILES},
+    host_config::{DIR_NAME, DistributedConfig, HostConfig, OVERRIDE_FILES, with_local_paths},
     host_dir::{self, HostDir},
 };
 use bulkhead_model::Timestamp;
@@ -68,11 +68,13 @@ impl Overrides {
         config.validate().map_err(|reason| HostError::InvalidFile { file: self.fleet_dir.clone(), reason })?;
         create_private_dir(&self.fleet_dir)?;
 
-        let files = config.files.iter().map(|(name, file)| (name, &file.content.0));
-        for (name, content) in files.chain(&config.overrides) {
+        // The overrides come last, because their paths depend on the files that exist.
+        let files = config.files.iter().map(|(name, file)| (name, file.content.0.clone()));
+        let overrides = config.overrides.iter().map(|(name, text)| (name, with_local_paths(text, &self.fleet_dir)));
+        for (name, content) in files.chain(overrides) {
             let file = self.fleet_dir.join(name);
             if fs::read(&file).ok().as_deref() != Some(content.as_bytes()) {
-                write_atomically(&file, content)?;
+                write_atomically(&file, &content)?;
             }
         }
 

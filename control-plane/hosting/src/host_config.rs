@@ -2,11 +2,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::{error::HostError, host_dir, protocol::Secret};
+use crate::{error::HostError, files::to_toml, host_dir, protocol::Secret};
 use bulkhead_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::Path};
+use toml::{Table, Value};
 
 /// The folder in a host's data directory that receives the overrides and files.
 pub const DIR_NAME: &str = "fleet.d";
@@ -107,5 +108,76 @@ mod tests {
         };
         assert!(is_valid("s3-1.key"));
         assert!(!["../fleet.key", "a/b", "", ".version", "router.toml"].into_iter().any(is_valid));
+    }
+}
+
+/// Changes a path in another machine's data directory to that of this machine's copy of the file, and returns whether
+/// it did. `files_dir` is this machine's [`DIR_NAME`]. A path that exists here is never changed.
+///
+/// The configuration contains absolute paths, and a standalone server has another data directory than the hosts that
+/// join it.
+pub fn use_local_path(path: &mut String, files_dir: &Path) -> bool {
+    let original = Path::new(path.as_str());
+    let local = match (original.parent(), original.file_name()) {
+        (Some(dir), Some(name)) if dir.ends_with(DIR_NAME) => files_dir.join(name),
+        (_, Some(name)) if name == "acme.key" => files_dir.with_file_name(name),
+        (_, _) => return false,
+    };
+
+    let is_moved = original.is_absolute() && !original.exists() && local.exists();
+    if is_moved {
+        *path = local.to_string_lossy().into_owned();
+    }
+    is_moved
+}
+
+/// Applies [`use_local_path`] to every string in the text of an override file.
+pub fn with_local_paths(text: &str, files_dir: &Path) -> String {
+    let Ok(mut document) = text.parse::<Table>().map(Value::Table) else { return text.to_owned() };
+    let mut is_changed = false;
+    let mut pending = vec![&mut document];
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::String(path) => is_changed |= use_local_path(path, files_dir),
+            Value::Array(items) => pending.extend(items.iter_mut()),
+            Value::Table(table) => pending.extend(table.iter_mut().map(|(_, item)| item)),
+            _ => {}
+        }
+    }
+
+    match document.as_table() {
+        Some(table) if is_changed => to_toml(table),
+        Some(_) | None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DIR_NAME, with_local_paths};
+    use std::fs;
+
+    #[test]
+    fn only_missing_files_of_another_data_directory_get_local_paths() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| root.path().join(name).display().to_string();
+        for dir in ["host", "neighbour"] {
+            fs::create_dir_all(root.path().join(dir).join(DIR_NAME)).expect("writable");
+        }
+        for file in ["host/fleet.d/key", "host/acme.key", "neighbour/fleet.d/key"] {
+            fs::write(path(file), "").expect("writable");
+        }
+
+        let files_dir = root.path().join("host").join(DIR_NAME);
+        let config = |name: &str| format!("[[tls.certificates]]\nkey = \"{}\"\n", path(name));
+        for (original, expected) in [
+            ("server/fleet.d/key", "host/fleet.d/key"),
+            ("server/acme.key", "host/acme.key"),
+            ("server/fleet.d/unknown", "server/fleet.d/unknown"),
+            ("server/other/key", "server/other/key"),
+            ("neighbour/fleet.d/key", "neighbour/fleet.d/key"),
+        ] {
+            let result = with_local_paths(&config(original), &files_dir);
+            assert!(result.contains(&path(expected)), "{original}: {result}");
+        }
     }
 }

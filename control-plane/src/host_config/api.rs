@@ -14,7 +14,7 @@ use crate::{
     provision::hosts::HostProvisioner,
 };
 use axum::{Json, extract::State};
-use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig};
+use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, with_local_paths};
 use bulkhead_model::text::format_bytes;
 use std::sync::Arc;
 
@@ -47,11 +47,13 @@ async fn show(State(cx): State<Context>) -> ApiResult<HostConfigSummary> {
     let current = current_config(&cx, host_provisioner).await?;
     let config = current.as_ref().map(|current| current.config.clone()).unwrap_or_default();
 
+    let files_dir = host_provisioner.config.dir.join(DIR_NAME);
+    let overrides = config.overrides.iter().map(|(name, text)| (name.clone(), with_local_paths(text, &files_dir)));
     Ok(Json(HostConfigSummary {
         changed_at: current.map(|current| current.changed_at),
-        files_dir: host_provisioner.config.dir.join(DIR_NAME),
         file_digests: config.files.iter().map(|(name, file)| (name.clone(), file_digest(file))).collect(),
-        overrides: config.overrides,
+        overrides: overrides.collect(),
+        files_dir,
     }))
 }
 
