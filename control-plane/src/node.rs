@@ -284,6 +284,7 @@ fn new_transfer_dispatcher(
         node_region,
         default_region,
         is_single_machine: provisioner.local_provisioner().is_some() && config.workers.region.is_none(),
+        is_standalone_server: bulkhead_hosting::protocol::is_standalone_az(&config.az),
     };
     Dispatcher::new(directory.clone(), cell_admin.clone(), location, config.moves.bytes_per_second, env.clone())
 }

@@ -131,6 +131,7 @@ impl ControlPlaneFixture {
             node_region: "us-east-1".into(),
             default_region: "us-east-1".into(),
             is_single_machine: false,
+            is_standalone_server: false,
         };
         let cx = Context {
             transfer_dispatcher: Dispatcher::new(directory.clone(), cell_admin.clone(), location, 1 << 30, env.clone()),

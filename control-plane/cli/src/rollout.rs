@@ -15,6 +15,7 @@ use crate::{
 use bulkhead_api::OperationStep;
 use bulkhead_control_plane::{
     directory::record::rollout::{BuildRollout, RolloutCriteria, RolloutState, Wave},
+    provision::hosts::rules::standalone_rollout_reason,
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
 use bulkhead_hosting::{
@@ -154,6 +155,13 @@ pub async fn start(
     wait: WaitOption,
 ) -> Result<RolloutStatus, CliError> {
     let initial_status = api.call(rollouts::STATUS).await?;
+    // The control plane refuses too, but only after the build has been installed.
+    if initial_status.can_share_hosts
+        && let Some(server) = api.call(hosts::LIST).await?.iter().find(|host| host.is_standalone())
+    {
+        return Err(CliError::Failed(standalone_rollout_reason(&server.name)));
+    }
+
     let host_dir = HostDir { dir: initial_status.builds_parent_dir };
     if !host_dir.dir.is_dir() {
         let dir = host_dir.dir.display();

@@ -51,6 +51,22 @@ pub mod ports {
     }
 }
 
+/// The name of a standalone server's AZ, and of its cell.
+pub const STANDALONE_NAME: &str = "standalone";
+
+/// Returns whether a host or a node in this AZ belongs to a standalone server.
+pub fn is_standalone_az(az: &Az) -> bool {
+    az.as_str() == STANDALONE_NAME
+}
+
+pub fn standalone_az() -> Az {
+    STANDALONE_NAME.parse().expect("a valid name")
+}
+
+pub fn standalone_cell() -> CellId {
+    STANDALONE_NAME.parse().expect("a valid name")
+}
+
 /// The name of a node's process, such as `c1-2`.
 pub fn node_name(cell: &CellId, node: NodeId) -> String {
     format!("{cell}-{node}")
@@ -143,6 +159,8 @@ pub struct InviteResponse {
     #[serde(rename = "control_plane")]
     pub control_plane_addresses: Vec<IpAddr>,
     pub expires_at: Timestamp,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Asks for the requirements that a machine must meet to join the fleet, without consuming the invitation.
@@ -197,6 +215,35 @@ pub struct EnrolResponse {
     pub control_plane_addresses: Vec<IpAddr>,
     pub region: String,
     pub domains: Vec<String>,
+}
+
+/// Describes a standalone server to its own control plane node. Safe to retry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RegisterServerRequest {
+    pub name: HostName,
+    /// The address of the server's internal listeners. Hosts can join unless it is a loopback address.
+    pub address: IpAddr,
+    /// The token with which the server reports. It begins with the server's name and a dot.
+    pub host_token: Secret,
+    /// The server's public key, as a P-256 curve point in hex.
+    pub public_key: String,
+    pub build: String,
+    pub hardware: MachineHardware,
+    /// The current addresses of the server's node, or `None` if the node is not running.
+    pub node: Option<CellNode>,
+    /// The number of bytes that the server's disk can store.
+    pub capacity_bytes: u64,
+    /// Whether the node has never been registered, and therefore holds no account.
+    pub is_new: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RegisterServerResponse {
+    /// The server's node, or `None` once it is no longer needed.
+    pub node: Option<NodeRef>,
+    /// `None` while the directory is being recovered. The recovery does not finish until the server reports.
+    pub desired_state: Option<HostDesiredState>,
 }
 
 /// The processes and builds that a host should run.
@@ -516,6 +563,13 @@ pub struct Host {
     pub hardware: MachineHardware,
     /// `None` while the host is not reporting.
     pub report: Option<HostReport>,
+}
+
+impl Host {
+    /// Whether the host is a standalone server.
+    pub fn is_standalone(&self) -> bool {
+        is_standalone_az(&self.az)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

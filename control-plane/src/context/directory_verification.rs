@@ -17,11 +17,15 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+use tokio::sync::Notify;
 
 /// The result of comparing the directory with the cells since this process started. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct DirectoryVerification {
     state: Arc<Mutex<State>>,
+    /// Notified after each attempt to compare the directory with the cells.
+    attempt_finished: Arc<Notify>,
+    comparison_requested: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -52,11 +56,49 @@ impl DirectoryVerification {
         directory: &Directory,
         clock: &Clock,
     ) -> Result<Option<String>, DirectoryError> {
-        let deadline = clock.now() + DIRECTORY_TIMEOUT;
-        while !self.has_finished_comparison() && !is_recovering(directory)? && clock.now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        self.wait_until(clock, || Ok(self.has_finished_comparison() || is_recovering(directory)?)).await?;
         self.routing_blocker(directory)
+    }
+
+    /// Waits up to [`DIRECTORY_TIMEOUT`] for a condition that the comparison or the recovery brings about. Returns
+    /// whether it is met.
+    pub async fn wait_until(
+        &self,
+        clock: &Clock,
+        is_met: impl Fn() -> Result<bool, DirectoryError>,
+    ) -> Result<bool, DirectoryError> {
+        let deadline = clock.now() + DIRECTORY_TIMEOUT;
+        loop {
+            let attempt_finished = self.attempt_finished.notified();
+            if is_met()? {
+                return Ok(true);
+            }
+            if clock.now() >= deadline {
+                return Ok(false);
+            }
+
+            // Also poll, because another node may change the directory.
+            tokio::select! {
+                biased;
+                () = attempt_finished => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Wakes the callers of [`DirectoryVerification::wait_until`].
+    pub fn notify_attempt_finished(&self) {
+        self.attempt_finished.notify_waiters();
+    }
+
+    /// Asks for an unfinished comparison to be retried now.
+    pub fn request_comparison(&self) {
+        self.comparison_requested.notify_waiters();
+    }
+
+    /// Returns the signal that [`DirectoryVerification::request_comparison`] notifies.
+    pub fn comparison_request_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.comparison_requested)
     }
 
     /// Returns the reason that nothing may be published to routers now, or `None` if routers may rely on the directory.

@@ -165,6 +165,10 @@ impl JobRunner {
         declined: &DeclinedWorkers,
     ) -> Result<JobLocation, FailureWithCode> {
         let Dispatcher { control_plane_location, directory, .. } = &self.dispatcher;
+        if control_plane_location.is_standalone_server && control_plane_location.allows_built_in_worker(topology) {
+            return Ok(JobLocation::BuiltIn);
+        }
+
         let connections = watches.workers.borrow();
         if let Some(worker) = control_plane_location.choose_worker(topology, &connections, declined) {
             return Ok(JobLocation::Worker(worker));

@@ -16,6 +16,8 @@ pub struct ControlPlaneLocation {
     pub default_region: String,
     /// Whether all cells run on the control plane's machine, regardless of their region names.
     pub is_single_machine: bool,
+    /// Whether this node is part of a standalone server. Its jobs may need files that joining hosts do not have.
+    pub is_standalone_server: bool,
 }
 
 /// The regions and nodes that the directory records for a job's account and cells. The job is restarted when they

@@ -5,7 +5,8 @@
 use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
 use bulkhead_hosting::protocol::{
     EnrolRequest, EnrolResponse, Host, HostReport, HostRoles, InviteResponse, JoinRequirements,
-    JoinRequirementsRequest, ReportResponse, ServerDesiredState, ServerReport,
+    JoinRequirementsRequest, RegisterServerRequest, RegisterServerResponse, ReportResponse, ServerDesiredState,
+    ServerReport,
 };
 use bulkhead_model::Az;
 use schemars::JsonSchema;
@@ -36,6 +37,9 @@ pub const DRAIN: Endpoint<(), Host, 1> = Endpoint::post(
 );
 pub const RESUME: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/resume", "Return a drained host to service without a reboot.");
+pub const REGISTER_SERVER: Endpoint<RegisterServerRequest, RegisterServerResponse> =
+    Endpoint::put("/v1/standalone-server", "Register a standalone server. The server calls this whenever it starts.")
+        .require_admin();
 pub const REPORT: Endpoint<HostReport, ReportResponse> =
     Endpoint::post_with_read_access("/v1/host/report", "Report a host's status and get its desired state.")
         .hosts_only();

@@ -90,7 +90,7 @@ pub fn describe_hosts(
 
     // A missing third node is shown once, on the first host of the control plane.
     let control_plane_hosts: Vec<_> =
-        all_hosts.iter().filter(|host| host.record.control_plane_node_id.is_some()).map(|host| &host.name).collect();
+        all_hosts.iter().filter(|host| host.record.is_voter_candidate()).map(|host| &host.name).collect();
     let has_two_voters = control_plane_hosts.len() == 2 && cx.directory.raft_replica().status().members.len() == 2;
 
     let descriptions = all_hosts.iter().map(|host| {

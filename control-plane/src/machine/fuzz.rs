@@ -9,6 +9,7 @@ use crate::{
             host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
+            standalone::RegisterStandaloneServer,
             workers::WorkerCommand,
         },
         format::{Record, decode, encode},
@@ -53,6 +54,7 @@ pub fn directory_records(input: &[u8]) {
         AcmeRecord, CommandEnvelope<AcmeCommand>, WorkerRecord, StalledReplication, CommandEnvelope<WorkerCommand>,
         StoredAllocation, StoredCellPurpose, EncryptedHostConfig, HostReplacement, RemovedRoles, TargetChecks,
         CommandEnvelope<PlacementCommand>, CommandEnvelope<RequestCellForPurpose>, CommandEnvelope<ConfigureHosts>,
+        CommandEnvelope<RegisterStandaloneServer>,
     }
 }
 

@@ -34,6 +34,7 @@ use crate::{
             host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
+            standalone::RegisterStandaloneServer,
             workers::WorkerCommand,
         },
         format, keys,
@@ -103,6 +104,9 @@ impl StateMachine for DirectoryMachine {
                 decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
             }
             ConfigureHosts::TAG => decode_and_apply(format_version, view, command, host_config::apply::configure_hosts),
+            RegisterStandaloneServer::TAG => {
+                decode_and_apply(format_version, view, command, hosts::apply::standalone::register)
+            }
             RolloutCommand::TAG => {
                 decode_and_apply(format_version, view, command, rollouts::apply::apply_rollout_command)
             }

@@ -26,6 +26,7 @@ use crate::{
         rollouts::{INITIAL_RECORD_SIZE_PERCENT_MAX, RECORD_BYTES_PER_UPDATED_PROCESS, WAVE_REQUESTS_MAX},
     },
     provision::{
+        hosts::rules::standalone_rollout_reason,
         restart_safety::is_in_service,
         rollout_provisioner::{Process, ProcessGroup, TrialCell},
     },
@@ -121,6 +122,10 @@ async fn start(
     }
 
     cx.require_directory_not_on_hold().await?;
+    let standalone_server = read::hosts::standalone_server(&cx.directory.linearizable_view().await?)?;
+    if let Some((name, _)) = standalone_server {
+        return Err(HttpError::conflict(standalone_rollout_reason(&name)));
+    }
     // Wait for directory format 10, which rollouts require. A control plane that was just upgraded by hand switches to
     // it after about a second.
     let deadline = cx.env.clock.now() + CELL_CALL_TIMEOUT;

@@ -8,19 +8,21 @@ use crate::{
     blueprint::{self, parse_scheme},
     damage,
     endpoints::{cells, moves, operations, settings, standbys},
+    host::growth,
     operation::{self, WaitOption},
     progress::Progress,
     prompt::Confirmation,
 };
 use bulkhead_api::{
-    AddStandby, Cell, CellState, ClosedBy, Operation, OperationState, SetSetting, SettingTarget, Standby, StandbyState,
+    AddStandby, Cell, CellCertificate, CellState, ClosedBy, Operation, OperationState, SetSetting, SettingTarget,
+    Standby, StandbyState,
 };
 use bulkhead_control_plane::{
     directory::rules::cell::{is_being_stamped, is_routed, is_routed_or_being_stamped},
     hosts::rules::blueprint_proposal::FitOptions,
     limits::RECONCILE_INTERVAL,
 };
-use bulkhead_hosting::files::to_toml;
+use bulkhead_hosting::{files::to_toml, protocol::STANDALONE_NAME};
 use bulkhead_model::{
     Blueprint, CellId,
     erasure::ErasureScheme,
@@ -31,6 +33,8 @@ use clap::Args;
 use std::time::Duration;
 
 const CONTINUE_HINT: &str = "Run the same command again to continue the replacement.";
+const STANDALONE_NEXT_STEP: &str =
+    "Point your clients' DNS name to the new hosts. Then remove the standalone server with `bulkhead host remove`.\n";
 
 #[derive(Debug, Args)]
 pub struct ReplaceCommand {
@@ -57,7 +61,8 @@ pub struct ReplaceCommand {
 impl ReplaceCommand {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let old = &self.cell;
-        let old_state = api.call(cells::SHOW.with_ids(old)).await?.state;
+        let Cell { state: old_state, certificate, .. } = api.call(cells::SHOW.with_ids(old)).await?;
+        let is_standalone = matches!(certificate, CellCertificate::Standalone);
         let all_cells = api.call(cells::LIST).await?;
 
         let (new, stamping) = if let Some(successor) = all_cells.iter().find(|cell| is_successor_of(cell, old)) {
@@ -70,6 +75,10 @@ impl ReplaceCommand {
             self.confirm(&plan)?;
             (successor.cell.clone(), resume_stamping(api, successor).await?)
         } else {
+            if is_standalone && is_routed(&old_state) {
+                growth::wait_for_hosts(api, self.wait).await?;
+            }
+
             let request = self.successor_request(api, &all_cells).await?;
             let plan = api.call_with_body(moves::PLAN_SUCCESSOR.with_ids(old), &request).await?;
             let text = format_plan(old, &request.name, &plan)?;
@@ -92,8 +101,9 @@ impl ReplaceCommand {
             return Ok(Output::new(format!("Cell {old} is being replaced. {CONTINUE_HINT}\n"), &successor));
         }
 
+        let next_step = if is_standalone { STANDALONE_NEXT_STEP } else { "" };
         let text = format!(
-            "{}\nReplaced cell {old} with cell {new}. Cell {old} is retired, and its disks are free.\n",
+            "{}\nReplaced cell {old} with cell {new}. Cell {old} is retired, and its disks are free.\n{next_step}",
             super::format_cell(&successor)
         );
         damage::fail_if_drained_accounts_damaged(api, old, Output::new(text, &successor)).await
@@ -132,7 +142,8 @@ impl ReplaceCommand {
         }
 
         let old_blueprint = fetch_blueprint(api, &self.cell).await?;
-        let predecessor = Some((&self.cell, &old_blueprint));
+        // A standalone server shares no host with its successor, and was never certified for any rates.
+        let predecessor = (!old_blueprint.is_standalone()).then_some((&self.cell, &old_blueprint));
         let options = FitOptions { scheme: self.erasure, predecessor, ..FitOptions::default() };
         let fitted = blueprint_choice::fit(api, options).await?;
         Ok(moves::StampSuccessor { name, blueprint_text: Some(to_toml(&fitted)), blueprint: fitted.name })
@@ -240,9 +251,13 @@ fn is_successor_of(cell: &Cell, old: &CellId) -> bool {
     is_live && cell.successor_of.as_ref() == Some(old)
 }
 
-/// Returns the name that follows the highest of the names `c1`, `c2` and so on.
+/// Returns the name that follows the highest of the names `c1`, `c2` and so on. A standalone cell comes before `c1`.
 fn next_cell_name<'a>(names: impl Iterator<Item = &'a str>) -> Result<CellId, CliError> {
-    let highest = names.filter_map(|name| name.strip_prefix('c')?.parse::<u32>().ok()).max().unwrap_or(1);
+    let number_of = |name: &str| match name {
+        STANDALONE_NAME => Some(0),
+        name => name.strip_prefix('c')?.parse::<u32>().ok(),
+    };
+    let highest = names.filter_map(number_of).max().unwrap_or(1);
     let name = format!("c{}", u64::from(highest) + 1);
     name.parse().map_err(|_| CliError::Failed(format!("{name} is not a valid cell name; choose one with --name")))
 }
@@ -370,5 +385,6 @@ mod tests {
         assert_eq!(next(&["c1"]), "c2");
         assert_eq!(next(&["c10", "c2", "cold", "trial-30"]), "c11");
         assert_eq!(next(&["main"]), "c2");
+        assert_eq!(next(&["standalone"]), "c1");
     }
 }

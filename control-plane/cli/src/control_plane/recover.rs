@@ -5,7 +5,10 @@
 //! starts the local nodes.
 
 use super::{GlobalOptions, recovery_text, snapshot_time};
-use crate::{CliError, Output, endpoints::recovery, limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS};
+use crate::{
+    CliError, Output, endpoints::recovery, host::agent_service::run_as_agent_user,
+    limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS,
+};
 use bulkhead_api::RecoveryStatus;
 use bulkhead_control_plane::{
     config::Config,
@@ -16,8 +19,10 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress},
+    host_dir::HostDir,
     limits::POLL_INTERVAL,
     process_record::{ProcessRecord, ProcessRole},
+    protocol::{CONTROL_PLANE_PROCESS, is_standalone_az},
 };
 use bulkhead_model::{
     FleetId,
@@ -27,7 +32,14 @@ use bulkhead_model::{
 use bulkhead_service::{client::Client, config, env::Clock, tls::MutualTls};
 use clap::Args;
 use http::Method;
-use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::Write as _,
+    net::TcpStream,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -65,6 +77,11 @@ pub(super) fn parse_cell_address(text: &str) -> Result<CellNodeAddress, String> 
 
 impl Recover {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        let host_dir = HostDir::new(&options.data)?;
+        if self.config.is_none() && host_dir.load_identity()?.is_some_and(|identity| is_standalone_az(&identity.az)) {
+            return self.prepare_standalone_server(&host_dir);
+        }
+
         let mut processes = options.process_manager().list()?;
         processes.retain(|process| process.role == ProcessRole::ControlPlane);
         let config_files = match &self.config {
@@ -88,7 +105,7 @@ impl Recover {
             check_same_fleet(snapshot.header.fleet, options).await?;
         }
         for config in &configs {
-            self.set_bootstrap_mode(config)?;
+            self.set_bootstrap_mode(&config.data, config.bootstraps_raft_group())?;
         }
 
         let source = match &snapshot {
@@ -113,14 +130,32 @@ impl Recover {
         self.wait_for_recovery(options).await
     }
 
+    /// Makes a standalone server recover its directory at its next start.
+    fn prepare_standalone_server(&self, host_dir: &HostDir) -> Result<Output, CliError> {
+        let data_dir = host_dir.file_path(CONTROL_PLANE_PROCESS);
+        if bootstrap::database_path(&data_dir).exists() {
+            return Err(BootstrapError::HasData { data_dir }.into());
+        }
+        if host_dir.load_desired_state()?.is_some_and(|state| state.control_plane_addresses.len() > 1) {
+            return Err(CliError::Failed(
+                "nothing was changed, because the control plane has moved from this server to three hosts; if they \
+                 have lost the directory too, recover it there"
+                    .into(),
+            ));
+        }
+
+        self.file.as_deref().map(DirectorySnapshot::open).transpose()?;
+        run_as_agent_user(host_dir, || self.set_bootstrap_mode(&data_dir, true))?;
+        Ok(Output::message("The directory will be recovered when the server starts. Start the server as usual."))
+    }
+
     /// Sets a node's bootstrap mode. The node that forms the Raft group loads the directory, and the others join it.
-    fn set_bootstrap_mode(&self, config: &Config) -> Result<(), CliError> {
-        let mode = match (&self.file, config.bootstraps_raft_group()) {
+    fn set_bootstrap_mode(&self, data_dir: &Path, forms_group: bool) -> Result<(), CliError> {
+        let mode = match (&self.file, forms_group) {
             (_, false) => BootstrapMode::Join,
             (None, true) => BootstrapMode::FromCells { nodes: self.node.clone() },
             (Some(file), true) => {
-                let data_dir = &config.data;
-                let destination = bootstrap::snapshot_path(&config.data);
+                let destination = bootstrap::snapshot_path(data_dir);
                 let copy_snapshot = |destination: &mut dyn std::io::Write| {
                     let result =
                         fs::File::open(file).and_then(|mut source_file| std::io::copy(&mut source_file, destination));
@@ -132,7 +167,7 @@ impl Recover {
             }
         };
 
-        Ok(mode.save(&config.data)?)
+        Ok(mode.save(data_dir)?)
     }
 
     /// Waits for the recovery to finish and prints what is blocking it.

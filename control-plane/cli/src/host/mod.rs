@@ -1,6 +1,7 @@
 //! `bulkhead host`: adds, drains, replaces and removes the servers of a self-hosted fleet, and changes their roles.
 
 pub(super) mod agent_service;
+pub(super) mod growth;
 pub mod init;
 mod join;
 mod removal;
@@ -204,6 +205,7 @@ fn invitation_output(invitation: &InviteResponse) -> Output {
     let expiry = format_time(invitation.expires_at);
     let text =
         format!("Install the package on the new machine, then run this there before {expiry}:\n\n  {command_line}\n");
+    invitation.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
     Output::new(text, invitation)
 }
 

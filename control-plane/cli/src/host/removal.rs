@@ -8,7 +8,7 @@ use crate::{
     prompt::Confirmation,
     replace_node,
 };
-use bulkhead_control_plane::directory::rules::cell::is_routed;
+use bulkhead_control_plane::{directory::rules::cell::is_routed, provision::hosts::rules::standalone_data_reason};
 use bulkhead_hosting::protocol::{Host, NodeRef};
 use bulkhead_model::HostName;
 
@@ -29,6 +29,9 @@ pub(super) async fn remove(
             continue;
         }
 
+        if host.is_standalone() {
+            return Err(CliError::Failed(standalone_data_reason(name)));
+        }
         if cell.replacement.is_none() && !all_hosts.iter().any(|other| may_take_node(other, node)) {
             return Err(CliError::Failed(format!(
                 "cannot remove host {name}, because no other host in {} can take node {}. {replace_hint}",
@@ -40,7 +43,9 @@ pub(super) async fn remove(
     }
 
     let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
-    confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet."))?;
+    let effect =
+        if host.is_standalone() { " The server stops, so clients must already use the new hosts." } else { "" };
+    confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet.{effect}"))?;
 
     for node in serving_nodes {
         let error = match replace_node::replace_and_wait(api, &node.cell, node.node.node, false, wait.wait).await {
@@ -65,7 +70,7 @@ pub(super) async fn remove(
          --az {} --control-plane`.",
         host.az
     );
-    let control_plane_hint = if host.roles.control_plane { &control_plane_hint } else { "" };
+    let control_plane_hint = if host.roles.control_plane && !host.is_standalone() { &control_plane_hint } else { "" };
     Ok(Output::message(format!("Removed {name}. If it is running, it will stop its processes.{control_plane_hint}")))
 }
 

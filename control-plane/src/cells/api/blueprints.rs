@@ -134,6 +134,14 @@ pub async fn check_room(
     purpose: Option<&CellPurpose>,
 ) -> Result<(), HttpError> {
     let Some(hosts) = cx.provisioner.host_provisioner() else { return Ok(()) };
+    // The control plane's leader runs the load test, and a standalone server may not have that program.
+    if hosts.is_standalone_server_voting() {
+        return Err(HttpError::conflict(format!(
+            "cell {cell} cannot be stamped while a standalone server runs the control plane; first {}",
+            crate::provision::hosts::rules::GROWTH_ADVICE
+        )));
+    }
+
     let view = cx.directory.linearizable_view().await?;
 
     // Just after this node has started, the room is not known yet. The controller then waits for the hosts' reports.

@@ -89,7 +89,15 @@ struct TargetNode {
 impl TargetNode {
     async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, HttpError> {
         let cell: CellId = extract::parse_id(&cell)?;
-        let nodes = super::read_cell_record(&cx, &cell).await?.nodes;
+        let record = super::read_cell_record(&cx, &cell).await?;
+        if record.is_standalone() {
+            return Err(HttpError::conflict(
+                "a standalone server keeps its data in one directory, so its disks cannot be changed. Enlarge that \
+                 file system, or stop the server and copy the directory to a larger one",
+            ));
+        }
+
+        let nodes = record.nodes;
         let name = format!("{cell}-{node}");
         let not_found_error =
             || HttpError::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));

@@ -28,6 +28,7 @@ pub mod outcome;
 pub mod placement;
 pub mod probes;
 pub mod recovery;
+pub mod standalone;
 pub mod workers;
 
 pub use envelope::{CommandEnvelope, DirectoryCommand, Proposal, command_tag, variant_name};

@@ -16,6 +16,11 @@ pub fn hosts(view: &dyn StateReader) -> Result<Vec<(HostName, HostRecord)>, Stor
     scan_prefix(view, keys::HOST_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
 }
 
+/// Returns the standalone server from which the fleet started, until it is removed.
+pub fn standalone_server(view: &dyn StateReader) -> Result<Option<(HostName, HostRecord)>, StoreError> {
+    Ok(hosts(view)?.into_iter().find(|(_, record)| record.is_standalone()))
+}
+
 /// Returns the host's role as a transfer worker, if it was given that role.
 pub fn worker_role(view: &dyn StateReader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
     get(view, keys::META, &keys::worker_role(name))

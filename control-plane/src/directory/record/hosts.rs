@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use bulkhead_hosting::protocol::{
-    CONTROL_PLANE_PROCESS, HostRoles, MachineHardware, NodeRef, ROUTER_PROCESS, WORKER_PROCESS,
+    CONTROL_PLANE_PROCESS, HostRoles, MachineHardware, NodeRef, ROUTER_PROCESS, WORKER_PROCESS, is_standalone_az,
 };
 use bulkhead_model::{Az, CellId, HostName, NodeId};
 use schemars::JsonSchema;
@@ -36,6 +36,17 @@ pub struct HostRecord {
 impl HostRecord {
     pub fn roles(&self) -> HostRoles {
         HostRoles { control_plane: self.control_plane_node_id.is_some(), router: self.runs_router }
+    }
+
+    /// Whether the host is a standalone server, which runs all its roles in one process and has no agent.
+    pub fn is_standalone(&self) -> bool {
+        is_standalone_az(&self.az)
+    }
+
+    /// Whether the host is one of the three that are meant to be the control plane's voters. A standalone server votes
+    /// only until they have taken over.
+    pub fn is_voter_candidate(&self) -> bool {
+        self.control_plane_node_id.is_some() && !self.is_standalone()
     }
 
     /// Whether both records have the same `/etc/machine-id`.

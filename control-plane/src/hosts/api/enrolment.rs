@@ -30,7 +30,7 @@ use axum::{
 };
 use bulkhead_api::Role;
 use bulkhead_hosting::protocol::{
-    EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, Secret,
+    EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, MachineHardware, Secret,
 };
 use bulkhead_model::HostName;
 use bulkhead_service::{auth::Token, build};
@@ -145,8 +145,13 @@ fn check_identity_is_free(cx: &Context, digest: &str, name: &HostName, new: &Hos
     Ok(())
 }
 
-fn validate_request(request: &EnrolRequest) -> Result<(), String> {
-    let EnrolRequest { name, address, host_token, public_key, build, hardware: machine, .. } = request;
+/// Checks the fields with which a machine identifies itself.
+pub(super) fn validate_credentials(
+    name: &HostName,
+    host_token: &Secret,
+    public_key: &str,
+    machine: &MachineHardware,
+) -> Result<(), String> {
     let secret = host_token.0.strip_prefix(&format!("{name}."));
     if secret.is_none_or(|secret| Token::new(secret).is_err()) {
         return Err(format!("token must be `{name}.` followed by a secret"));
@@ -157,6 +162,12 @@ fn validate_request(request: &EnrolRequest) -> Result<(), String> {
     if machine.machine_id_digest.as_ref().is_some_and(|id| id.len() > 64) {
         return Err("machine.id must have at most 64 characters".into());
     }
+    Ok(())
+}
+
+fn validate_request(request: &EnrolRequest) -> Result<(), String> {
+    let EnrolRequest { name, address, host_token, public_key, build, hardware, .. } = request;
+    validate_credentials(name, host_token, public_key, hardware)?;
     if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
         return Err(format!("other machines cannot connect to {address}; specify another address with --address"));
     }

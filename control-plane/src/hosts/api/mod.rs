@@ -2,6 +2,7 @@
 
 mod enrolment;
 mod roles;
+mod standalone;
 pub mod supervisors;
 
 use super::{endpoints, plan::describe_hosts};
@@ -21,14 +22,17 @@ use crate::{
         routes::Routes,
     },
     limits::hosts::{INVITATION_SECONDS_MAX, TLS_CERTIFICATE_RENEWAL_MARGIN},
-    provision::{hosts::HostProvisioner, long_poll},
+    provision::{
+        hosts::{HostProvisioner, rules::GROWTH_ADVICE},
+        long_poll,
+    },
     secrets,
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_hosting::protocol::{Host, HostReport, InviteResponse, ReportResponse, Secret};
+use bulkhead_hosting::protocol::{Host, HostReport, InviteResponse, ReportResponse, Secret, is_standalone_az};
 use bulkhead_model::{Az, HostName, NodeId};
 use bulkhead_service::tls;
 use bulkhead_worker::limits::workers::REGION_OR_BUILD_BYTES_MAX;
@@ -48,6 +52,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REMOVE_ROLE, roles::remove)
         .add(endpoints::DRAIN, drain)
         .add(endpoints::RESUME, resume)
+        .add(endpoints::REGISTER_SERVER, standalone::register)
         .add(endpoints::REPORT, report)
         .add(endpoints::DOWNLOAD_BUILD, download_build)
         .add(endpoints::SUPERVISOR_REPORT, supervisors::report)
@@ -84,7 +89,8 @@ async fn invite(
     }
 
     let available_blueprints = blueprints.names().into_iter().filter_map(|name| blueprints.load_current(&name).ok());
-    let azs: BTreeSet<Az> = available_blueprints.flat_map(|blueprint| blueprint.topology.azs).collect();
+    let mut azs: BTreeSet<Az> = available_blueprints.flat_map(|blueprint| blueprint.topology.azs).collect();
+    azs.retain(|other| !is_standalone_az(other));
     if !azs.contains(&az) {
         let azs = azs.iter().map(Az::as_str).collect::<Vec<_>>().join(", ");
         return Err(HttpError::bad_request(format!(
@@ -148,6 +154,7 @@ async fn create_invitation(
 
     let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificate()?)
         .ok_or_else(|| HttpError::execution_failed("the CA file contains no certificate"))?;
+    let warnings = check_standalone_server(cx).await?;
     let token = secrets::generate_secret(&cx.env.rng);
     let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(lifetime_seconds));
 
@@ -157,8 +164,31 @@ async fn create_invitation(
         ca_fingerprint: fingerprint,
         control_plane_addresses: host_provisioner.control_plane_addresses(),
         expires_at,
+        warnings,
     };
     Ok((StatusCode::CREATED, Json(response)))
+}
+
+/// Fails if the fleet is a standalone server that no host can reach. Returns warnings about what hosts could not use.
+async fn check_standalone_server(cx: &Context) -> Result<Vec<String>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let Some((_, server)) = read::hosts::standalone_server(&view)? else { return Ok(Vec::new()) };
+    if server.address.is_loopback() {
+        return Err(HttpError::conflict(
+            "no host can join, because the server has no fleet address; restart it with `--fleet-address IP`, using \
+             an address that the hosts can reach",
+        ));
+    }
+
+    let target = read::backups::backup_config(&view)?.target;
+    let warning = target.filter(|target| !target.location.contains("://")).map(|target| {
+        format!(
+            "Backups go to the directory {}. Once three hosts run the control plane, backups work only if each of \
+             them has mounted that same directory. Otherwise, set a bucket with `bulkhead backup target` first.",
+            target.location
+        )
+    });
+    Ok(Vec::from_iter(warning))
 }
 
 async fn list(State(cx): State<Context>) -> ApiResult<Vec<Host>> {
@@ -172,9 +202,17 @@ async fn show(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<
 }
 
 async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<StatusCode, HttpError> {
-    require_host_provisioner(&cx)?;
+    let host_provisioner = require_host_provisioner(&cx)?;
     cx.require_directory_verified().await?;
-    propose(&cx, HostCommand::RemoveHost { name: extract::parse_id(&name)? }).await?;
+    let name: HostName = extract::parse_id(&name)?;
+    let record = read::hosts::host(&cx.directory.linearizable_view().await?, &name)?;
+    if record.is_some_and(|record| record.is_standalone()) && host_provisioner.is_standalone_server_voting() {
+        return Err(HttpError::conflict(format!(
+            "host {name} is a standalone server and still runs the control plane; first {GROWTH_ADVICE}"
+        )));
+    }
+
+    propose(&cx, HostCommand::RemoveHost { name }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

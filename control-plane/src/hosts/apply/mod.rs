@@ -6,6 +6,9 @@ mod replacement;
 #[cfg(test)]
 mod replacement_tests;
 mod roles;
+pub mod standalone;
+#[cfg(test)]
+pub(crate) mod standalone_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -28,6 +31,7 @@ use std::time::Duration;
 
 pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
+    check_not_standalone(&all_hosts, &command)?;
     let rollout = read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress);
     let rollout_restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
 
@@ -109,6 +113,22 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             record.maintenance_state = to;
             Ok(())
         }),
+    }
+}
+
+/// Rejects the commands that only an agent can carry out, if they are meant for a standalone server.
+fn check_not_standalone(all_hosts: &[(HostName, HostRecord)], command: &HostCommand) -> ApplyResult<()> {
+    let (HostCommand::SetMaintenanceState { name, .. }
+    | HostCommand::InviteReplacement { name, .. }
+    | HostCommand::AddHostRole { name, .. }
+    | HostCommand::RemoveHostRole { name, .. }) = command
+    else {
+        return Ok(());
+    };
+
+    match all_hosts.iter().any(|(other, record)| other == name && record.is_standalone()) {
+        true => Err(rejection(rules::standalone::unsupported_change_reason(name))),
+        false => Ok(()),
     }
 }
 

@@ -3,8 +3,11 @@
 use crate::{
     context::Context,
     directory::read,
-    hosts::rules::membership::{MembershipChange, next_change},
-    provision::hosts::{HostProvisioner, rules::CONTROL_PLANE_NODE_COUNT},
+    hosts::rules::membership::{MembershipChange, next_change, standalone_node},
+    provision::hosts::{
+        HostProvisioner,
+        rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost},
+    },
 };
 use bulkhead_hosting::{protocol::ports, readiness};
 use bulkhead_model::NodeId;
@@ -15,11 +18,13 @@ use std::net::SocketAddr;
 /// Makes at most one change. A change that fails is decided again in the next pass.
 pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisioner) -> Result<(), StoreError> {
     let replica = cx.directory.raft_replica();
-    let Some(change) = plan_change(cx, host_provisioner)? else { return Ok(()) };
+    let hosts = control_plane_hosts(cx, host_provisioner)?;
+    let Some(change) = plan_change(cx, &hosts)? else { return Ok(()) };
+    let server = standalone_node(&hosts);
 
     let result = match &change {
         MembershipChange::AddLearner(learner) => replica.add_learner(learner).await,
-        MembershipChange::SetVoters(ids) => replica.set_members(ids).await,
+        MembershipChange::SetVoters(ids) => replica.set_members_with_learner(ids, server).await,
         MembershipChange::ShrinkTo(voters) => {
             // Query the nodes directly, because the last report of a host that has just failed still counts as current.
             let client = cx.cell_admin.s3_client();
@@ -34,7 +39,7 @@ pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisi
 
             let ids: Vec<NodeId> = voters.iter().map(|voter| voter.node).collect();
             tracing::info!(?ids, "reducing the control plane's voters");
-            replica.set_members(&ids).await
+            replica.set_members_with_learner(&ids, server).await
         }
     };
 
@@ -44,7 +49,7 @@ pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisi
     Ok(())
 }
 
-fn plan_change(cx: &Context, host_provisioner: &HostProvisioner) -> Result<Option<MembershipChange>, StoreError> {
+fn control_plane_hosts(cx: &Context, host_provisioner: &HostProvisioner) -> Result<Vec<ObservedHost>, StoreError> {
     let view = cx.directory.local_view();
     let host_index = host_provisioner.index()?;
 
@@ -57,14 +62,18 @@ fn plan_change(cx: &Context, host_provisioner: &HostProvisioner) -> Result<Optio
         }
         hosts.push(host);
     }
+    Ok(hosts)
+}
 
+fn plan_change(cx: &Context, hosts: &[ObservedHost]) -> Result<Option<MembershipChange>, StoreError> {
+    let view = cx.directory.local_view();
     let mut former_addresses = Vec::new();
-    if hosts.len() < CONTROL_PLANE_NODE_COUNT {
+    if hosts.iter().filter(|host| host.record.is_voter_candidate()).count() < CONTROL_PLANE_NODE_COUNT {
         for (name, _) in read::hosts::all_removed_roles(&view)?.iter().filter(|(_, roles)| roles.control_plane) {
             former_addresses.extend(read::hosts::host(&view, name)?.map(|host| host.address));
         }
     }
 
     let status = cx.directory.raft_replica().status();
-    Ok(next_change(&hosts, &status.members, &status.learners, &former_addresses))
+    Ok(next_change(hosts, &status.members, &status.learners, &former_addresses))
 }

@@ -2,6 +2,10 @@
 //!
 //! A new node joins as a learner, and the voters then change to a set of three in one step. The group shrinks to two
 //! voters only if the third must leave first, because two voters cannot tolerate a failure.
+//!
+//! A standalone server is the only voter until three hosts are ready. They first vote together with it, so that it can
+//! transfer leadership to one of them. It then stays in the group as a learner, because its node and its router depend
+//! on its own control plane node.
 
 use crate::provision::hosts::{
     maintenance::is_process_ready,
@@ -14,10 +18,15 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     AddLearner(Member),
-    /// Make these nodes the voters, and remove all others. They may be the voters already.
+    /// Make these nodes the voters, and remove all others except a standalone server. They may be the voters already.
     SetVoters(Vec<NodeId>),
     /// Keep only these voters. The group stops unless all of them are up.
     ShrinkTo(Vec<Member>),
+}
+
+/// Returns the control plane node of the standalone server among `hosts`, if there is one.
+pub fn standalone_node(hosts: &[ObservedHost]) -> Option<NodeId> {
+    hosts.iter().find(|host| host.record.is_standalone())?.record.control_plane_node_id
 }
 
 /// Returns the next change. `hosts` have the control plane role, and the hosts at `former_addresses` have lost it.
@@ -27,9 +36,11 @@ pub fn next_change(
     learners: &[Member],
     former_addresses: &[IpAddr],
 ) -> Option<MembershipChange> {
-    let desired_ids: Vec<NodeId> = hosts.iter().filter_map(|host| host.record.control_plane_node_id).collect();
+    let server_id = standalone_node(hosts);
+    let candidates = || hosts.iter().filter(|host| host.record.is_voter_candidate());
+    let desired_ids: Vec<NodeId> = candidates().filter_map(|host| host.record.control_plane_node_id).collect();
     let has_all_hosts = desired_ids.len() == CONTROL_PLANE_NODE_COUNT;
-    let is_obsolete = |member: &Member| !desired_ids.contains(&member.node);
+    let is_obsolete = |member: &Member| !desired_ids.contains(&member.node) && Some(member.node) != server_id;
 
     // An obsolete voter stays until its successor is ready, unless the successor needs its address, or its role was
     // removed and there is no successor.
@@ -57,7 +68,10 @@ pub fn next_change(
         return Some(MembershipChange::AddLearner(learner));
     }
 
+    let is_voter = |id: &NodeId| voters.iter().any(|voter| voter.node == *id);
+    let remaining_server = server_id.filter(|id| is_voter(id) && !desired_ids.iter().all(is_voter));
+
     // This is returned even if the voters match, because it also completes a change that an earlier leader began.
-    let are_all_ready = has_all_hosts && hosts.iter().all(|host| is_process_ready(host, CONTROL_PLANE_PROCESS));
-    are_all_ready.then_some(MembershipChange::SetVoters(desired_ids))
+    let are_all_ready = has_all_hosts && candidates().all(|host| is_process_ready(host, CONTROL_PLANE_PROCESS));
+    are_all_ready.then(|| MembershipChange::SetVoters(remaining_server.into_iter().chain(desired_ids).collect()))
 }

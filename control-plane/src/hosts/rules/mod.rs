@@ -4,6 +4,7 @@ pub mod blueprint_proposal;
 pub mod membership;
 pub mod replacement;
 pub mod roles;
+pub mod standalone;
 #[cfg(test)]
 mod tests;
 

@@ -75,6 +75,9 @@ pub fn removal_rejection_reason(
 /// Returns why the host's agent could not carry out a change of the role.
 fn agent_rejection_reason(host: &ObservedHost, role: HostRole) -> Option<String> {
     let name = &host.name;
+    if host.record.is_standalone() {
+        return Some(super::standalone::unsupported_change_reason(name));
+    }
     if host.report.as_ref().is_some_and(|report| report.agent_build.is_none()) {
         return Some(format!(
             "the agent of host {name} is too old to change roles; upgrade its package and run `sudo systemctl restart \

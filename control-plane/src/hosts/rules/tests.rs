@@ -6,12 +6,18 @@ use super::{
     roles::{addition_rejection_reason, removal_rejection_reason},
 };
 use crate::{
-    directory::record::hosts::{DesiredState, HostRecord, HostRole},
-    hosts::apply::tests::{host_name, host_record, node, serving_hosts},
-    provision::hosts::rules::ObservedHost,
+    directory::record::hosts::{DesiredState, HostRecord, HostRole, MaintenanceState},
+    hosts::apply::{
+        standalone_tests::server_record,
+        tests::{host_name, host_record, node, serving_hosts},
+    },
+    provision::hosts::{
+        maintenance::{FleetState, MaintenanceDecision},
+        rules::ObservedHost,
+    },
 };
 use bulkhead_api::{CellState, NodeReplacement, ReplaceStep};
-use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, HostReport, ProcessReport};
+use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, HostReport, ProcessReport, ROUTER_PROCESS};
 use bulkhead_model::{NodeId, Timestamp, api::cell::Member};
 
 /// Returns host `n`, whose control plane node has the id `n` and is ready.
@@ -54,6 +60,47 @@ fn group_shrinks_for_a_removed_role_but_never_to_one_voter() {
     assert_eq!(next_change(&hosts, &voters, &[], &[]), None);
     assert_eq!(next_change(&hosts, &voters, &[], &former), Some(MembershipChange::ShrinkTo(voters[1..].to_vec())));
     assert_eq!(next_change(&hosts[1..], &voters, &[], &former), None);
+}
+
+/// Returns a standalone server, whose control plane node has the id 1 and is ready.
+fn standalone_server() -> ObservedHost {
+    ObservedHost { record: server_record(), ..control_plane_host(1) }
+}
+
+#[test]
+fn standalone_server_votes_until_three_hosts_do_and_is_a_learner_until_it_is_removed() {
+    let set_voters = |ids: &[u64]| Some(MembershipChange::SetVoters(ids.iter().copied().map(NodeId).collect()));
+    let mut hosts = vec![standalone_server()];
+    hosts.extend([2, 3, 4].map(control_plane_host));
+    let nodes = [1, 2, 3, 4].map(member);
+    let (server, others) = nodes.split_at(1);
+
+    assert_eq!(next_change(&hosts[..3], server, &others[..2], &[]), None);
+    assert_eq!(next_change(&hosts, server, others, &[]), set_voters(&[1, 2, 3, 4]));
+    assert_eq!(next_change(&hosts, &nodes, &[], &[]), set_voters(&[2, 3, 4]));
+
+    hosts[0].report = None;
+    assert_eq!(next_change(&hosts, others, server, &[]), set_voters(&[2, 3, 4]));
+
+    // While a host is not ready, a change is due only if the server is no longer a host.
+    hosts[1].report = None;
+    assert_eq!(next_change(&hosts, others, server, &[]), None);
+    assert_eq!(next_change(&hosts[1..], others, server, &[]), set_voters(&[2, 3, 4]));
+}
+
+#[test]
+fn standalone_server_gets_no_restart_permit_and_delays_none() {
+    let mut hosts = [standalone_server(), control_plane_host(2)];
+    for host in &mut hosts {
+        host.record.runs_router = true;
+        let is_ready = !host.record.is_standalone();
+        let router = ProcessReport { name: ROUTER_PROCESS.into(), is_ready, is_outdated: true, ..Default::default() };
+        host.report.as_mut().expect("reporting").processes.push(router);
+    }
+
+    let fleet_state = FleetState::new(&hosts, &[], 1);
+    assert_eq!(fleet_state.decide_maintenance(&hosts[0]), MaintenanceDecision::NoChange);
+    assert_eq!(fleet_state.decide_maintenance(&hosts[1]), MaintenanceDecision::ChangeTo(MaintenanceState::Restarting));
 }
 
 #[test]

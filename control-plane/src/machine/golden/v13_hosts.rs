@@ -7,6 +7,7 @@ use crate::{
             host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
+            standalone::{RegisterStandaloneServer, StandaloneCell},
         },
         record::{
             backups::{TargetCheck, TargetChecker, TargetChecks},
@@ -15,11 +16,11 @@ use crate::{
             placement::{CellPurpose, StoredAllocation, StoredCellPurpose},
         },
     },
-    hosts::apply::tests::node,
+    hosts::apply::tests::{host_record, node},
     transfers::backups::command::BackupCommand,
 };
 use bulkhead_hosting::allocation::{DiskShare, NodeAllocation};
-use bulkhead_model::{HostName, NodeId, Timestamp};
+use bulkhead_model::{HostName, NodeId, Timestamp, api::control_plane::ResourceAmounts};
 
 fn name() -> HostName {
     "h1".parse().expect("a valid name")
@@ -67,6 +68,20 @@ fn add_roles_and_replacements(lines: &mut GoldenLines) {
     lines.add_command("RemoveHostRole", HostCommand::RemoveHostRole { name: name(), role: HostRole::Worker });
 }
 
+fn add_standalone_server(lines: &mut GoldenLines) {
+    let cell = StandaloneCell {
+        node: node("c1", 1).node,
+        blueprint: "b".into(),
+        blueprint_hash: "h".into(),
+        blueprint_text: "t".into(),
+        region: "r".into(),
+        capacity: ResourceAmounts { accounts: 1, bytes: 2, objects: 3, requests: 4 },
+    };
+    let host = Box::new(host_record(1));
+    let command = RegisterStandaloneServer { name: name(), host, cell: Some(cell), is_new: true };
+    lines.add_command("RegisterStandaloneServer", command);
+}
+
 #[test]
 fn directory_format_13_host_encodings_are_stable() {
     let mut lines = GoldenLines::default();
@@ -93,5 +108,6 @@ fn directory_format_13_host_encodings_are_stable() {
     lines.add("TargetChecks", &TargetChecks(vec![check.clone()]));
     lines.add_command("RecordTargetCheck", BackupCommand::RecordTargetCheck { target_changed_at: Timestamp(4), check });
     lines.add_command("DeleteTargetCheck", BackupCommand::DeleteTargetCheck(TargetChecker::Worker("w".into())));
+    add_standalone_server(&mut lines);
     lines.assert_matches(include_str!("v13_hosts.txt"));
 }

@@ -21,7 +21,7 @@ use bulkhead_hosting::{
     limits::REPORT_POLL_INTERVAL,
     protocol::{
         CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, NodeAction, NodeDesiredState, NodeRef,
-        NodeSetup, ROUTER_PROCESS, Secret, WORKER_PROCESS, WorkerSetup,
+        NodeSetup, ROUTER_PROCESS, Secret, WORKER_PROCESS, WorkerSetup, is_standalone_az,
     },
 };
 use bulkhead_model::{HostName, Timestamp};
@@ -40,9 +40,18 @@ fn read_text(file: &Path) -> Result<String, ProvisionError> {
 }
 
 impl HostProvisioner {
-    /// The addresses of the control plane's voters.
+    /// The addresses of the control plane's voters. A standalone server comes last, and is listed even after it has
+    /// stopped voting, because it needs the hosts' reports to serve the API.
     pub fn control_plane_addresses(&self) -> Vec<IpAddr> {
-        self.directory.raft_replica().status().members.iter().map(|member| member.peer_address.ip()).collect()
+        let status = self.directory.raft_replica().status();
+        let hosts = status.members.iter().filter(|member| !is_standalone_az(&member.az));
+        let server = status.members.iter().chain(&status.learners).find(|member| is_standalone_az(&member.az));
+        hosts.chain(server).map(|member| member.peer_address.ip()).collect()
+    }
+
+    /// Whether the control plane still depends on a standalone server, because three hosts have not taken over yet.
+    pub fn is_standalone_server_voting(&self) -> bool {
+        self.directory.raft_replica().status().members.iter().any(|member| is_standalone_az(&member.az))
     }
 
     /// Builds the current desired state of a host.
@@ -125,7 +134,7 @@ impl HostProvisioner {
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerRole>, ProvisionError> {
-        let role = read::hosts::worker_role(view, name)?.or(host.control_plane_node_id.map(|_| WorkerRole::default()));
+        let role = read::hosts::worker_role(view, name)?.or(host.is_voter_candidate().then(WorkerRole::default));
         Ok(role.filter(|_| self.directory.raft_replica().format_version() >= format::V12))
     }
 
@@ -167,6 +176,8 @@ impl HostProvisioner {
             .index()?
             .routers
             .iter()
+            // A standalone server takes its addresses from its own options, which say nothing about the other routers.
+            .filter(|(_, record)| !record.is_standalone())
             .map(|(name, _)| self.reports.get(name)?.router_serves_only_plain_http)
             .collect();
         let is_plain_http_only = match router_reports.contains(&Some(false)) {

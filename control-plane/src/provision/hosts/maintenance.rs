@@ -58,7 +58,10 @@ impl<'a> FleetState<'a> {
     }
 
     pub fn decide_maintenance(&self, host: &ObservedHost) -> MaintenanceDecision {
-        let Some(report) = &host.report else { return MaintenanceDecision::NoChange };
+        // A standalone server restarts itself.
+        let Some(report) = host.report.as_ref().filter(|_| !host.record.is_standalone()) else {
+            return MaintenanceDecision::NoChange;
+        };
         let change_or_wait =
             |reason: Option<String>, to| reason.map_or(MaintenanceDecision::ChangeTo(to), MaintenanceDecision::Wait);
         match &host.record.maintenance_state {

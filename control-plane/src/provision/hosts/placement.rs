@@ -43,6 +43,9 @@ impl Candidate {
     pub fn allocate(&self, request: NodeRequest<'_>) -> Result<Option<NodeAllocation>, String> {
         let record = &self.host.record;
         let report = self.host.report.as_ref().ok_or("is not reporting")?;
+        if record.is_standalone() {
+            return Err("is a standalone server".into());
+        }
         if self.is_being_replaced {
             return Err("is being replaced".into());
         }

@@ -39,7 +39,8 @@ pub(super) fn host_processes(name: &HostName, host: &HostRecord, has_worker: boo
     let control_plane = host.control_plane_node_id.map(|node| {
         role_process(CONTROL_PLANE_PROCESS, ProcessGroup::ControlPlane, node, ports::CONTROL_PLANE_API, None)
     });
-    let router = host.runs_router.then(|| {
+    // The router of a standalone server has no known ports, so no other router can rely on it.
+    let router = (host.runs_router && !host.is_standalone()).then(|| {
         role_process(
             ROUTER_PROCESS,
             ProcessGroup::Routers,

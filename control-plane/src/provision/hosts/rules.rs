@@ -7,6 +7,10 @@ use bulkhead_model::{Az, HostName};
 /// The number of nodes that a control plane needs to survive the loss of one.
 pub const CONTROL_PLANE_NODE_COUNT: usize = 3;
 
+/// The first step in growing a standalone server into a fleet.
+pub const GROWTH_ADVICE: &str =
+    "join a host in each of the AZs a, b and c with `bulkhead host invite --az AZ --control-plane --router`";
+
 pub const INVITATION_USED_MESSAGE: &str =
     "this token has already been used; create one for each machine with `bulkhead host invite`";
 pub const HOST_REMOVED_MESSAGE: &str =
@@ -29,8 +33,7 @@ impl ObservedHost {
 
 /// Returns why no further host in this AZ may run the control plane, or `None` if one may.
 pub fn control_plane_rejection_reason(hosts: &[(HostName, HostRecord)], az: &Az) -> Option<String> {
-    let control_plane_hosts: Vec<_> =
-        hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).collect();
+    let control_plane_hosts: Vec<_> = hosts.iter().filter(|(_, record)| record.is_voter_candidate()).collect();
     let (name, _) = control_plane_hosts
         .iter()
         .find(|(_, record)| record.az == *az)
@@ -85,6 +88,15 @@ pub fn removal_rejection_reason(
     name: &HostName,
     record: &HostRecord,
 ) -> Option<String> {
+    if record.is_standalone() && record.nodes_desired_to_run().next().is_some() {
+        return Some(standalone_data_reason(name));
+    }
+    if record.is_standalone() && !hosts.iter().any(|(other, host)| other != name && host.runs_router) {
+        return Some(format!(
+            "host {name} runs the only router; first run `bulkhead host add-role HOST router` for another host"
+        ));
+    }
+
     if let Some(node) = record.nodes_desired_to_run().next() {
         let cell = &node.cell;
         let number = node.node.node;
@@ -97,13 +109,29 @@ pub fn removal_rejection_reason(
     control_plane_removal_rejection_reason(hosts, name, record)
 }
 
+/// Explains why a standalone server cannot be removed while it has its cell.
+pub fn standalone_data_reason(name: &HostName) -> String {
+    format!(
+        "host {name} is a standalone server and has the only copy of its data. First {GROWTH_ADVICE}, and run \
+         `bulkhead cell replace standalone --blueprint fit`"
+    )
+}
+
+/// Explains why no rollout can start while the fleet has this standalone server.
+pub fn standalone_rollout_reason(name: &HostName) -> String {
+    format!(
+        "a rollout cannot upgrade the standalone server {name}; restart it with the newer program instead. If hosts \
+         have joined it, finish moving to them and run `bulkhead host remove {name}` first"
+    )
+}
+
 /// Returns why the control plane cannot do without the node on this host, or `None` if it can or the host has none.
 pub fn control_plane_removal_rejection_reason(
     hosts: &[(HostName, HostRecord)],
     name: &HostName,
     record: &HostRecord,
 ) -> Option<String> {
-    let control_plane_count = hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).count();
+    let control_plane_count = hosts.iter().filter(|(_, record)| record.is_voter_candidate()).count();
     (record.control_plane_node_id.is_some() && control_plane_count < CONTROL_PLANE_NODE_COUNT).then(|| {
         format!(
             "host {name} must keep its control plane node until the control plane runs on three hosts; add one with \

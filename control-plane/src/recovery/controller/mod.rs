@@ -109,9 +109,14 @@ impl Job for RecoveryJob {
         let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
         let result = if is_idle { Ok(true) } else { reconciler.run_pass(uncompared_cells).await };
         *is_done = matches!(result, Ok(true)) && uncompared_cells.is_empty() && reconciler.has_fleet_id();
+        reconciler.directory_verification.notify_attempt_finished();
         let is_directory_verified =
             result.inspect_err(|error| reconciler.directory_verification.set_waiting_for(vec![error.to_string()]))?;
         Ok(if is_directory_verified { CELL_COMPARISON_RETRY_PAUSE } else { RECONCILE_INTERVAL })
+    }
+
+    fn wake_signal(&self) -> Option<Arc<tokio::sync::Notify>> {
+        Some(self.reconciler.directory_verification.comparison_request_signal())
     }
 }
 

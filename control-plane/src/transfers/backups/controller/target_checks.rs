@@ -47,6 +47,7 @@ enum Work {
     /// Checks from the worker with this connection id, or otherwise from this node.
     Check(Option<u64>),
     Delete(TargetChecker),
+    UseLocalFiles,
 }
 
 /// The job that runs the checks. It runs on every control plane node.
@@ -80,8 +81,9 @@ impl TargetCheckJob {
         let config = read::backups::backup_config(&view)?;
         let target_changed_at = read::backups::target_changed_at(&view)?;
 
-        // A directory that is being recovered may have an outdated target.
+        // A directory that is being recovered may have an outdated target. A learner never runs backups.
         let can_check = replica.format_version() >= V13
+            && replica.status().learners.iter().all(|learner| learner.node != cx.node_id)
             && cx.directory_verification.routing_blocker(&cx.directory)?.is_none()
             && !read::is_on_hold(&view)?;
         let target = config.target.filter(|_| can_check);
@@ -108,6 +110,12 @@ impl TargetCheckJob {
 
         if !replica.is_leader() {
             return Ok(());
+        }
+
+        if let Some(local_target) = target_check::target_with_local_files(cx, &target) {
+            let cx = cx.clone();
+            let command = BackupCommand::SetBackupTarget(local_target);
+            self.tasks.start(Work::UseLocalFiles, |_| async move { propose(&cx, command).await });
         }
 
         let running_nodes = target_check::running_nodes(cx);

@@ -13,6 +13,11 @@ use crate::{
         backups::{MISSING_BACKUPS_MAX, NEW_TARGET_WAIT, TARGET_CHECK_ERROR_CHARS_MAX},
     },
 };
+use bulkhead_api::BackupTarget;
+use bulkhead_hosting::{
+    host_config::{DIR_NAME, use_local_path},
+    protocol::is_standalone_az,
+};
 use bulkhead_model::{AccountId, HostName, NodeId, api::control_plane::FleetProcess};
 use bulkhead_raft_store::StoreError;
 use bulkhead_worker::backups::repository::{BackupError, BackupRepository, CheckTarget};
@@ -132,6 +137,20 @@ async fn resolve(url: &str) -> Option<Vec<IpAddr>> {
     let host = url.parse::<Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned();
     let addresses = tokio::net::lookup_host((host, 0_u16)).await.ok()?;
     Some(addresses.map(|address| address.ip().to_canonical()).collect())
+}
+
+/// Returns the target with the paths of this host's copies of its files, if the control plane has moved here from a
+/// standalone server and the target still has the server's paths.
+pub fn target_with_local_files(cx: &Context, target: &BackupTarget) -> Option<BackupTarget> {
+    let has_moved = cx.directory.raft_replica().status().learners.iter().any(|learner| is_standalone_az(&learner.az));
+    let files_dir = cx.provisioner.host_provisioner().filter(|_| has_moved)?.config.dir.join(DIR_NAME);
+
+    let mut local_target = target.clone();
+    let optional_files = local_target.credentials_file.iter_mut().chain(&mut local_target.ca_file);
+    for file in optional_files.chain([&mut local_target.key_file]) {
+        use_local_path(file, &files_dir);
+    }
+    (local_target != *target).then_some(local_target)
 }
 
 /// Returns the members of the control plane, except those that have stopped reporting to this node.
