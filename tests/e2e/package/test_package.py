@@ -75,10 +75,21 @@ def test_programs_built_from_source_run_a_fleet(system, unpackaged_programs):
     system.install_and_use("source")
 
 
-def test_container_runs_a_fleet_on_a_read_only_root(system, deb):
-    system.add(deb)
-    system.add(REPOSITORY / "deploy/Containerfile")
-    system.install_and_use("container")
+@pytest.fixture
+def container_system(system, deb):
+    """A system that has the build context of the image in /srv/context."""
+    shutil.copytree(REPOSITORY / "deploy", system.upper / "srv/context/deploy")
+    (system.upper / "srv/context/target/package").mkdir(parents=True)
+    system.add(deb, "context/target/package")
+    return system
+
+
+def test_container_runs_a_fleet_on_a_read_only_root(container_system):
+    container_system.install_and_use("container")
+
+
+def test_container_runs_a_standalone_server_as_any_user(container_system):
+    container_system.install_and_use("container_server")
 
 
 # In CI, systemd runs and restarts the services of the fleet on three hosts.

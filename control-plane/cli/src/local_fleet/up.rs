@@ -22,6 +22,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
+    files::write_atomically,
     limits::POLL_INTERVAL,
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, log_tail},
     process_record::{ProcessRecord, ProcessRole},
@@ -150,7 +151,13 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
 
     fleet.ensure_worker_ready(&api).await?;
     let console = console::create_link_or_warn(&fleet.layout, &api).await;
-    Ok(format_report(&fleet.layout, &credentials, &cells, console))
+    if let Some(ready_file) = &options.ready_file {
+        write_atomically(ready_file, &format!("http://{}\n{}\n", fleet.layout.router_s3_address(), console.url))?;
+    }
+
+    // The output of a foreground process ends up in the log of its supervisor.
+    let shows_secrets = !options.foreground;
+    Ok(format_report(&fleet.layout, &credentials, &cells, console, shows_secrets))
 }
 
 fn create_tls_certificates(layout: &FleetLayout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
@@ -230,8 +237,13 @@ pub struct UpOptions {
     #[arg(long, conflicts_with = "hosts")]
     pub public: bool,
     /// Run until interrupted, then stop the fleet. Useful in containers.
+    ///
+    /// The secret access key and the console's sign-in link are not printed.
     #[arg(long)]
     pub foreground: bool,
+    /// Write the URLs of S3 and the console to this file when the fleet is ready.
+    #[arg(long, env = "BULKHEAD_READY_FILE", value_name = "FILE")]
+    pub ready_file: Option<PathBuf>,
     /// Number of control plane nodes: 1, or 3 to survive the loss of any one. Cannot be changed later. Default: 1.
     #[arg(long, value_name = "NODES", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|nodes| nodes.parse::<u64>()))]
     pub control_planes: Option<u64>,
@@ -482,7 +494,13 @@ struct TlsReport {
     ca: PathBuf,
 }
 
-fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
+fn format_report(
+    layout: &FleetLayout,
+    credentials: &Credentials,
+    cells: &[Cell],
+    console: ConsoleLink,
+    shows_secrets: bool,
+) -> Output {
     let endpoint = format!("http://{}", layout.router_s3_address());
     let env_file = layout.file_path("dev.env");
     let tls = certificates::find_for_s3(&layout.data_dir).map(|certificate| TlsReport {
@@ -498,22 +516,26 @@ fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell]
         )
     });
 
+    let (secret, console_hint) = if shows_secrets {
+        (credentials.secret_access_key.clone(), console.sign_in_url.clone())
+    } else {
+        (format!("in {}", env_file.display()), format!("bulkhead --data {} dev console", layout.data_dir.display()))
+    };
+
     let dns_hint = dns::usage_hint(layout);
     let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
     let text = format!(
         "Bulkhead is up: {}, one router, {} {}.\n{}\n  endpoint           {endpoint}\n  access key id      {}\n  \
-         secret access key  {}\n  region             {REGION}\n\nTry:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 \
+         secret access key  {secret}\n  region             {REGION}\n\nTry:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 \
          cp README.md s3://first-bucket/\n\n{tls_hint}{dns_hint}To list the fleet's processes:\n  bulkhead --data {} \
-         node list\n\nTo open the web console:\n  {}\n{warnings}",
+         node list\n\nTo open the web console:\n  {console_hint}\n{warnings}",
         if layout.control_plane_node_count == 1 { "one control plane" } else { "a control plane of three nodes" },
         if cells.len() == 1 { "cell" } else { "cells" },
         cells.iter().map(|cell| cell.cell.as_str()).collect::<Vec<_>>().join(" and "),
         format_cell_certificates(cells),
         credentials.access_key_id,
-        credentials.secret_access_key,
         env_file.display(),
         layout.data_dir.display(),
-        console.sign_in_url,
     );
 
     let json_report = Report {
