@@ -27,8 +27,8 @@ pub enum BenchmarkCase {
     Get { bytes: u64, clients: usize },
     Head { bytes: u64, clients: usize },
     Mixed { bytes: u64, clients: usize },
-    List { key_count: u64, uses_delimiter: bool },
-    Delete { clients: usize },
+    List { bytes: u64, key_count: u64, uses_delimiter: bool },
+    Delete { bytes: u64, clients: usize },
 }
 
 /// The parameters that are combined into cases.
@@ -39,6 +39,8 @@ pub struct CaseMatrix {
     pub client_counts: Vec<usize>,
     pub list_key_counts: Vec<u64>,
     pub mixed_object_bytes: u64,
+    pub listed_object_bytes: u64,
+    pub deleted_object_bytes: u64,
 }
 
 impl CaseMatrix {
@@ -66,15 +68,19 @@ impl CaseMatrix {
                     );
                 }
                 Operation::List | Operation::Prefixes => {
+                    let bytes = self.listed_object_bytes;
                     let uses_delimiter = *operation == Operation::Prefixes;
-                    cases.extend(
-                        self.list_key_counts
-                            .iter()
-                            .map(|key_count| BenchmarkCase::List { key_count: *key_count, uses_delimiter }),
-                    );
+                    cases.extend(self.list_key_counts.iter().map(|key_count| BenchmarkCase::List {
+                        bytes,
+                        key_count: *key_count,
+                        uses_delimiter,
+                    }));
                 }
                 Operation::Delete => {
-                    cases.extend(self.client_counts.iter().map(|clients| BenchmarkCase::Delete { clients: *clients }))
+                    let bytes = self.deleted_object_bytes;
+                    cases.extend(
+                        self.client_counts.iter().map(|clients| BenchmarkCase::Delete { bytes, clients: *clients }),
+                    )
                 }
             }
         }
@@ -95,7 +101,7 @@ impl BenchmarkCase {
             | Self::Get { clients, .. }
             | Self::Head { clients, .. }
             | Self::Mixed { clients, .. }
-            | Self::Delete { clients } => clients,
+            | Self::Delete { clients, .. } => clients,
             Self::List { .. } => 1,
         }
     }
@@ -127,9 +133,9 @@ impl fmt::Display for BenchmarkCase {
             Self::Get { bytes, clients } => format!("GET {} x{clients}", format_size(*bytes)),
             Self::Head { clients, .. } => format!("HEAD x{clients}"),
             Self::Mixed { bytes, clients } => format!("mixed {} x{clients}", format_size(*bytes)),
-            Self::List { key_count, uses_delimiter: false } => format!("LIST of {key_count}"),
-            Self::List { key_count, uses_delimiter: true } => format!("LIST / of {key_count}"),
-            Self::Delete { clients } => format!("DELETE x{clients}"),
+            Self::List { key_count, uses_delimiter: false, .. } => format!("LIST of {key_count}"),
+            Self::List { key_count, uses_delimiter: true, .. } => format!("LIST / of {key_count}"),
+            Self::Delete { clients, .. } => format!("DELETE x{clients}"),
         };
 
         f.pad(&text)
@@ -155,6 +161,8 @@ mod tests {
             client_counts: vec![1, 16],
             list_key_counts: vec![10_000],
             mixed_object_bytes: 65_536,
+            listed_object_bytes: 0,
+            deleted_object_bytes: 64,
         };
 
         let names: Vec<String> = matrix.cases().iter().map(ToString::to_string).collect();

@@ -136,7 +136,7 @@ impl LoadWorker for Client {
             BenchmarkCase::Get { bytes, .. } => self.get(bytes).await,
             BenchmarkCase::Head { bytes, .. } => self.head(bytes).await,
             BenchmarkCase::Mixed { bytes, .. } => self.send_mixed_request(bytes).await,
-            BenchmarkCase::List { key_count, uses_delimiter } => self.list(key_count, uses_delimiter).await.map(Ok),
+            BenchmarkCase::List { key_count, uses_delimiter, .. } => self.list(key_count, uses_delimiter).await.map(Ok),
             BenchmarkCase::Delete { .. } => self.delete(&key_to_delete(self.client_or_key_number)).await,
         };
 

@@ -84,9 +84,9 @@ async fn prepare(case: BenchmarkCase, service: &ComparedService) -> anyhow::Resu
             }
             Ok(())
         }
-        BenchmarkCase::List { key_count, .. } => {
+        BenchmarkCase::List { bytes, key_count, .. } => {
             if !service.has_object(&client::listed_key(key_count, key_count - 1)).await {
-                service.fill(key_count, move |number| client::listed_key(key_count, number), 0).await?;
+                service.fill(key_count, move |number| client::listed_key(key_count, number), bytes).await?;
             }
             Ok(())
         }
@@ -105,8 +105,8 @@ pub fn measure_window(
 ) -> LocalBoxFuture<'_, anyhow::Result<WindowResult>> {
     Box::pin(async move {
         let meter = ResourceMeter::for_pids(service.server_pids.clone(), service.data_dir.as_deref());
-        let (stats, cost) = if let BenchmarkCase::Delete { clients } = case {
-            service.fill(window_options.deletes_per_window, client::key_to_delete, 64).await?;
+        let (stats, cost) = if let BenchmarkCase::Delete { bytes, clients } = case {
+            service.fill(window_options.deletes_per_window, client::key_to_delete, bytes).await?;
             let before = meter.read();
             let stats = measure_deletes(service, case, clients, window_options.deletes_per_window).await?;
             let cost = meter.read().cost_since(&before, &stats);

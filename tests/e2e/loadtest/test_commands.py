@@ -3,6 +3,7 @@
 import pytest
 from support.drills import drill
 from support.fleet import one_cell
+from support.standalone import ROOT_PASSWORD, ROOT_USER
 
 pytestmark = pytest.mark.load
 
@@ -40,3 +41,14 @@ def test_growth_measures_a_bucket_and_resumes_only_from_existing_objects(fleet):
 @one_cell
 def test_benchmark_runs(fleet):
     drill(fleet, "bench --seconds 1 --sizes 4KiB,1MiB --clients 8")
+
+
+def test_comparison_accepts_a_chosen_key_and_lists_objects_of_the_requested_size(server):
+    connection = {"": server.s3_url, "-access-key-id": ROOT_USER, "-secret-access-key": ROOT_PASSWORD}
+    sides = [f"--{side}{name}={value}" for side in "ab" for name, value in connection.items()]
+    cases = "--operations list,delete --list-keys 3 --list-size 20KiB --delete-keys 3 --delete-size 20KiB --clients 2"
+    server.loadtest("compare", *sides, *cases.split(), "--rounds=1", "--seconds=0.1", "--pause-ms=0")
+
+    s3 = server.root().s3
+    listings = [s3.list_objects_v2(Bucket=bucket["Name"])["Contents"] for bucket in s3.list_buckets()["Buckets"]]
+    assert [[entry["Size"] for entry in listing] for listing in listings] == [[20 << 10] * 3] * 2

@@ -64,6 +64,12 @@ pub struct CompareOptions {
     /// Object size for the mixed workload
     #[arg(long, value_parser = parse_size, default_value = "64KiB")]
     mixed_size: u64,
+    /// Size of the listed objects
+    #[arg(long, value_parser = parse_size, default_value = "0")]
+    list_size: u64,
+    /// Size of the deleted objects
+    #[arg(long, value_parser = parse_size, default_value = "64")]
+    delete_size: u64,
     /// Keys deleted per window
     #[arg(long, default_value_t = 1_000)]
     delete_keys: u64,
@@ -103,6 +109,8 @@ pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
         client_counts: options.clients.clone(),
         list_key_counts: options.list_keys.clone(),
         mixed_object_bytes: options.mixed_size,
+        listed_object_bytes: options.list_size,
+        deleted_object_bytes: options.delete_size,
     };
 
     println!("{}", table::header(&a.name, &b.name));
