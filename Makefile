@@ -78,9 +78,10 @@ release-check: ## run what CI leaves out: rustdoc and the following five targets
 release-package: package test-build needs-all-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
 
-release-e2e: test-build needs-all-clients ## run the long end-to-end tests, the client tests through a cell endpoint, and all variants of the console tests
+release-e2e: test-build needs-all-clients ## run the long end-to-end tests, the client tests through a cell endpoint and on a standalone server, and all variants of the console tests
 	@$(PYTEST) tests/e2e --ignore tests/e2e/package -m release
 	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint'
+	@STANDALONE=1 $(PYTEST) tests/e2e -m 'any_fleet'
 	@ALL_VARIANTS=1 $(PYTEST) tests/e2e/console/test_browser.py
 
 release-sim: needs ## run the Rust tests with more seeds for the simulations and more random cases
@@ -177,9 +178,11 @@ sim-fleet: needs ## simulate a whole fleet with an operator; shrink the first se
 runbooks: build ## inject ten common faults into a private cluster; `bulkhead health` must report each within ten seconds, and its runbook must fix it
 	@$(LOADTEST) runbooks --private-cluster
 
-crash: build ## kill nodes at random moments and at named points of the code, then cut power, on private clusters; verify every object (ROUNDS=10 SEED=1)
+crash: build ## kill nodes at random moments and at named points of the code, then cut power, on private clusters and standalone servers; verify every object (ROUNDS=10 SEED=1)
 	@$(LOADTEST) crash --private-cluster --rounds $(ROUNDS) --seed $(SEED)
 	@$(LOADTEST) powercut --private-cluster --rounds $(ROUNDS) --seed $(SEED)
+	@$(LOADTEST) standalone --rounds $(ROUNDS) --seed $(SEED)
+	@$(LOADTEST) standalone --power-cuts --rounds $(ROUNDS) --seed $(SEED)
 
 partition: build ## cut network links between nodes of a private cluster under load; verify every object; needs root (ROUNDS=10 SEED=1)
 	@$(LOADTEST) partition --private-cluster --rounds $(ROUNDS) --seed $(SEED)

@@ -36,6 +36,9 @@ def programs():
 def fleet(request, programs, scratch):
     """A running fleet, which belongs to this test unless the test is marked `shared`."""
     test = request.node
+    if os.environ.get("STANDALONE") == "1" and test.get_closest_marker("any_fleet"):
+        return request.getfixturevalue("server")
+
     values = {}
     for marker in reversed(list(test.iter_markers("blueprint"))):
         values |= marker.kwargs

@@ -4,7 +4,7 @@
 use crate::scenario::{
     bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fault_rounds, fill, graynode, growth,
     listing, load, moves, neighbours, null, overload, partition, powercut, racers, reclaim, rejection, rewind,
-    runbooks, sickcell, slowclients, warp, wipe,
+    runbooks, sickcell, slowclients, standalone, warp, wipe,
 };
 use bulkhead_loadtest::program;
 use clap::{Parser, Subcommand};
@@ -47,6 +47,10 @@ enum Command {
     ///
     /// Data that was not synced to disk is lost or partially written.
     Powercut(powercut::Options),
+    /// Crash a standalone server and verify every object
+    ///
+    /// Starts temporary servers, and kills them or cuts their power under load and while they start.
+    Standalone(standalone::StandaloneOptions),
     /// Corrupt a node's files and check that they are repaired
     ///
     /// Flips bits while another node is down. Every object must remain readable.
@@ -158,6 +162,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Crash(options) => crash::run(&options).await,
         Command::Partition(options) => partition::run(&options).await,
         Command::Powercut(options) => powercut::run(&options).await,
+        Command::Standalone(options) => standalone::run(&options).await,
         Command::Corrupt(options) => corrupt::run(&options).await,
         Command::Wipe(options) => wipe::run(&options).await,
         Command::Disks(options) => disks::run(&options).await,

@@ -17,6 +17,10 @@ pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FAULT_DELAY_MAX: Duration = Duration::from_millis(1500);
 /// The longest time that a round of a fault test waits before it restarts killed processes.
 pub const DOWNTIME_MAX: Duration = Duration::from_millis(1500);
+/// Concurrent clients of a standalone server during a fault test.
+pub const STANDALONE_CLIENT_COUNT: u64 = 4;
+/// The number of lines of a standalone server's log that a failed fault test prints.
+pub const LOG_TAIL_LINES: usize = 60;
 /// The number of Raft log bytes after which a node of a small private cluster (one with `small_logs_and_extents`) takes
 /// a checkpoint and truncates its log.
 pub const SMALL_CHECKPOINT_LOG_BYTES: u64 = 1 << 20;

@@ -4,4 +4,4 @@ mod cluster;
 mod temporary;
 
 pub use cluster::{CellDetails, Listener, LocalCluster, ProcessInfo, ProcessRole};
-pub use temporary::{TemporaryFleet, binaries_dir};
+pub use temporary::{PortRange, TemporaryFleet, binaries_dir};

@@ -179,15 +179,18 @@ fn log_files(directory: &Path, depth: usize) -> Vec<PathBuf> {
 
 /// The reserved ports of a temporary fleet. Other runs skip this range when they search for free ports.
 #[derive(Debug)]
-struct PortRange {
-    first: u16,
+pub struct PortRange {
+    pub first: u16,
     /// Reserves the range by listening on its last port, which the fleet does not use.
     _reservation: TcpListener,
 }
 
 impl PortRange {
     /// Reserves a free range. Concurrent runs start their search at different ports.
-    fn reserve() -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if no range is free.
+    pub fn reserve() -> anyhow::Result<Self> {
         let range_count = (PORTS_TO - PORTS_FROM) / TEMPORARY_FLEET_PORT_COUNT;
         let start_index = u16::try_from(std::process::id() % u32::from(range_count)).unwrap_or(0);
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();

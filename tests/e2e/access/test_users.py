@@ -8,7 +8,7 @@ from support.fleet import read, wait
 from support.identities import with_key
 from support.tools import script
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 READER_POLICY = {
     "Statement": [

@@ -9,7 +9,7 @@ from support.identities import create_user, with_key
 from support.policies import allow, policy
 from support.tools import require, script
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 
 def aws(account, *arguments, **options):

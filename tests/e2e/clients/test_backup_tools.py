@@ -22,6 +22,7 @@ def init_restic(account, bucket):
 @pytest.mark.release
 @pytest.mark.shared
 @pytest.mark.any_endpoint
+@pytest.mark.any_fleet
 def test_restic_backs_up_checks_and_restores(account, scratch):
     source = write_tree(scratch / "source", 300)
     write_file(source / "large", 30 * MIB)
@@ -43,6 +44,7 @@ def test_restic_backs_up_checks_and_restores(account, scratch):
 
 @pytest.mark.shared
 @pytest.mark.any_endpoint
+@pytest.mark.any_fleet
 def test_restic_prunes_in_a_bucket_with_default_retention(account, scratch):
     """restic deletes its lock files and old packs by adding delete markers."""
     account.bucket("restic-locked", lock=True)

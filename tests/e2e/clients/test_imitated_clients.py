@@ -3,7 +3,7 @@
 import pytest
 from support.tools import script
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 
 @pytest.mark.parametrize("product", ["veeam", "commvault", "kopia", "velero", "restic", "barman"])

@@ -3,7 +3,7 @@
 import pytest
 from support.files import checksum, write_file
 
-pytestmark = [pytest.mark.release, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.release, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 
 def test_aws_cli_copies_one_gibibyte(account, scratch):

@@ -6,7 +6,7 @@ import pytest
 from support.tools import CLIENTS, require, script
 from support.workspace import lock
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 
 def test_boto3_transfers_and_does_not_wait_after_early_responses(account):

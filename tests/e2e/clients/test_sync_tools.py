@@ -20,6 +20,7 @@ def rclone(account):
 
 @pytest.mark.shared
 @pytest.mark.any_endpoint
+@pytest.mark.any_fleet
 def test_rclone_syncs_and_checks(rclone, scratch):
     source = write_tree(scratch / "source", 300)
     write_file(source / "large", 12 * MIB)
@@ -37,6 +38,7 @@ def test_rclone_syncs_and_checks(rclone, scratch):
 
 @pytest.mark.shared
 @pytest.mark.any_endpoint
+@pytest.mark.any_fleet
 def test_rclone_reads_and_removes_old_versions(rclone, scratch):
     bucket = ":s3:rclone-versions"
     rclone("mkdir", bucket)
@@ -79,6 +81,7 @@ def test_rclone_uploads_parts_with_every_kind_of_encryption(fleet, account, rclo
 
 @pytest.mark.shared
 @pytest.mark.any_endpoint
+@pytest.mark.any_fleet
 def test_s3cmd_puts_lists_gets_and_deletes(fleet, account, scratch):
     config = scratch / "s3cfg"
     config.write_text(

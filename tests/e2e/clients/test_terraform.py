@@ -37,6 +37,7 @@ def apply_and_destroy(account, scratch, configuration, steps=1):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_terraform_keeps_its_state(account, scratch):
     account.bucket("terraform-states")
     writer = init_terraform(account, scratch / "writer", "state.tf")
@@ -49,11 +50,13 @@ def test_terraform_keeps_its_state(account, scratch):
 # In CI, the guide to clients creates a bucket with Terraform.
 @pytest.mark.release
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_terraform_creates_and_destroys_buckets(account, scratch):
     apply_and_destroy(account, scratch, "buckets.tf")
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 @pytest.mark.release
 def test_terraform_changes_every_field_of_users_groups_roles_and_policies(account, scratch):
     administrator = create_user(account, "terraform-admin", policy_arn="arn:aws:iam::aws:policy/AdministratorAccess")

@@ -9,7 +9,7 @@ import pytest
 from support.archives import Tenant, noise, once, relay, snapshot
 from support.fleet import read, wait
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 MIB = 1 << 20
 

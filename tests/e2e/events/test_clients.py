@@ -16,7 +16,7 @@ from support.fleet import NEAR, read, wait
 from support.terraform import forget_provider_hash, plugin_option
 from support.tools import CLIENTS, require, run_tool
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 SOURCES = Path(__file__).resolve().parent / "clients"
 

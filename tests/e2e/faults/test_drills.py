@@ -1,17 +1,10 @@
 """Short runs of the fault drills. The long runs, such as `make chaos`, also check how fast a cell recovers."""
 
 import pytest
-from support.drills import drill
+from support.drills import drill, power_cut_drill
 from support.fleet import dev_options, one_cell
 
 pytestmark = pytest.mark.load
-
-
-def power_cuts(fleet, options):
-    process = drill(fleet, f"powercut --private-cluster {options}", check=False)
-    if "power cuts need /dev/fuse" in process.stderr:
-        pytest.skip(process.stderr)
-    assert process.returncode == 0, process.stderr
 
 
 @one_cell
@@ -27,13 +20,13 @@ def test_racers_have_exactly_one_winner_while_leaders_die(fleet):
 
 @pytest.mark.unstarted
 def test_acknowledged_objects_survive_power_cuts(fleet):
-    power_cuts(fleet, "--rounds 2")
+    power_cut_drill(fleet, "powercut --private-cluster --rounds 2")
 
 
 @pytest.mark.unstarted
 def test_router_and_control_plane_start_after_a_power_cut(fleet):
     # A cut may spare unsynced data, so one round is not enough.
-    power_cuts(fleet, "--outside-cells --rounds 12")
+    power_cut_drill(fleet, "powercut --private-cluster --outside-cells --rounds 12")
 
 
 # In CI, the simulation crashes nodes between disk operations, and the power cuts below restart real ones.

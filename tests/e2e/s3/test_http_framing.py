@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 from support.fleet import DEADLINE_SECONDS
 
-pytestmark = pytest.mark.shared
+pytestmark = [pytest.mark.shared, pytest.mark.any_fleet]
 
 # A body that must never be answered as a request of its own.
 HIDDEN = "GET /hidden HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -43,6 +43,7 @@ def assert_classes(s3, bucket, expected):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_a_conditional_delete_requires_a_matching_object(account):
     s3 = account.s3
     for bucket, versions in (("if-match", False), ("if-match-versions", True)):
@@ -65,6 +66,7 @@ def test_a_conditional_delete_requires_a_matching_object(account):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_payment_and_acceleration_accept_only_their_defaults(account):
     s3, stranger = account.s3, account.fleet.account("defaults-stranger").s3
     account.bucket("defaults")
@@ -86,6 +88,7 @@ def test_payment_and_acceleration_accept_only_their_defaults(account):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_every_kind_of_write_sets_a_storage_class(account):
     s3, at, expected = account.s3, {"Bucket": "classes"}, {name: name for name in CLASSES}
     account.bucket("classes", versions=True)
@@ -154,6 +157,7 @@ def test_a_transition_changes_only_the_storage_class(account):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_an_archived_object_counts_as_restored(account):
     s3, at = account.s3, {"Bucket": "archived", "Key": "k"}
     account.bucket("archived", versions=True)
@@ -196,6 +200,7 @@ def minio(directory):
 
 
 @pytest.mark.shared
+@pytest.mark.any_fleet
 def test_rclone_copies_storage_classes_from_minio(account):
     directory = account.fleet.dir
     classes = {"usual": "STANDARD", "small": "REDUCED_REDUNDANCY", "parts": "REDUCED_REDUNDANCY"}

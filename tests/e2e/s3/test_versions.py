@@ -3,7 +3,7 @@
 import pytest
 from support.tools import script
 
-pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint, pytest.mark.any_fleet]
 
 
 def test_boto3_reads_and_deletes_versions(account):

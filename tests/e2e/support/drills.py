@@ -8,10 +8,18 @@ INTERRUPT_IF_HUNG = ("timeout", "--foreground", "--signal=INT", "--kill-after=60
 
 
 def drill(fleet, arguments, **options):
-    """Runs a drill on `fleet`, unless the string `arguments` includes `--private-cluster`."""
-    command = (f"{fleet.programs}/bulkhead-loadtest", *arguments.split(), "--data", fleet.data)
+    """Runs a drill on `fleet`, unless the string `arguments` includes `--private-cluster` or the drill is `standalone`."""
+    data = () if arguments.startswith("standalone") else ("--data", fleet.data)
+    command = (f"{fleet.programs}/bulkhead-loadtest", *arguments.split(), *data)
     process = run_tool(*INTERRUPT_IF_HUNG, *command, home=fleet.dir, cwd=fleet.dir, **options)
     for line in process.stdout.splitlines():
         if line.startswith("SKIPPED"):
             pytest.skip(line)
     return process
+
+
+def power_cut_drill(fleet, arguments):
+    process = drill(fleet, arguments, check=False)
+    if "power cuts need /dev/fuse" in process.stderr:
+        pytest.skip(process.stderr)
+    assert process.returncode == 0, process.stderr

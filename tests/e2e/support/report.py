@@ -47,8 +47,8 @@ def pytest_runtest_makereport(item):
         report.longrepr = f"CI does not allow skipped tests. {report.longrepr[2]}"
     if report.failed:
         logs, excerpt = save_logs(item, report)
-        endpoint = " CELL_ENDPOINT=1" if os.environ.get("CELL_ENDPOINT") == "1" else ""
-        report.advice = f"repeat: make e2e K={shlex.quote(item.name)}{endpoint}\n  logs: {logs}"
+        variants = "".join(f" {name}=1" for name in ("CELL_ENDPOINT", "STANDALONE") if os.environ.get(name) == "1")
+        report.advice = f"repeat: make e2e K={shlex.quote(item.name)}{variants}\n  logs: {logs}"
         if hasattr(report.longrepr, "addsection"):
             report.longrepr.addsection("last output and warnings", excerpt)
     return report

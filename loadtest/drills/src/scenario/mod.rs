@@ -33,6 +33,7 @@ pub mod rewind;
 pub mod runbooks;
 pub mod sickcell;
 pub mod slowclients;
+pub mod standalone;
 mod traffic;
 pub mod warp;
 pub mod wipe;

@@ -113,7 +113,8 @@ async fn start_processes(private_cluster: &PrivateCluster, process_names: &[&str
     private_cluster.fleet().cluster().wait_until_ready(RESTART_TIMEOUT, "not ready after the restart").await
 }
 
-fn format_losses(losses: &PowerCutLosses) -> String {
+/// Describes how much unsynced data a power cut lost.
+pub fn format_losses(losses: &PowerCutLosses) -> String {
     format!(
         "{} files not synced, {} of {} unsynced KiB and {} of {} unsynced names lost",
         losses.dirty_files,
