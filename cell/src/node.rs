@@ -174,6 +174,7 @@ impl Node {
                 .with_region(&config_file.region)
                 .with_capacity(config.blueprint.capacity.clone())
                 .with_raw_space_budget(config.blueprint.raw_space_budget())
+                .with_standalone(config.blueprint.is_standalone())
                 .with_admission(admission.clone())
                 .with_fault_injector(fault_injector.clone());
 

@@ -45,6 +45,12 @@ pub enum RouterError {
     /// An unimplemented STS action, with its name.
     #[error("The action {0} is not implemented.")]
     NotImplemented(&'static str),
+    /// A request for one of MinIO's APIs has no access key.
+    #[error(
+        "Bulkhead does not implement this request of MinIO's APIs. Admin calls must be signed with an access key. \
+         Operators find metrics at /metrics on the admin ports."
+    )]
+    MinioApi,
     #[error("The specified bucket does not exist")]
     UnknownBucket,
     #[error("The specified method is not allowed against this resource.")]
@@ -113,6 +119,7 @@ impl RouterError {
             | Self::MissingCredentials
             | Self::UnknownRole
             | Self::NotImplemented(_)
+            | Self::MinioApi
             | Self::UnknownBucket
             | Self::MethodNotAllowed
             | Self::BodyTooLarge
@@ -138,6 +145,7 @@ impl RouterError {
             Self::UnknownAccessKey => (StatusCode::FORBIDDEN, "InvalidAccessKeyId"),
             Self::MissingCredentials | Self::UnknownRole => (StatusCode::FORBIDDEN, "AccessDenied"),
             Self::NotImplemented(_) => (StatusCode::BAD_REQUEST, "InvalidAction"),
+            Self::MinioApi => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             Self::UnknownBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
             Self::BodyTooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
@@ -241,6 +249,13 @@ impl RouterError {
             (kms::error_name(self.s3_status_and_code().1), self.message())
         };
         self.json_response(kms::CONTENT_TYPE, error_name, &message, request_id)
+    }
+
+    /// Builds the JSON response for a client of MinIO's admin API.
+    pub fn minio_admin_response(self, request_id: RequestId) -> Response<Bytes> {
+        let (status, code) = self.s3_status_and_code();
+        let fields = [("Code", code.to_owned()), ("Message", self.message()), ("RequestId", request_id.to_string())];
+        self.build_response(status, "application/json", serde_json::Value::from_iter(fields).to_string(), request_id)
     }
 
     fn json_response(

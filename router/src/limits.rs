@@ -145,6 +145,10 @@ const _: () = assert!(CELL_BREAKER.trial_limit_max as usize <= IN_FLIGHT_PER_CEL
 /// How often the health of nodes is evaluated.
 pub const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the answer to a readiness check on the S3 port is reused.
+pub const READINESS_AGE_MAX: Duration = Duration::from_millis(500);
+/// How long a readiness check waits for the node that passed the last one, before it probes all other nodes.
+pub const READINESS_PROBE_HEAD_START: Duration = Duration::from_millis(100);
 /// A node is slow if its reads take this multiple of its peers' median, and at least `SLOW_NODE_LATENCY_MARGIN` longer.
 pub const SLOW_NODE_LATENCY_FACTOR: f64 = 3.0;
 pub const SLOW_NODE_LATENCY_MARGIN: Duration = Duration::from_millis(20);

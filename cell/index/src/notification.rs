@@ -1,5 +1,5 @@
 //! Bucket notifications: rules, events, and listeners (clients that stream the events of a bucket). All of these
-//! records require data format 14.
+//! records require at least data format 14.
 
 use crate::{
     queue::{MessageDestination, QueueId},
@@ -91,7 +91,10 @@ pub struct OriginalRule {
     pub filter: Tags,
 }
 
-/// The listeners of one bucket.
+/// The bucket name under which the listeners of a whole account are stored. Requires data format 15.
+pub const ALL_BUCKETS: &str = "";
+
+/// The listeners of one bucket, or of [`ALL_BUCKETS`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listeners(pub Vec<Listener>);
 
@@ -117,6 +120,8 @@ pub enum ListenerCommand {
     /// missed events.
     Renew,
     Close,
+    /// Opens a listener of [`ALL_BUCKETS`].
+    OpenForAccount(EventFilter),
 }
 
 /// The client's request that led to a command.

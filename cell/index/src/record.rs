@@ -170,6 +170,13 @@ pub struct ContentHeaders {
     pub metadata_entries: Vec<(String, String)>,
 }
 
+impl ContentHeaders {
+    /// The content type that clients are shown.
+    pub fn content_type_or_default(&self) -> &str {
+        self.content_type.as_deref().unwrap_or("binary/octet-stream")
+    }
+}
+
 /// One part of a completed multipart object, as needed for GET and HEAD requests with `partNumber`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartSummary {

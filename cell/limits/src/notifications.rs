@@ -27,5 +27,7 @@ const _: () = assert!(
 /// The pause between two reads of a listener's queue, and the maximum number of events in one read.
 pub const LISTENER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const LISTENER_BATCH_MAX: usize = 256;
+/// How often a listener of a whole account looks for created and deleted buckets.
+pub const LISTENER_BUCKET_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time that a stream may be idle. A router aborts a response after a minute without data.
 pub const LISTENER_PING_INTERVAL_MAX: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ pub struct Request {
 /// Fails with `NoSuchBucket` or [`OpError::AclsDisabled`], or if the bucket's versioning or Object Lock state does not
 /// allow the change.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
-    let Request { call, bucket, change } = request;
+    let Request { call, bucket, mut change } = request;
     let target = bucket::authorise_write(node, caller, call, &bucket).await?;
     if let BucketChange::Acl(grants) = &change {
         target.check_acl(node, caller, grants).await?;
@@ -41,9 +41,15 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         upgrade::require_data_format(node, caller, change.required_format(), "This bucket configuration").await?;
     }
 
-    if let BucketChange::Notifications { rules, sends_test_event } = &change {
-        notifications::check_destinations(node, caller, (target.bucket.owner, &bucket), &rules.0, *sends_test_event)
-            .await?;
+    if let BucketChange::Notifications { rules, sends_test_event } = &mut change {
+        notifications::resolve_destinations(
+            node,
+            caller,
+            (target.bucket.owner, &bucket),
+            &mut rules.0,
+            *sends_test_event,
+        )
+        .await?;
     }
 
     let build_command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };

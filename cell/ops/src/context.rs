@@ -46,6 +46,8 @@ pub struct NodeContext {
     pub capacity: Capacity,
     /// The limits on raw disk usage in an erasure-coded cell. `None` in a cell that only replicates its chunks.
     pub raw_space_budget: Option<RawSpaceBudget>,
+    /// Whether the cell is that of a standalone server, whose new buckets have MinIO's defaults.
+    pub is_standalone: bool,
     pub env: Env,
     pub memory_budgets: MemoryBudgets,
     pub md5_pool: Md5Pool,
@@ -98,6 +100,7 @@ impl NodeContext {
             region: "us-east-1".into(),
             capacity: Capacity::storage_only(0, 0, 0),
             raw_space_budget: None,
+            is_standalone: false,
             md5_pool: if env.tasks.simulated_disk_delay().is_some() {
                 Md5Pool::for_simulation()
             } else {
@@ -132,6 +135,10 @@ impl NodeContext {
 
     pub fn with_raw_space_budget(self, raw_space_budget: Option<RawSpaceBudget>) -> Self {
         Self { raw_space_budget, ..self }
+    }
+
+    pub fn with_standalone(self, is_standalone: bool) -> Self {
+        Self { is_standalone, ..self }
     }
 
     /// Whether the index has space for more inline bodies. Writes in progress are not counted, so they may take it over

@@ -15,13 +15,13 @@ use super::{
     control_plane_client::{ClaimError, ReleaseError},
 };
 use bulkhead_cell_index::{
-    access::{BucketAccess, ObjectOwnership},
+    access::{BucketAccess, CorsRule, ObjectOwnership},
     command::{BucketChange, Command, CommandResponse, Rejection},
     index::RequestMetadata,
     move_state,
 };
 use bulkhead_model::{ClaimId, names, settings::NEW_BUCKETS_ALLOW_ACLS};
-use bulkhead_s3::Call;
+use bulkhead_s3::{Call, minio::RESERVED_BUCKET};
 use bulkhead_transfer::AccountPresence;
 
 /// The claim id for a bucket whose name was not claimed at the control plane. Real claim ids begin at 1.
@@ -46,6 +46,13 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let calls = changes.iter().map(BucketChange::s3_call).chain([Call::CreateBucket]);
     for call in calls {
         authorise_in_account(caller, call.permission(), &format!("arn:aws:s3:::{name}"))?;
+    }
+    if name == RESERVED_BUCKET {
+        return reject_reserved_name(node, caller).await;
+    }
+
+    if node.is_standalone {
+        changes.splice(..0, standalone_defaults());
     }
     if node.settings.is_on(&NEW_BUCKETS_ALLOW_ACLS, None, None) {
         changes.splice(
@@ -116,6 +123,36 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     Err(Rejection::ClaimFenced.into())
+}
+
+/// Rejects the name whose path MinIO's clients use for other APIs. The name is not checked anywhere else, because an
+/// existing bucket keeps it in moves, restores and rewinds. Its owner gets the same response as for any of its buckets,
+/// because some clients call CreateBucket before every upload.
+async fn reject_reserved_name(node: &NodeContext, caller: &Caller) -> Result<(), OpError> {
+    let bucket = node.linearizable_view(caller).await?.bucket(RESERVED_BUCKET)?;
+    if bucket.is_some_and(|bucket| bucket.owner == caller.account) {
+        return Err(Rejection::BucketAlreadyOwnedByYou.into());
+    }
+    Err(OpError::InvalidBucketName(format!("the name {RESERVED_BUCKET} is reserved for the APIs of MinIO's clients")))
+}
+
+/// The settings with which a bucket behaves as in MinIO: a policy can make it public, and pages of any origin can send
+/// requests to it. Neither grants access. They are stored, so that the bucket keeps them in another cell.
+fn standalone_defaults() -> [BucketChange; 2] {
+    let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let cors_rule = CorsRule {
+        id: Some("any-origin".to_owned()),
+        allowed_origins: words("*"),
+        allowed_methods: words("GET HEAD PUT POST DELETE"),
+        allowed_headers: words("*"),
+        exposed_headers: words(
+            "ETag Accept-Ranges Content-Disposition Content-Encoding Content-Range Date Location \
+             x-amz-checksum-crc32 x-amz-delete-marker x-amz-request-id x-amz-version-id",
+        ),
+        max_age_seconds: None,
+    };
+
+    [BucketChange::PublicAccessBlock(None), BucketChange::Cors(vec![cors_rule])]
 }
 
 /// Checks whether the new bucket may replace another account's bucket of the same name in this cell. That is allowed

@@ -5,6 +5,7 @@ use super::{context::RequestContext, error::Code, query::Form, reply::is_cell_fa
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::{identities::special_sessions::SharedObject, journal::changes::ChangeJournal};
 use bulkhead_model::{AccountId, api::audit::AuditedChange, headers, settings::AUDIT_SHOWS_OBJECT_KEYS};
+use bulkhead_s3::Call;
 
 /// The IAM and STS parameters that identify the changed resource. None of them is secret.
 const RESOURCE_PARAMETERS: [&str; 13] = [
@@ -32,8 +33,8 @@ pub enum AffectedResources {
     Objects(Vec<String>),
     /// The object keys in a batch request of `bulkhead archive`, each with its error code if it failed.
     ArchiveBatch(Vec<(String, Option<Code>)>),
-    /// The resources named by an IAM, KMS, SQS or SNS action that changes something, or by an STS action that issues
-    /// credentials.
+    /// The resources named by an IAM, KMS, SQS, SNS or MinIO admin action that changes something, or by an STS action
+    /// that issues credentials.
     NamedResources { action: String, resource_names: String },
     /// The object for which GetShareCredentials issues credentials.
     SharedObject(SharedObject),
@@ -78,7 +79,7 @@ pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
         AffectedResources::SharedObject(object) => {
             ("GetShareCredentials".to_owned(), object.base_bucket_name().to_owned())
         }
-        AffectedResources::BucketOrObjectInUrl if !call.belongs_to_service("s3") => return,
+        AffectedResources::BucketOrObjectInUrl if !call.belongs_to_service("s3") || call == Call::MinioAdmin => return,
         AffectedResources::BucketOrObjectInUrl | AffectedResources::Objects(_) | AffectedResources::ArchiveBatch(_) => {
             (call.name().to_owned(), cx.bucket())
         }

@@ -454,6 +454,11 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
+        // Routers probe nodes with this request, and container health checks cause one every few seconds.
+        if self.routed_account_epoch.is_none() && self.head.method == Method::HEAD && self.head.uri.path() == "/" {
+            return;
+        }
+
         self.record_metrics_and_log();
         self.record_outcome_for_health();
         if let Some(journals) = &self.node().journals {

@@ -116,6 +116,7 @@ pub fn source_response_head(head: &RequestHead) -> RequestHead {
         uri: head.uri.clone(),
         address: BucketAndKey::default(),
         bucket_is_in_host: false,
+        is_minio_admin: false,
         query: Query::default(),
         headers,
     }

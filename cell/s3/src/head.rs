@@ -18,6 +18,8 @@ pub struct RequestHead {
     pub uri: Uri,
     pub address: BucketAndKey,
     pub bucket_is_in_host: bool,
+    /// Whether the request is for MinIO's admin API. It then has no address.
+    pub is_minio_admin: bool,
     pub query: Query,
     pub headers: HeaderMap,
 }
@@ -31,7 +33,7 @@ impl RequestHead {
         let Parts { method, uri, headers, .. } = parts;
         let address = BucketAndKey::default();
         let query = Query::parse(uri.query().unwrap_or_default());
-        Self { method, uri, address, bucket_is_in_host: false, query, headers }
+        Self { method, uri, address, bucket_is_in_host: false, is_minio_admin: false, query, headers }
     }
 
     /// Whether the request is for a page of a bucket's website, and not a call of the S3 API.
@@ -103,6 +105,9 @@ impl RequestHead {
     pub fn identify_call(&self) -> Result<Call, Error> {
         if let Some(call) = self.messaging_call() {
             return Ok(call);
+        }
+        if self.is_minio_admin {
+            return Ok(Call::MinioAdmin);
         }
 
         let result = Call::find(&self.method, ResourceKind::from_bucket_and_key(&self.address), &self.query, |name| {

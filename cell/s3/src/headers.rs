@@ -25,8 +25,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
-/// S3's content type for an object that was stored without one.
-const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
 pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 /// The restore expiry date that is reported for objects in archival storage classes (the year 2100). Such objects are
@@ -153,11 +151,7 @@ pub fn object_headers(
     insert_header(&mut headers, header::LAST_MODIFIED, &http_date(metadata.modified_at))?;
 
     let stored_headers = &metadata.headers;
-    insert_header(
-        &mut headers,
-        header::CONTENT_TYPE,
-        stored_headers.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE),
-    )?;
+    insert_header(&mut headers, header::CONTENT_TYPE, stored_headers.content_type_or_default())?;
 
     for (name, value) in [
         (header::CONTENT_ENCODING, &stored_headers.content_encoding),

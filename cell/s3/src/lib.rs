@@ -32,6 +32,7 @@ mod keepalive;
 mod kms;
 mod messaging;
 mod messaging_parameters;
+mod minio_admin;
 mod query;
 mod reply;
 mod request_guards;
@@ -235,6 +236,7 @@ impl S3Api {
         self.check_route_before_body(cx).await?;
         cx.head_mut()?.parse_address(&self.domains)?;
         cx.cross_cell_copy_side = CrossCellCopySide::parse_and_reset_content_length(cx.head_mut()?)?;
+        self.recognise_minio_admin(cx).await?;
         if cx.head.method == Method::OPTIONS {
             return self.preflight(cx).await;
         }

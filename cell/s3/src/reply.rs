@@ -6,7 +6,7 @@ use super::{
     denials,
     error::{Code, Error},
     keepalive::{KeepAliveBody, KeepAliveEvent, strip_xml_declaration},
-    kms, query, sns, sqs,
+    kms, minio_admin, query, sns, sqs,
     xml::XmlWriter,
 };
 use bulkhead_cell_ops::download_body::ReadStream;
@@ -137,7 +137,7 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
 
     let mut response = Response::new(());
     *response.status_mut() = status;
-    if code.is_none() && matches!(cx.identified_call, Some((Call::ListenBucketNotification, _))) {
+    if code.is_none() && cx.identified_call.is_some_and(|(call, _)| call.is_event_stream()) {
         response.extensions_mut().insert(bulkhead_service::http::AllowReadPauses);
     }
 
@@ -164,6 +164,7 @@ fn service_error_reply(cx: &RequestContext, error: Error, request_id: &str) -> R
     match cx.head.identify_call() {
         Ok(call) if call.is_iam_or_sts() => query::error_reply(error, request_id),
         Ok(Call::KeyManagement) => kms::error_reply(error, request_id),
+        Ok(Call::MinioAdmin) => minio_admin::error_reply(error, request_id),
         Ok(Call::Sqs) => sqs::error_reply(error, &cx.head, request_id),
         Ok(Call::Sns) => sns::error_reply(error, request_id),
         Ok(_) | Err(_) => {

@@ -43,6 +43,9 @@ const HEADERS_WITH_ALLOWED_VALUES: &[(&str, &[&str])] = &[
     ("x-amz-metadata-directive", &["COPY", "REPLACE"]),
 ];
 
+/// Asks MinIO to extract the uploaded tar file instead of storing it.
+const SNOWBALL_HEADER: &str = "x-amz-meta-snowball-auto-extract";
+
 /// Headers that nearly every request has, and that need no check.
 const COMMON_HEADERS: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
 
@@ -71,6 +74,14 @@ fn check_amz_headers(
 
     if let Some(name) = head.headers.keys().map(|name| name.as_str()).find(|name| is_unsupported(name)) {
         return Err(Error::new(Code::NotImplemented, format!("The header {name} is not implemented.")));
+    }
+
+    if head.headers.get_all(SNOWBALL_HEADER).iter().any(|value| !value.as_bytes().eq_ignore_ascii_case(b"false")) {
+        let message = format!(
+            "Snowball uploads ({SNOWBALL_HEADER}) are not implemented, and nothing was stored. Upload the objects \
+             individually. In a job of `mc batch`, disable snowball."
+        );
+        return Err(Error::new(Code::NotImplemented, message));
     }
 
     encryption::check_header_names(call, head)?;
@@ -184,6 +195,14 @@ mod tests {
             ("if-match", "\"abc\""),
         ] {
             assert_eq!(error_code(Call::PutObject, name, value), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn snowball_upload_is_rejected_in_every_call_that_creates_an_object() {
+        for call in OBJECT_CREATING_CALLS {
+            assert_eq!(error_code(*call, SNOWBALL_HEADER, "true"), Some(Code::NotImplemented), "{}", call.name());
+            assert_eq!(error_code(*call, SNOWBALL_HEADER, "false"), None, "{}", call.name());
         }
     }
 

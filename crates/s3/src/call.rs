@@ -163,6 +163,7 @@ impl Call {
                 .iter()
                 .copied()
                 .filter(|call| call.row().resource_kind == resource_kind && call.messaging_service().is_none())
+                .filter(|call| *call != Self::MinioAdmin)
         };
 
         let is_match = |call: &Self| call.has_required_selectors(query, &has_header);
@@ -272,7 +273,12 @@ impl Call {
     /// Returns whether the call waits for queue messages or bucket notifications, in which case its duration does not
     /// indicate the node's performance.
     pub fn is_long_poll(self) -> bool {
-        matches!(self, Self::SqsReceive | Self::ListenBucketNotification)
+        self == Self::SqsReceive || self.is_event_stream()
+    }
+
+    /// Returns whether the response is an endless stream of the events of a bucket or an account.
+    pub fn is_event_stream(self) -> bool {
+        matches!(self, Self::ListenBucketNotification | Self::ListenNotification)
     }
 
     /// Returns whether the request uses one of Bulkhead's extensions for the `bulkhead archive` command. In such a
@@ -347,6 +353,7 @@ mod tests {
             ("GET", ResourceKind::Account, "", "ListBuckets"),
             ("GET", ResourceKind::Account, "x-id=ListBuckets", "ListBuckets"),
             ("GET", ResourceKind::Account, "Action=GetCallerIdentity", "IdentityQueryInUrl"),
+            ("GET", ResourceKind::Account, "events=a&events=b&prefix=", "ListenNotification"),
             ("POST", ResourceKind::Account, "", "IdentityQuery"),
             ("POST", ResourceKind::Account, "x-amz-target:", "KeyManagement"),
             ("GET", ResourceKind::Bucket, "Action=GetCallerIdentity", "ListObjects"),

@@ -12,6 +12,7 @@ pub mod call;
 pub mod fuzz;
 pub mod kms;
 pub mod messaging;
+pub mod minio;
 pub mod query;
 mod table;
 

@@ -58,6 +58,7 @@ macro_rules! calls {
         GetBucketLogging:                   GET    Bucket,  Read,   Lookup,                  Nothing,  ["logging"], "s3:GetBucketLogging" => logging::get;
         GetBucketNotificationConfiguration: GET    Bucket,  Read,   Lookup,                  Nothing,  ["notification"], "s3:GetBucketNotification" => notifications::get;
         ListenBucketNotification:           GET    Bucket,  Read,   Lookup,                  Nothing,  ["events"], "s3:ListenBucketNotification" => listen::handle;
+        ListenNotification:                 GET    Account, Read,   Lookup,                  Nothing,  ["events"], "s3:ListAllMyBuckets" => listen::handle;
         GetBucketDeduplication:             GET    Bucket,  Read,   Lookup,                  Nothing,  ["deduplication"], "s3:GetBucketDeduplication" => deduplication::get;
         PutBucketDeduplication:             PUT    Bucket,  Write,  Commit,                  Document, ["deduplication"], "s3:PutBucketDeduplication" => deduplication::put;
         GetBucketQuota:                     GET    Bucket,  Read,   Lookup,                  Nothing,  ["bucket-quota"], "admin:GetBucketQuota" => quota::get;
@@ -80,6 +81,8 @@ macro_rules! calls {
         Sqs:                                POST   Account, Write,  Commit,                  Document, [], "sqs:*" => sqs::handle;
         SqsReceive:                         POST   Account, Write,  Commit,                  Document, [], "sqs:ReceiveMessage" => sqs::handle;
         Sns:                                POST   Account, Write,  Commit,                  Document, [], "sns:*" => sns::handle;
+        // All calls of MinIO's admin API, with any method. `minio.rs` recognises them by their path.
+        MinioAdmin:                         POST   Account, Write,  Commit,                  Document, [], "admin:*" => minio_admin::handle;
 
         PutBucketAcl:                                    PUT    Bucket,  Write,  Commit,                  Document, ["acl"], "s3:PutBucketAcl" => acl::put_bucket_acl;
         PutObjectAcl:                                    PUT    Object,  Write,  Commit,                  Document, ["acl", "versionId?"], "s3:PutObjectAcl" => acl::put_object_acl;

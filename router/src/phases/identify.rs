@@ -9,6 +9,7 @@ use bulkhead_s3::{
     BucketAndKey, Call, CallClass, Query, ResourceKind,
     address::{bucket_in_cell_endpoint_host, bucket_in_host, without_port},
     messaging,
+    minio::{self, MinioPath},
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
 
@@ -31,6 +32,8 @@ pub struct RequestIdentity {
     pub is_sqs_json: bool,
     /// Whether the request comes from `bulkhead archive`. See [`Call::is_archive_request`].
     pub is_archive_request: bool,
+    /// Set if the request is for the bucket `minio`, at a path that MinIO serves itself.
+    pub minio_path: Option<MinioPath>,
 }
 
 impl RequestIdentity {
@@ -123,6 +126,12 @@ pub fn identify(
         });
     }
 
+    let minio_path = MinioPath::parse(uri.path(), &query);
+    if minio_path == Some(MinioPath::Api) && minio::is_admin_client(headers) {
+        let access_key = access_key_from_request(headers, &query);
+        return Ok(RequestIdentity { operation: Some(Call::MinioAdmin), access_key, ..RequestIdentity::default() });
+    }
+
     let subdomain_bucket = bucket_in_host(host, &domains.s3);
     let host_bucket = if via_endpoint { bucket_in_cell_endpoint_host(host, &domains.s3) } else { subdomain_bucket };
     let bucket_and_key = BucketAndKey::parse(host_bucket, uri.path())
@@ -138,6 +147,7 @@ pub fn identify(
         access_key: access_key_from_request(headers, &query),
         bucket: bucket_and_key.bucket,
         host_includes_account: host_bucket != subdomain_bucket,
+        minio_path: minio_path.filter(|_| host_bucket.is_none()),
         ..RequestIdentity::default()
     })
 }

@@ -6,6 +6,7 @@ pub mod copy;
 pub mod forward;
 pub mod identify;
 pub mod locate;
+mod minio;
 mod move_wait;
 pub mod record;
 pub mod response;
@@ -57,6 +58,14 @@ pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<R
 
     async {
         let outcome = run_phases(router, request, &mut cx).await;
+        let health_check = minio::health_check_to_answer(&cx.identity, &outcome);
+        if let Some(check) = health_check {
+            drop(outcome);
+            let status = Box::pin(minio::health_status(router, check)).await;
+            return record::respond_to_health_check(cx, status);
+        }
+
+        let outcome = outcome.map_err(|error| minio::explain_error(&cx.identity, error));
         record::run(cx, outcome).map(|body| body.until_shutdown(router))
     }
     .instrument(span)
@@ -70,6 +79,7 @@ async fn run_phases(
 ) -> Result<NodeResponse, RouterError> {
     let (head, body) = request.into_parts();
     identify::run(router, &head, cx)?; // Finds the bucket and the access key.
+    minio::run(router, &cx.identity)?; // Stops here for a health check.
     let body = unsigned_sts::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
     match &router.local_cell {
         None => locate::run(router, cx).await?, // Finds the account's cell and epoch.

@@ -11,7 +11,8 @@ use crate::{
 };
 use bulkhead_model::{headers, rejection::Reason};
 use bulkhead_s3::{Call, messaging::MessagingService};
-use http::{HeaderValue, Response, StatusCode};
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
 use std::time::Duration;
 
 /// How a request ended.
@@ -28,6 +29,8 @@ pub struct RequestOutcome {
     /// Whether the whole response body was sent.
     pub is_complete: bool,
     pub is_truncated_by_cell: bool,
+    /// Health checks are neither counted nor logged.
+    pub is_health_check: bool,
 }
 
 impl RequestOutcome {
@@ -67,6 +70,15 @@ pub fn run(cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -> Re
     response
 }
 
+/// Builds the response to a health check, which has no body.
+pub(super) fn respond_to_health_check(mut cx: RequestContext, status: StatusCode) -> Response<ResponseBody> {
+    cx.outcome.is_health_check = true;
+    let mut response = Response::new(ResponseBody::generated(Bytes::new(), cx));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
 fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -> Response<ResponseBody> {
     cx.outcome.time_to_headers = cx.clock.now().saturating_duration_since(cx.started_at);
     match outcome {
@@ -74,7 +86,7 @@ fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -
             let (mut parts, incoming) = response.into_parts();
             header_filter::prepare_response_headers(&mut parts.headers, cx.request_id);
             cx.outcome.status = Some(parts.status);
-            if cx.identity.operation == Some(bulkhead_s3::Call::ListenBucketNotification) && parts.status.is_success() {
+            if cx.identity.operation.is_some_and(Call::is_event_stream) && parts.status.is_success() {
                 parts.extensions.insert(bulkhead_service::http::AllowReadPauses);
             }
             Response::from_parts(parts, ResponseBody::forwarded(incoming, guard, cx))
@@ -87,6 +99,7 @@ fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -
             let response = match cx.identity.operation {
                 Some(call) if call.is_iam_or_sts() => router_error.iam_or_sts_response(cx.request_id),
                 Some(Call::KeyManagement) => router_error.kms_response(cx.request_id),
+                Some(Call::MinioAdmin) => router_error.minio_admin_response(cx.request_id),
                 Some(Call::Sqs | Call::SqsReceive) => {
                     router_error.messaging_response(MessagingService::Sqs, cx.identity.is_sqs_json, cx.request_id)
                 }
@@ -104,6 +117,10 @@ fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
+        if self.outcome.is_health_check {
+            return;
+        }
+
         let elapsed = self.clock.now().saturating_duration_since(self.started_at);
         let cell = self.destination.as_ref().map_or("-", |destination| destination.route.cell.as_str());
         let status = self.outcome.status.map_or(0, |status| status.as_u16());

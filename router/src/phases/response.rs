@@ -86,7 +86,7 @@ impl ResponseBody {
     /// Makes the body end when the router shuts down, if it is an event stream.
     #[must_use]
     pub fn until_shutdown(self, router: &Router) -> Self {
-        let is_event_stream = self.cx.identity.operation == Some(Call::ListenBucketNotification);
+        let is_event_stream = self.cx.identity.operation.is_some_and(Call::is_event_stream);
         Self {
             shutdown: is_event_stream.then(|| router.env.tasks.drain_token().cancelled_owned().boxed().shared()),
             ..self

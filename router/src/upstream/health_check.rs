@@ -122,7 +122,7 @@ impl Upstreams {
     }
 
     /// Builds the probe request, which is unsigned and changes nothing. Any response counts as success.
-    fn probe_request(&self, node: &UpstreamNode) -> Request<AttemptBody> {
+    pub(super) fn probe_request(&self, node: &UpstreamNode) -> Request<AttemptBody> {
         let uri = Uri::builder().scheme(self.scheme.clone()).authority(node.authority.clone()).path_and_query("/");
         let mut request = Request::new(AttemptBody::Buffered(None));
         *request.method_mut() = Method::HEAD;

@@ -14,6 +14,7 @@ pub mod node;
 pub mod node_comparison;
 pub mod pool;
 pub mod quota;
+mod readiness;
 pub mod retry;
 pub mod shared_breaker;
 pub mod throttle;

@@ -10,6 +10,7 @@ use super::{
     health,
     local_node::{LocalNode, NodeBody},
     node::{InFlightAttempt, UpstreamNode},
+    readiness::Readiness,
     shared_breaker::BreakerPermit,
 };
 use crate::limits;
@@ -34,6 +35,7 @@ pub struct Upstreams {
     pub scheme: http::uri::Scheme,
     pub(super) env: Env,
     started_at: Instant,
+    pub(super) readiness: tokio::sync::Mutex<Readiness>,
 }
 
 impl Upstreams {
@@ -51,7 +53,8 @@ impl Upstreams {
     fn with_connector(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
         let connections = client::Pool::new(connector, Some(BufferSizePolicy::with_limited_large_buffers()));
         let started_at = env.clock.now();
-        Self { cells: ArcSwap::default(), connections, local_node: None, scheme, env, started_at }
+        let readiness = tokio::sync::Mutex::default();
+        Self { cells: ArcSwap::default(), connections, local_node: None, scheme, env, started_at, readiness }
     }
 
     /// Sets a node that is called in-process instead of over the network. Node ids are unique only within a cell, so

@@ -3,6 +3,7 @@
 mod endpoint;
 mod forwarding;
 mod isolation;
+mod minio;
 mod proxies;
 mod relay;
 mod retrying;

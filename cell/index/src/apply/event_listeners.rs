@@ -1,11 +1,11 @@
-//! Adds and removes event listeners, the clients that stream the events of a bucket. Each listener has an internal
-//! queue, and gets every event for as long as that queue exists.
+//! Adds and removes event listeners, the clients that stream the events of a bucket or an account. Each listener has
+//! an internal queue, and gets every event for as long as that queue exists.
 
 use super::{ApplyResult, moves, queues, transaction::Transaction, usage};
 use crate::{
     command::{CommandResponse, Rejection},
     keys::{self, accounts, row_types::AccountRowType},
-    notification::{Listener, ListenerCommand, Listeners, listener_queue_name},
+    notification::{EventFilter, Listener, ListenerCommand, Listeners, listener_queue_name},
     queue::{Queue, QueueId, command::QueueRejection, read},
 };
 use bulkhead_cell_limits::notifications::{
@@ -27,9 +27,11 @@ pub(super) fn run(
     match (command, listeners.iter().position(|listener| listener.id == id)) {
         (ListenerCommand::Open(bucket, filter), None) => {
             usage::load_bucket_state(transaction, bucket)?;
-            check_listener_limits(transaction, account)?;
-            listeners.push(Listener { id, filter, expires_at: now.plus(LISTENER_LEASE_DURATION) });
-            queues::put_or_delete(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
+            listeners.push(open(transaction, account, id, filter)?);
+        }
+        (ListenerCommand::OpenForAccount(filter), None) => {
+            transaction.get(&accounts::totals(account))?.ok_or(Rejection::NoSuchAccount)?;
+            listeners.push(open(transaction, account, id, filter)?);
         }
         (ListenerCommand::Renew, Some(index)) => {
             check_backlog(transaction, account, id)?;
@@ -40,11 +42,27 @@ pub(super) fn run(
             listeners.remove(index);
             queues::put_or_delete(transaction, account, &name, None);
         }
-        (ListenerCommand::Open(..), Some(_)) | (ListenerCommand::Close, None) => return Ok(CommandResponse::Ok),
+        (ListenerCommand::Open(..) | ListenerCommand::OpenForAccount(_), Some(_)) | (ListenerCommand::Close, None) => {
+            return Ok(CommandResponse::Ok);
+        }
     }
 
     store_listeners(transaction, account, bucket, listeners);
     Ok(CommandResponse::Ok)
+}
+
+/// Creates the queue of a new listener, and returns the listener.
+fn open(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    id: QueueId,
+    filter: EventFilter,
+) -> ApplyResult<Listener> {
+    check_listener_limits(transaction, account)?;
+    let name = listener_queue_name(id);
+    let now = transaction.time();
+    queues::put_or_delete(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
+    Ok(Listener { id, filter, expires_at: now.plus(LISTENER_LEASE_DURATION) })
 }
 
 /// Removes the listeners whose leases have expired, including those that were imported by a move or a restore.

@@ -8,8 +8,11 @@
 use super::{queues::enqueue_event, transaction::Transaction};
 use crate::{
     bookkeeping::BucketState,
+    format::V15,
     keys,
-    notification::{BucketEvent, Kind, Listeners, NotificationRules, ObjectEvent, RequestVerb, listener_queue_name},
+    notification::{
+        ALL_BUCKETS, BucketEvent, Kind, Listeners, NotificationRules, ObjectEvent, RequestVerb, listener_queue_name,
+    },
     queue::MessageDestination,
     record::BucketId,
     unsent,
@@ -25,9 +28,15 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle_expiration
             continue;
         };
         let NotificationRules(rules) = transaction.get(&keys::buckets::notifications(bucket))?.unwrap_or_default();
-        let Listeners(listeners) = transaction
+        let Listeners(mut listeners) = transaction
             .get(&keys::queues::event_listeners(bucket_state.owner, &bucket_state.name))?
             .unwrap_or_default();
+        // A move can bring this row into a cell whose older nodes would ignore it.
+        if transaction.cell_format >= V15 {
+            let row = keys::queues::event_listeners(bucket_state.owner, ALL_BUCKETS);
+            listeners.extend(transaction.get(&row)?.unwrap_or_default().0);
+        }
+
         let rule_targets = rules.into_iter().map(|rule| (rule.filter, rule.id, rule.destination));
         let listener_targets = listeners.into_iter().map(|listener| {
             (listener.filter, String::new(), MessageDestination::Queue(listener_queue_name(listener.id)))

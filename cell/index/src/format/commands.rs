@@ -13,6 +13,7 @@ use crate::{
     command::{BucketChange, Command, CommandEnvelope, DeleteObject, ObjectChange, PutObject},
     identity::AccountConfigChange,
     move_state::MoveCommand,
+    notification::ListenerCommand,
     replication::{IncomingVersion, ReplicationCommand},
     undo::{UndoCommand, transfer::UndoLogTransfer},
     version::VersionAttributes,
@@ -131,6 +132,7 @@ impl Record for CommandEnvelope {
     fn version(&self) -> u8 {
         match &self.command {
             Command::Recovery(_) | Command::Restriction(..) | Command::ResendReplicas(..) => V15,
+            Command::ChangeListener { command: ListenerCommand::OpenForAccount(_), .. } => V15,
             command if restores_object_locks(command) => V15,
             command if self.request_details.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),

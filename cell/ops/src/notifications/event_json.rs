@@ -4,6 +4,7 @@ use crate::{etag, upload_id, version_id};
 use bulkhead_cell_index::{
     date::xml_date,
     notification::{BucketEvent, ObjectEvent},
+    record::ContentHeaders,
 };
 use bulkhead_model::{AccountId, RequestId};
 use serde_json::Value;
@@ -34,17 +35,49 @@ pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String 
 
 /// Formats an event as one line of a ListenBucketNotification response. MinIO's clients expect the `s3:` prefix in the
 /// event's name, and a key that is not URL-encoded.
-pub(super) fn to_listener_line(event: &BucketEvent, account: AccountId, region: &str) -> Option<String> {
-    let object_event = event.object.as_ref()?;
-    Some(
-        records_json(
-            event,
-            object_event.kind.name(),
-            object_json(event, object_event, &object_event.key),
-            account,
-            region,
-        ) + "\n",
-    )
+pub(super) fn to_listener_line(
+    event: &BucketEvent,
+    event_name: &str,
+    headers: Option<&ContentHeaders>,
+    account: AccountId,
+    region: &str,
+) -> String {
+    let mut object = match &event.object {
+        Some(object_event) => object_json(event, object_event, &object_event.key),
+        None => Value::from_iter([("key", "")]),
+    };
+
+    if let Some(headers) = headers {
+        object["contentType"] = headers.content_type_or_default().into();
+        object["userMetadata"] = metadata_json(headers);
+    }
+    records_json(event, event_name, object, account, region) + "\n"
+}
+
+/// Lists an object's headers as MinIO does: standard names in lower case, and the others as `X-Amz-Meta-Name`.
+fn metadata_json(headers: &ContentHeaders) -> Value {
+    let mut metadata = Value::from_iter([("content-type", headers.content_type_or_default())]);
+    for (name, value) in [
+        ("cache-control", &headers.cache_control),
+        ("content-disposition", &headers.content_disposition),
+        ("content-encoding", &headers.content_encoding),
+        ("content-language", &headers.content_language),
+    ] {
+        if let Some(value) = value {
+            metadata[name] = value.as_str().into();
+        }
+    }
+
+    for (key, value) in headers.user_metadata() {
+        let mut name = "X-Amz-Meta-".to_owned();
+        for character in key.chars() {
+            let starts_word = name.ends_with('-');
+            name.push(if starts_word { character.to_ascii_uppercase() } else { character });
+        }
+        metadata[name.as_str()] = value.as_str().into();
+    }
+
+    metadata
 }
 
 fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: AccountId, region: &str) -> String {
@@ -128,4 +161,22 @@ fn form_encoded(key: &str) -> String {
     }
 
     encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_names_are_spelled_as_in_minio() {
+        let headers = ContentHeaders {
+            cache_control: Some("no-cache".into()),
+            metadata_entries: vec![("taken-by".into(), "Ann".into())],
+            ..ContentHeaders::default()
+        };
+        let expected =
+            [("content-type", "binary/octet-stream"), ("cache-control", "no-cache"), ("X-Amz-Meta-Taken-By", "Ann")];
+
+        assert_eq!(metadata_json(&headers), Value::from_iter(expected));
+    }
 }

@@ -1,30 +1,36 @@
-//! ListenBucketNotification: streams a bucket's events to one client, called a listener. The events pass through an
+//! Streams the events of a bucket or of an account to one client, called a listener. The events pass through an
 //! internal queue that SQS clients cannot see. The queue is removed if the listener stops renewing its lease.
 //!
 //! The queue has a single consumer, so its messages need no visibility timeout. The listener reads them in order from
 //! the node's local index, and deletes them after they were sent. It never skips an event: if one was lost, the
 //! listener fails.
 
-use super::{event_json, require_owner};
-use crate::{AuthorizationContext, Caller, NodeContext, OpError, bucket, queues::require_queue_support};
+use super::{RequestedEvents, known_buckets::KnownBuckets, listener_lines::ListenerLines, require_owner};
+use crate::{
+    AuthorizationContext, Caller, NodeContext, OpError, authorise::authorise_in_account, bucket,
+    queues::require_queue_support, upgrade::require_data_format,
+};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
+    format::V15,
     index::{RequestMetadata, SubmitError},
     keys::queues,
-    notification::{EventFilter, ListenerCommand, listener_queue_name},
+    notification::{ALL_BUCKETS, ListenerCommand, listener_queue_name},
     queue::{
         Message, MessageBody, QueueId,
         command::{QueueCommand, QueueRef, QueueRejection, Receipt},
         read,
     },
-    record::BucketId,
+    record::{Bucket, BucketId},
+    view::IndexView,
 };
 use bulkhead_cell_limits::notifications::{
-    LISTENER_BATCH_MAX, LISTENER_POLL_INTERVAL, LISTENER_RENEWAL_INTERVAL, LISTENER_RETRY_TIMEOUT,
+    LISTENER_BATCH_MAX, LISTENER_BUCKET_SCAN_INTERVAL, LISTENER_POLL_INTERVAL, LISTENER_RENEWAL_INTERVAL,
+    LISTENER_RETRY_TIMEOUT,
 };
 use bulkhead_model::{AccountId, RequestId, Timestamp};
 use bulkhead_s3::Call;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const ACCOUNT_MOVED_ERROR: OpError = OpError::InvalidRequest("The account is moving to another cell.");
 const LEASE_EXPIRED_ERROR: OpError = OpError::InvalidRequest("The listener's lease has expired.");
@@ -32,13 +38,20 @@ const LEASE_EXPIRED_ERROR: OpError = OpError::InvalidRequest("The listener's lea
 pub struct EventListener {
     node: NodeContext,
     account: AccountId,
-    bucket_name_and_id: (String, BucketId),
+    /// `None` for a listener of the whole account.
+    bucket_name_and_id: Option<(String, BucketId)>,
+    requested: RequestedEvents,
     queue_id: QueueId,
 }
 
-/// The position in the queue at which the next read begins: the time at which a message becomes visible, and the
-/// message's number.
-pub type QueueCursor = (Timestamp, u64);
+/// What a listener has been told so far.
+#[derive(Default)]
+pub struct ListenerPosition {
+    /// Where the next read of the queue begins: the time at which a message becomes visible, and the message's number.
+    queue_cursor: (Timestamp, u64),
+    known_buckets: KnownBuckets,
+    next_bucket_scan_at: Option<Instant>,
+}
 
 /// Events that have been read but not yet deleted.
 pub struct EventBatch {
@@ -52,8 +65,13 @@ impl EventBatch {
     }
 }
 
+fn authorise_account_listener(caller: &Caller) -> Result<(), OpError> {
+    authorise_in_account(caller, Call::ListenNotification.permission(), "arn:aws:s3:::*")
+}
+
 impl EventListener {
-    /// Registers a listener, which receives the events of all later changes.
+    /// Registers a listener, which receives the events of all later changes. Without `bucket_name`, it listens to all
+    /// buckets of the caller's account that the caller may listen to.
     ///
     /// # Errors
     /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`], or with [`OpError::InvalidRequest`] if there are too
@@ -61,22 +79,30 @@ impl EventListener {
     pub async fn open(
         node: &NodeContext,
         caller: &Caller,
-        bucket_name: String,
-        filter: EventFilter,
-    ) -> Result<Self, OpError> {
-        require_queue_support(node, caller, "Listening for events").await?;
-        let bucket = bucket::find_and_authorise(
-            &node.linearizable_view(caller).await?,
-            caller,
-            Call::ListenBucketNotification,
-            &bucket_name,
-        )?;
-        require_owner(caller, bucket.owner)?;
+        bucket_name: Option<String>,
+        requested: RequestedEvents,
+    ) -> Result<(Self, ListenerPosition), OpError> {
+        let filter = requested.filter.clone();
+        let mut position = ListenerPosition::default();
+        let (bucket_name_and_id, open_command) = if let Some(name) = bucket_name {
+            require_queue_support(node, caller, "Listening for events").await?;
+            let view = node.linearizable_view(caller).await?;
+            let bucket = bucket::find_and_authorise(&view, caller, Call::ListenBucketNotification, &name)?;
+            require_owner(caller, bucket.owner)?;
+            (Some((name, bucket.id)), ListenerCommand::Open(bucket.id, filter))
+        } else {
+            require_data_format(node, caller, V15, "Listening for the events of all buckets").await?;
+            authorise_account_listener(caller)?;
+            let view = node.linearizable_view(caller).await?;
+            position.known_buckets.update(&view, caller)?;
+            (None, ListenerCommand::OpenForAccount(filter))
+        };
 
         let listener = Self {
             node: node.clone(),
-            account: bucket.owner,
-            bucket_name_and_id: (bucket_name, bucket.id),
+            account: caller.account,
+            bucket_name_and_id,
+            requested,
             queue_id: QueueId(node.env.rng.u64()),
         };
 
@@ -84,10 +110,7 @@ impl EventListener {
         // to two nodes, and each needs its own listener.
         let request_metadata =
             RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_account_and_epoch };
-        let outcome = node
-            .index
-            .execute(request_metadata, listener.command(ListenerCommand::Open(bucket.id, filter)), caller.deadline)
-            .await?;
+        let outcome = node.index.execute(request_metadata, listener.command(open_command), caller.deadline).await?;
 
         if let Err(Rejection::TooManyConsumersOrListeners { .. }) = outcome {
             return Err(OpError::InvalidRequest(
@@ -98,7 +121,7 @@ impl EventListener {
         outcome?;
         // Obtain a linearizable view, which waits until this node's local index contains the new queue.
         node.linearizable_view(caller).await?;
-        Ok(listener)
+        Ok((listener, position))
     }
 
     /// Returns the next events, one per line, if `requester` may still listen.
@@ -108,21 +131,18 @@ impl EventListener {
     pub fn read(
         &self,
         requester: AuthorizationContext,
-        cursor: &mut QueueCursor,
+        position: &mut ListenerPosition,
     ) -> Result<(String, EventBatch), OpError> {
         let view = self.node.index.local_view();
         let account = self.account;
         let queue_name = listener_queue_name(self.queue_id);
-        if view.is_fenced_or_copy(account)? {
+        // The buckets of an account that has left the cell are missing, but must not be reported as deleted.
+        if view.is_fenced_or_copy(account)? || view.account_epoch(account)?.is_none() {
             return Err(ACCOUNT_MOVED_ERROR);
         }
 
         let caller = Caller::internal(account, requester, RequestId(0), self.node.commit_deadline());
-        if bucket::find_and_authorise(&view, &caller, Call::ListenBucketNotification, &self.bucket_name_and_id.0)?.id
-            != self.bucket_name_and_id.1
-        {
-            return Err(Rejection::NoSuchBucket.into());
-        }
+        let only_bucket = self.authorise(&view, &caller)?;
 
         let queue = queues::queue(account, &queue_name).get(view.reader())?.ok_or(LEASE_EXPIRED_ERROR)?;
         if queues::activity(account, &queue_name)
@@ -138,29 +158,54 @@ impl EventListener {
         read::for_each_message_visible_between(
             view.reader(),
             (account, self.queue_id),
-            *cursor,
+            position.queue_cursor,
             Timestamp(u64::MAX),
-            |position, number| {
-                *cursor = (position.visible_at, number + 1);
+            |placement, number| {
+                position.queue_cursor = (placement.visible_at, number + 1);
                 message_numbers.push(number);
                 Ok(message_numbers.len() < LISTENER_BATCH_MAX)
             },
         )?;
 
-        let mut lines = String::new();
+        let mut lines = ListenerLines {
+            node: &self.node,
+            view: &view,
+            caller: &caller,
+            requested: &self.requested,
+            text: String::new(),
+        };
         let mut receipts = Vec::new();
-        let region = self.node.arn_region(account);
         for number in message_numbers {
             let Some(Message { id, body: MessageBody::Event(event), .. }) =
                 queues::message(account, number).get(view.reader())?
             else {
                 return Err(OpError::Internal(format!("message {number} of a listener is not an event")));
             };
-            lines.extend(event_json::to_listener_line(&event, account, &region));
+            match &only_bucket {
+                Some(bucket) => lines.add(&event, Some(bucket))?,
+                None => lines.add_if_allowed(&event, &mut position.known_buckets)?,
+            }
             receipts.push(Receipt { message_number: number, message_id: id, receive_count: 0 });
         }
 
-        Ok((lines, EventBatch { queue: (&queue).into(), receipts }))
+        // Wait until the queue has been read to its end, so that a bucket's deletion follows the events of its objects.
+        let batch = EventBatch { queue: (&queue).into(), receipts };
+        let now = self.node.env.clock.now();
+        if only_bucket.is_none() && !batch.is_full() && position.next_bucket_scan_at.is_none_or(|due| now >= due) {
+            lines.add_bucket_changes(position.known_buckets.update(&view, &caller)?);
+            position.next_bucket_scan_at = Some(now + LISTENER_BUCKET_SCAN_INTERVAL);
+        }
+
+        Ok((lines.text, batch))
+    }
+
+    /// Checks that the caller may still listen. Returns the bucket, unless the listener is for the whole account.
+    fn authorise(&self, view: &IndexView, caller: &Caller) -> Result<Option<Bucket>, OpError> {
+        let Some((name, id)) = &self.bucket_name_and_id else {
+            return authorise_account_listener(caller).map(|()| None);
+        };
+        let bucket = bucket::find_and_authorise(view, caller, Call::ListenBucketNotification, name)?;
+        if bucket.id == *id { Ok(Some(bucket)) } else { Err(Rejection::NoSuchBucket.into()) }
     }
 
     /// Deletes a batch of events from the queue after they were sent.
@@ -195,7 +240,7 @@ impl EventListener {
     fn command(&self, command: ListenerCommand) -> Command {
         Command::ChangeListener {
             account: self.account,
-            bucket: self.bucket_name_and_id.0.clone(),
+            bucket: self.bucket_name_and_id.as_ref().map_or(ALL_BUCKETS, |(name, _)| name.as_str()).to_owned(),
             id: self.queue_id,
             command,
         }

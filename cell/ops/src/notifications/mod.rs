@@ -2,7 +2,12 @@
 //! clients, and formats events as JSON. The index's state machine writes the events.
 
 pub mod event_json;
+mod known_buckets;
 pub mod listener;
+mod listener_lines;
+
+pub use known_buckets::BucketLifeEvent;
+pub use listener_lines::{MINIO_EVENT_NAMES, RequestedEvents};
 
 use super::{
     Caller, NodeContext, OpError,
@@ -15,7 +20,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::Key;
-use bulkhead_s3::Call;
+use bulkhead_s3::{Call, minio::notification_target_name};
 
 /// Describes the request for the event notifications that it causes. Returns `None` if the cell itself is the caller.
 pub(super) fn request_details_for_events(caller: &Caller) -> Option<RequestDetails> {
@@ -34,11 +39,14 @@ pub(super) fn request_details_for_events(caller: &Caller) -> Option<RequestDetai
 ///
 /// If `should_validate` is false (the request skips destination validation), or a topic still has its default policy,
 /// it is enough that the caller itself may send messages to the destination.
-pub(super) async fn check_destinations(
+///
+/// The ARN of one of MinIO's notification targets stands for the topic with the target's name, or else for the queue.
+/// The rule's destination is set accordingly.
+pub(super) async fn resolve_destinations(
     node: &NodeContext,
     caller: &Caller,
     (owner, bucket): (AccountId, &str),
-    rules: &[NotificationRule],
+    rules: &mut [NotificationRule],
     should_validate: bool,
 ) -> Result<(), OpError> {
     let view = node.linearizable_view(caller).await?;
@@ -64,16 +72,31 @@ pub(super) async fn check_destinations(
             access::authorise_delivery(node, caller, NotifyingService::S3, &bucket_arn, resource)
         };
 
-        match destination {
+        if let Some(name) = notification_target_name(&submitted_rule.arn) {
+            if queues::topic(owner, name).get(view.reader())?.is_some() {
+                *destination = MessageDestination::Topic(name.to_owned());
+            } else if queues::queue(owner, name).get(view.reader())?.is_none() {
+                return Err(reject(&format!(
+                    "It stands for the SNS topic or SQS queue named {name}, and the account has neither. Create one, \
+                     for example with `aws sns create-topic --name {name}`, and subscribe your webhook to it."
+                )));
+            }
+        } else {
+            let service = match destination {
+                MessageDestination::Queue(_) => MessagingService::Sqs,
+                MessageDestination::Topic(_) => MessagingService::Sns,
+            };
+            access::name_in_arn(node, owner, service, &submitted_rule.arn)?;
+        }
+
+        match &*destination {
             MessageDestination::Queue(name) => {
-                access::name_in_arn(node, owner, MessagingService::Sqs, &submitted_rule.arn)?;
                 let queue = queues::queue(owner, name)
                     .get(view.reader())?
                     .ok_or_else(|| reject("The queue does not exist."))?;
                 authorise_destination((&queue).into(), should_validate)?;
             }
             MessageDestination::Topic(name) => {
-                access::name_in_arn(node, owner, MessagingService::Sns, &submitted_rule.arn)?;
                 let topic = queues::topic(owner, name)
                     .get(view.reader())?
                     .ok_or_else(|| reject("The topic does not exist."))?;

@@ -29,7 +29,11 @@ const NOW: Timestamp = Timestamp(1_750_000_000_000);
 /// Parses the input as each kind of XML document.
 pub fn fuzz_xml_documents(input: &[u8]) {
     assert_round_trip(input, replication::parse_configuration, replication::write_configuration);
-    assert_round_trip(input, notifications::parse_configuration, notifications::write_configuration);
+    for has_lowercase_names in [false, true] {
+        assert_round_trip(input, notifications::parse_configuration, |rules| {
+            notifications::write_configuration(rules, has_lowercase_names)
+        });
+    }
     assert_round_trip(input, website::parse_configuration, website::write_configuration);
     assert_round_trip(input, logging::parse_configuration, |logging| logging::write_configuration(logging.as_ref()));
     assert_round_trip(input, parse_bucket_encryption, bucket_encryption::write);

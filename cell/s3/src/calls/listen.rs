@@ -1,10 +1,10 @@
-//! Handles ListenBucketNotification, the MinIO call that `mc watch` uses. The response is an endless stream with one
-//! event on each line.
+//! Handles the MinIO calls that `mc watch` uses: ListenBucketNotification for a bucket, and ListenNotification for all
+//! buckets of the account. The response is an endless stream with one event on each line.
 //!
 //! When the response ends normally, clients reconnect silently and miss the events in between. To make clients report
 //! the interruption, the last line is always an error message that is not valid JSON.
 
-use super::notifications;
+use super::notifications::{build_filter, selects};
 use crate::{
     S3Api, SECURITY_TOKEN,
     condition_values::RequestConditionValues,
@@ -14,14 +14,16 @@ use crate::{
     reply::{Reply, ReplyContent},
     signature::{RequestSignature, keys::RequestCredentials},
 };
-use bulkhead_cell_index::notification::EventFilter;
 use bulkhead_cell_limits::{
     REQUEST_TIMEOUT,
     notifications::{LISTENER_PING_INTERVAL_MAX, LISTENER_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::{
     AuthorizationContext,
-    notifications::listener::{EventListener, QueueCursor},
+    notifications::{
+        BucketLifeEvent, MINIO_EVENT_NAMES, RequestedEvents,
+        listener::{EventListener, ListenerPosition},
+    },
 };
 use bulkhead_s3::Query;
 use bytes::Bytes;
@@ -34,15 +36,17 @@ use tokio::{
 };
 
 const PING_LINE: &str = "{\"Records\":[]}\n";
-/// The name prefixes of event types that only MinIO has. They are ignored, because `mc` asks for some of them by
-/// default.
-const MINIO_ONLY_EVENT_PREFIXES: &[&str] =
-    &["s3:ObjectAccessed:", "s3:ObjectTransition:", "s3:BucketCreated", "s3:BucketRemoved", "s3:Scanner:"];
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let (filter, ping_interval) = parse_query(&cx.head.query)?;
+    let (requested, ping_interval) = parse_query(&cx.head.query)?;
+    let bucket = cx.head.address.bucket.clone();
+    if requested.filter.kinds.is_empty() && (bucket.is_some() || requested.bucket_events.is_empty()) {
+        let message = "None of these event types is implemented. Listen for changes of objects.";
+        return Err(Error::new(Code::NotImplemented, message));
+    }
+
     let signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
-    let listener = EventListener::open(cx.node(), &cx.caller()?, cx.bucket(), filter).await?;
+    let (listener, position) = EventListener::open(cx.node(), &cx.caller()?, bucket, requested).await?;
     let (line_sender, mut line_receiver) = mpsc::channel(1);
     let (error_sender, error_receiver) = oneshot::channel::<Error>();
     let client = EventStreamClient {
@@ -66,7 +70,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
                 () = client.line_sender.closed() => Ok(()),
                 () = drain_token.cancelled() => Err(Error::new(Code::ServiceUnavailable, "The node is stopping.")),
                 error = listener.renew_lease_periodically() => Err(error.into()),
-                outcome = client.forward_events(&listener) => outcome,
+                outcome = client.forward_events(&listener, position) => outcome,
             };
 
             if let Err(error) = outcome {
@@ -92,18 +96,23 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(reply.with_header(header::CONTENT_TYPE, "text/event-stream").with_header(header::CACHE_CONTROL, "no-cache"))
 }
 
-/// Parses the event filter and the ping interval. Pings are lines without events that keep an idle connection open.
-pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Error> {
-    let events = query.iter().filter(|(name, _)| *name == "events").map(|(_, event)| event);
-    let events = events.filter(|event| !MINIO_ONLY_EVENT_PREFIXES.iter().any(|prefix| event.starts_with(prefix)));
+/// Parses the requested events and the ping interval. Pings are lines without events that keep an idle connection open.
+pub(super) fn parse_query(query: &Query) -> Result<(RequestedEvents, Duration), Error> {
+    let events: Vec<&str> = query.iter().filter(|(name, _)| *name == "events").map(|(_, event)| event).collect();
     let [prefix, suffix] = ["prefix", "suffix"].map(|name| query.get(name).unwrap_or_default().to_owned());
-    let filter = notifications::build_filter(events, prefix, suffix)?;
-    if filter.kinds.is_empty() {
-        return Err(Error::new(
-            Code::NotImplemented,
-            "None of these event types is implemented. Listen for changes of objects.",
-        ));
+    let mut filter = build_filter(events.iter().copied(), prefix, suffix)?;
+
+    let is_requested = |name: &str| events.iter().any(|event| selects(event, name));
+    let mut renamed_kinds = MINIO_EVENT_NAMES.to_vec();
+    renamed_kinds.retain(|(kind, minio_name)| is_requested(minio_name) && !is_requested(kind.name()));
+    for (kind, _) in &renamed_kinds {
+        if !filter.kinds.contains(kind) {
+            filter.kinds.push(*kind);
+        }
     }
+
+    let mut bucket_events = vec![BucketLifeEvent::Created, BucketLifeEvent::Removed];
+    bucket_events.retain(|event| is_requested(event.name()));
 
     let ping_interval = match query.get("ping").map(str::parse) {
         None => LISTENER_PING_INTERVAL_MAX,
@@ -113,7 +122,7 @@ pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Erro
         }
     };
 
-    Ok((filter, ping_interval))
+    Ok((RequestedEvents { filter, renamed_kinds, bucket_events }, ping_interval))
 }
 
 struct EventStreamClient {
@@ -126,12 +135,11 @@ struct EventStreamClient {
 
 impl EventStreamClient {
     /// Sends events as fast as the client reads them, until it disconnects.
-    async fn forward_events(&self, listener: &EventListener) -> Result<(), Error> {
+    async fn forward_events(&self, listener: &EventListener, mut position: ListenerPosition) -> Result<(), Error> {
         let clock = &self.api.node.env.clock;
-        let mut cursor = QueueCursor::default();
         let mut next_ping_at = clock.now();
         while let Ok(permit) = self.line_sender.reserve().await {
-            let (lines, batch) = listener.read(self.requester().await?, &mut cursor)?;
+            let (lines, batch) = listener.read(self.requester().await?, &mut position)?;
             if !lines.is_empty() || clock.now() >= next_ping_at {
                 permit.send(if lines.is_empty() { PING_LINE.to_owned() } else { lines });
                 next_ping_at = clock.now() + self.ping_interval;
@@ -182,5 +190,27 @@ impl EventStreamClient {
             condition_values,
             policy_cache: policy_cache.clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_cell_index::notification::Kind;
+
+    #[test]
+    fn events_have_minio_names_unless_they_are_requested_under_s3_names() {
+        let query = "events=s3:ObjectCreated:*&events=s3:ObjectRemoved:Delete&events=s3:ObjectTagging:Delete\
+            &events=s3:BucketCreated:*";
+        let (requested, _) = parse_query(&Query::parse(query)).expect("valid");
+
+        assert_eq!(
+            requested.renamed_kinds,
+            [(Kind::Expired, "s3:ObjectRemoved:Delete"), (Kind::TagsPut, "s3:ObjectCreated:PutTagging")]
+        );
+        for kind in [Kind::Put, Kind::Deleted, Kind::Expired, Kind::TagsPut, Kind::TagsDeleted] {
+            assert!(requested.filter.kinds.contains(&kind), "{kind:?}");
+        }
+        assert_eq!(requested.bucket_events, [BucketLifeEvent::Created]);
     }
 }

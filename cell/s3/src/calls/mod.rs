@@ -61,7 +61,7 @@ pub mod website_page;
 pub use copy_object::parse_copy_source_header;
 pub use object_reads::head_object_for_call;
 
-use super::{context::RequestContext, error::Error, kms, query, reply::Reply, sns, sqs};
+use super::{context::RequestContext, error::Error, kms, minio_admin, query, reply::Reply, sns, sqs};
 use bulkhead_s3::Call;
 use futures::{FutureExt as _, future::BoxFuture};
 

@@ -19,7 +19,11 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::notifications::{FILTER_BYTES_MAX, RULE_ID_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX};
-use bulkhead_s3::Call;
+use bulkhead_cell_ops::notifications::MINIO_EVENT_NAMES;
+use bulkhead_s3::{
+    Call,
+    minio::{is_minio_client, notification_target_name},
+};
 use percent_encoding::percent_decode_str;
 use sha2::{Digest as _, Sha256};
 
@@ -35,20 +39,36 @@ const NEVER_SENT_EVENTS: &[&str] = &[
     "s3:Replication:OperationNotTracked",
     "s3:Replication:OperationReplicatedAfterThreshold",
 ];
+/// The name prefixes of event types that only MinIO has. They are accepted, because `mc` asks for some by default.
+const MINIO_ONLY_EVENT_PREFIXES: &[&str] = &[
+    "s3:BucketCreated",
+    "s3:BucketRemoved",
+    "s3:LifecycleDelMarkerExpiration:",
+    "s3:ObjectAccessed:",
+    "s3:ObjectTransition:",
+    "s3:Scanner:",
+];
+/// `mc event add --ignore-existing` reports success if the error message contains this text.
+const MINIO_DUPLICATE_RULE_MESSAGE: &str = "An object key name filtering rule defined with overlapping prefixes, \
+    overlapping suffixes, or overlapping combinations of prefixes and suffixes for the same event types.";
 
 /// GetBucketNotificationConfiguration.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
-    Ok(Reply::xml(write_configuration(
-        &bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications,
-    )))
+    let rules = bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications;
+    // S3 capitalises the names of filter rules, but `mc event rm` finds a rule only if they are in lower case.
+    Ok(Reply::xml(write_configuration(&rules, is_minio_client(&cx.head.headers))))
 }
 
 /// PutBucketNotificationConfiguration. An empty configuration removes all rules.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     let skip_validation =
         cx.head.header_text(SKIP_VALIDATION_HEADER)?.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
-    let sends_test_event = !skip_validation.map_err(|_| head::invalid_header(SKIP_VALIDATION_HEADER))?;
-    let change = BucketChange::Notifications { rules: parse_configuration(&cx.buffered_body)?, sends_test_event };
+    let skip_validation = skip_validation.map_err(|_| head::invalid_header(SKIP_VALIDATION_HEADER))?;
+    let rules = parse_configuration(&cx.buffered_body)?;
+
+    // MinIO's targets have no policies and get no test event.
+    let has_minio_target = rules.0.iter().any(|rule| notification_target_name(&rule.original_rule.arn).is_some());
+    let change = BucketChange::Notifications { rules, sends_test_event: !skip_validation && !has_minio_target };
     change_bucket(cx, Call::PutBucketNotificationConfiguration, change).await
 }
 
@@ -71,11 +91,7 @@ pub(super) fn parse_configuration(document: &[u8]) -> Result<NotificationRules, 
         };
 
         if let Some(other) = rules.0.iter().find(|other| other.filter.overlaps(&rule.filter)) {
-            return Err(invalid_argument(format!(
-                "Configuration is ambiguously defined. The rules {:?} and {:?} have overlapping prefixes and suffixes \
-                 for the same event type. Use a topic to send an event to several queues.",
-                other.id, rule.id
-            )));
+            return Err(overlap_error(other, &rule));
         }
 
         if rules.0.iter().any(|other| other.id == rule.id) {
@@ -91,6 +107,21 @@ pub(super) fn parse_configuration(document: &[u8]) -> Result<NotificationRules, 
     }
 
     Ok(rules)
+}
+
+fn overlap_error(earlier: &NotificationRule, rule: &NotificationRule) -> Error {
+    let is_redundant = earlier.original_rule.arn == rule.original_rule.arn
+        && rule.filter.kinds.iter().all(|kind| earlier.filter.kinds.contains(kind))
+        && rule.filter.prefix.starts_with(&earlier.filter.prefix)
+        && rule.filter.suffix.ends_with(&earlier.filter.suffix);
+    let advice =
+        if is_redundant { MINIO_DUPLICATE_RULE_MESSAGE } else { "Use a topic to send an event to several queues." };
+
+    invalid_argument(format!(
+        "Configuration is ambiguously defined. The rules {:?} and {:?} have overlapping prefixes and suffixes for the \
+         same event type. {advice}",
+        earlier.id, rule.id
+    ))
 }
 
 fn parse_rule(
@@ -126,6 +157,11 @@ fn parse_rule(
         decoded_filter_value("Suffix")?,
     )?;
 
+    if filter.kinds.is_empty() && original_rule.events.iter().any(|event| is_minio_only(event)) {
+        let message = "Bulkhead sends none of the rule's event types. Choose types that report changes of objects.";
+        return Err(Error::new(Code::NotImplemented, message));
+    }
+
     let id = match element.child_text("Id")? {
         Some(id) if id.len() > RULE_ID_BYTES_MAX => {
             return Err(invalid_argument(format!("The ID of a rule can have at most {RULE_ID_BYTES_MAX} bytes.")));
@@ -134,8 +170,12 @@ fn parse_rule(
         Some(id) => id.to_owned(),
     };
 
-    let destination_name = arn.rsplit(':').next().unwrap_or_default();
-    Ok(NotificationRule { id, destination: build_destination(destination_name.to_owned()), filter, original_rule })
+    let destination = match notification_target_name(arn) {
+        // The operation replaces this with the topic of the same name, if there is one.
+        Some(name) => MessageDestination::Queue(name.to_owned()),
+        None => build_destination(arn.rsplit(':').next().unwrap_or_default().to_owned()),
+    };
+    Ok(NotificationRule { id, destination, filter, original_rule })
 }
 
 fn parse_filter_rules(rule: &Element) -> Result<Tags, Error> {
@@ -168,7 +208,8 @@ fn parse_filter_rules(rule: &Element) -> Result<Tags, Error> {
     Ok(rules)
 }
 
-/// Builds the filter for event names such as `s3:ObjectCreated:Put` and `s3:ObjectRemoved:*`.
+/// Builds the filter for event names such as `s3:ObjectCreated:Put` and `s3:ObjectRemoved:*`. A name has its meaning
+/// in S3, or else its meaning in MinIO.
 pub(super) fn build_filter<'e>(
     events: impl Iterator<Item = &'e str>,
     prefix: String,
@@ -180,19 +221,29 @@ pub(super) fn build_filter<'e>(
 
     let mut kinds = Vec::new();
     for event in events {
-        let group = event.strip_suffix(":*").filter(|group| *group != "s3");
-        let matches_event = |name: &str| {
-            name == event || name.rsplit_once(':').is_some_and(|(event_group, _)| Some(event_group) == group)
-        };
-        if !Kind::ALL.iter().map(|kind| kind.name()).chain(NEVER_SENT_EVENTS.iter().copied()).any(matches_event) {
+        let mut selected: Vec<Kind> = Kind::ALL.iter().copied().filter(|kind| selects(event, kind.name())).collect();
+        if selected.is_empty() {
+            selected.extend(MINIO_EVENT_NAMES.iter().filter(|(_, name)| selects(event, name)).map(|(kind, _)| *kind));
+        }
+        if selected.is_empty() && !is_minio_only(event) && !NEVER_SENT_EVENTS.iter().any(|name| selects(event, name)) {
             return Err(invalid_argument(format!("The event {event:?} is not supported for notifications.")));
         }
 
-        kinds.retain(|kind: &Kind| !matches_event(kind.name()));
-        kinds.extend(Kind::ALL.iter().filter(|kind| matches_event(kind.name())));
+        kinds.retain(|kind: &Kind| !selected.contains(kind));
+        kinds.extend(selected);
     }
 
     Ok(EventFilter { kinds, prefix, suffix })
+}
+
+/// Whether `event`, which may stand for a group such as `s3:ObjectCreated:*`, includes the event type `name`.
+pub(super) fn selects(event: &str, name: &str) -> bool {
+    let group = event.strip_suffix(":*").filter(|group| *group != "s3");
+    name == event || name.rsplit_once(':').is_some_and(|(name_group, _)| Some(name_group) == group)
+}
+
+fn is_minio_only(event: &str) -> bool {
+    MINIO_ONLY_EVENT_PREFIXES.iter().any(|prefix| event.starts_with(prefix))
 }
 
 fn invalid_argument(message: String) -> Error {
@@ -203,12 +254,12 @@ fn not_implemented(service: &str) -> Error {
     Error::new(Code::NotImplemented, format!("Notifications to {service} are not implemented. Use a queue or a topic."))
 }
 
-pub(super) fn write_configuration(rules: &NotificationRules) -> String {
+pub(super) fn write_configuration(rules: &NotificationRules, has_lowercase_names: bool) -> String {
     XmlWriter::document("NotificationConfiguration", |xml| {
         for NotificationRule { id, destination, original_rule, .. } in &rules.0 {
             let destination_element_name = match destination {
-                MessageDestination::Queue(_) => "Queue",
-                MessageDestination::Topic(_) => "Topic",
+                MessageDestination::Topic(_) if notification_target_name(&original_rule.arn).is_none() => "Topic",
+                MessageDestination::Queue(_) | MessageDestination::Topic(_) => "Queue",
             };
 
             xml.parent_element(&format!("{destination_element_name}Configuration"), |xml| {
@@ -217,7 +268,9 @@ pub(super) fn write_configuration(rules: &NotificationRules) -> String {
                 original_rule.events.iter().for_each(|event| xml.text("Event", event));
                 if !original_rule.filter.is_empty() {
                     xml.parent_element("Filter", |xml| {
-                        xml.parent_element("S3Key", |xml| write_filter_rules(xml, &original_rule.filter))
+                        xml.parent_element("S3Key", |xml| {
+                            write_filter_rules(xml, &original_rule.filter, has_lowercase_names)
+                        })
                     });
                 }
             });
@@ -225,10 +278,11 @@ pub(super) fn write_configuration(rules: &NotificationRules) -> String {
     })
 }
 
-fn write_filter_rules(xml: &mut XmlWriter, rules: &Tags) {
+fn write_filter_rules(xml: &mut XmlWriter, rules: &Tags, has_lowercase_names: bool) {
     for (name, value) in rules {
+        let name = if has_lowercase_names { name.to_ascii_lowercase() } else { name.clone() };
         xml.parent_element("FilterRule", |xml| {
-            xml.text("Name", name);
+            xml.text("Name", &name);
             xml.text("Value", value);
         });
     }
@@ -245,6 +299,56 @@ fn generated_id(OriginalRule { arn, events, filter }: &OriginalRule) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MINIO_ARN: &str = "arn:minio:sqs::PRIMARY:webhook";
+    const CREATED: &str = "s3:ObjectCreated:*";
+
+    /// Parses a configuration whose rules each have an ARN, event types and a prefix.
+    fn parse(rules: &[(&str, &str, &str)]) -> Result<NotificationRules, Error> {
+        let mut document = "<NotificationConfiguration>".to_owned();
+        for (arn, events, prefix) in rules {
+            let events = events.replace(' ', "</Event><Event>");
+            document.push_str(&format!(
+                "<QueueConfiguration><Queue>{arn}</Queue><Event>{events}</Event><Filter><S3Key><FilterRule>\
+                 <Name>prefix</Name><Value>{prefix}</Value></FilterRule></S3Key></Filter></QueueConfiguration>"
+            ));
+        }
+        parse_configuration(format!("{document}</NotificationConfiguration>").as_bytes())
+    }
+
+    #[test]
+    fn minio_event_types_are_accepted_unless_none_is_ever_sent() {
+        let kinds = |events| parse(&[(MINIO_ARN, events, "a")]).map(|rules| rules.0[0].filter.kinds.clone());
+
+        assert_eq!(kinds("s3:ObjectCreated:Put s3:ObjectAccessed:*").expect("valid"), [Kind::Put]);
+        assert_eq!(kinds("s3:ObjectTransition:*").expect("valid"), [Kind::Transitioned]);
+        assert_eq!(kinds("s3:ObjectRemoved:*").expect("valid"), [Kind::Deleted, Kind::MarkerCreated]);
+        assert_eq!(kinds("s3:ObjectAccessed:*").expect_err("never sent").code, Code::NotImplemented);
+    }
+
+    #[test]
+    fn only_redundant_rule_gets_the_message_that_mc_ignores() {
+        for (second_rule, is_redundant) in [
+            ((MINIO_ARN, CREATED, "a/b"), true),
+            ((MINIO_ARN, "s3:ObjectCreated:Put", "a/b/c"), true),
+            ((MINIO_ARN, CREATED, "a"), false),
+            ((MINIO_ARN, "s3:ObjectCreated:* s3:ObjectRemoved:*", "a/b"), false),
+            (("arn:minio:sqs::OTHER:webhook", CREATED, "a/b"), false),
+        ] {
+            let error = parse(&[(MINIO_ARN, CREATED, "a/b"), second_rule]).expect_err("the rules overlap");
+            assert_eq!(error.message.contains(MINIO_DUPLICATE_RULE_MESSAGE), is_redundant, "{second_rule:?}");
+        }
+    }
+
+    #[test]
+    fn minio_target_is_shown_as_a_queue_even_if_it_is_a_topic() {
+        let mut rules = parse(&[(MINIO_ARN, CREATED, "a")]).expect("valid");
+        rules.0[0].destination = MessageDestination::Topic("PRIMARY".into());
+
+        assert!(write_configuration(&rules, false).contains(&format!("<Queue>{MINIO_ARN}</Queue>")));
+        assert!(write_configuration(&rules, false).contains("<Name>Prefix</Name>"));
+        assert!(write_configuration(&rules, true).contains("<Name>prefix</Name>"));
+    }
 
     #[test]
     fn generated_rule_id_equals_that_of_released_builds() {

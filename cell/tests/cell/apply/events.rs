@@ -16,7 +16,9 @@ use bulkhead_cell_index::{
     identity::AccountConfigChange,
     keys::{self, row_types::AccountRowType},
     move_state::ImportPage,
-    notification::{EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule},
+    notification::{
+        ALL_BUCKETS, EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule,
+    },
     queue::{Message, MessageBody, MessageDestination, Queue, QueueId, command::QueueRejection, read},
     record::{AccountSettingsRecord, BucketId, Layout, Object},
     replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
@@ -267,4 +269,32 @@ fn lagging_listener_loses_lease_before_quota_is_exhausted() {
         test_index.run_rejected(listener_command(0, ListenerCommand::Renew)),
         Rejection::Queue(QueueRejection::AccountQuotaExceeded { .. })
     ));
+}
+
+#[test]
+fn account_listener_gets_the_events_of_all_buckets_of_its_account_only() {
+    let mut test_index = TestIndex::new();
+    let older_bucket = test_index.create_bucket("older", 1);
+    let account_command =
+        |command| Command::ChangeListener { account: account(1), bucket: ALL_BUCKETS.into(), id: QueueId(0), command };
+    let open = account_command(ListenerCommand::OpenForAccount(all_events_filter()));
+    let envelope = CommandEnvelope {
+        proposed_at: START_TIME,
+        request_id: None,
+        routed_account_and_epoch: None,
+        request_details: None,
+        command: open.clone(),
+    };
+    assert_eq!(format::encode(&envelope)[0], format::V15);
+
+    test_index.run_ok(open);
+    let newer_bucket = test_index.create_bucket("newer", 1);
+    let foreign_bucket = test_index.create_bucket("foreign", 2);
+    put_inline(&mut test_index, older_bucket, "a", 1, 5);
+    put_inline(&mut test_index, foreign_bucket, "b", 1, 5);
+    put_inline(&mut test_index, newer_bucket, "c", 1, 5);
+
+    test_index.run_ok(account_command(ListenerCommand::Close));
+    put_inline(&mut test_index, older_bucket, "d", 1, 5);
+    assert_eq!(stored_events(&test_index), ["Put a", "Put c"]);
 }

@@ -118,6 +118,10 @@ async fn check_authentication(client: &Client) {
         "AuthorizationQueryParametersError",
     );
 
+    let admin_target = client.presign("GET", "/minio/admin/v3/info", 60);
+    let admin_request = format!("GET {admin_target} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", client.address);
+    assert_eq!(client.send_raw(admin_request.as_bytes()).await.status, 403, "a presigned URL makes no admin call");
+
     let tampered_request = presigned_request(client, 60).replace("/bucket/kept", "/bucket/other");
     assert_error(&client.send_raw(tampered_request.as_bytes()).await, 403, "SignatureDoesNotMatch");
 }
@@ -127,6 +131,7 @@ async fn check_paths_and_queries(client: &Client) {
         ("GET", "/no-such-bucket", 404, "NoSuchBucket"),
         ("GET", "/bucket/no-such-key", 404, "NoSuchKey"),
         ("PUT", "/Upper", 400, "InvalidBucketName"),
+        ("PUT", "/minio", 400, "InvalidBucketName"),
         ("PUT", "/ab", 400, "InvalidBucketName"),
         ("PUT", "/192.168.1.1", 400, "InvalidBucketName"),
         ("PUT", "/bucket", 409, "BucketAlreadyOwnedByYou"),

@@ -6,7 +6,7 @@ use bulkhead_cell_index::{
     format::V14,
     index::RequestMetadata,
     record::AccountSettingsRecord,
-    testing::account,
+    testing::{self, account},
 };
 use bulkhead_cell_ops::{
     OpError, bucket_quota, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object,
@@ -166,4 +166,39 @@ async fn suspended_account_denies_callers_allowed_by_policy() {
     let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
     result.expect("executed").expect("the account is here");
     assert!(matches!(read().await, Err(OpError::AccessDenied(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_minio_is_reserved_but_an_existing_bucket_keeps_it() {
+    let cell = TestCell::start().await;
+    let create = |account_number| {
+        let request = create_bucket::Request { bucket: "minio".into(), location: None, initial_settings: Vec::new() };
+        let node = cell.node(0);
+        let caller = cell.root_caller(account_number);
+        async move { create_bucket::run(node, &caller, request).await }
+    };
+    assert!(matches!(create(1).await, Err(OpError::InvalidBucketName(_))));
+
+    let command = testing::create_bucket("minio", 1, 1);
+    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
+    result.expect("executed").expect("the index accepts the name");
+
+    assert!(matches!(create(1).await, Err(OpError::Rejected(Rejection::BucketAlreadyOwnedByYou))));
+    assert!(matches!(create(2).await, Err(OpError::InvalidBucketName(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standalone_bucket_is_created_private_with_cors_and_without_public_access_block() {
+    let cell = TestCell::start().await;
+    wait_until("all nodes read the new format", &cell.nodes[0], || cell.nodes[0].format_version() > 1).await;
+    let node = cell.node(0).clone().with_standalone(true);
+    let caller = cell.root_caller(1);
+    let request = create_bucket::Request { bucket: "bucket".into(), location: None, initial_settings: Vec::new() };
+    create_bucket::run(&node, &caller, request).await.expect("a new bucket");
+
+    let view = node.index.linearizable_view(caller.deadline).await.expect("a quorum");
+    let bucket = view.bucket("bucket").expect("readable").expect("created");
+    let access = view.bucket_access(bucket.id).expect("readable");
+    assert!(access.public_access_block.is_none() && access.policy.is_none());
+    assert_eq!(view.cors(bucket.id).expect("readable")[0].allowed_origins, ["*"]);
 }
