@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from support.fleet import Fleet, wait
-from support.processes import processes, wait_for_leader, wait_until_ready
+from support.minio_client import Mc
+from support.processes import http_request, processes, wait_for_leader, wait_until_ready
 from support.tools import REPOSITORY
 from support.traffic import repeating
 
@@ -81,3 +82,24 @@ def test_drill_fails_in_a_cell_that_is_too_old_to_decrypt(released_fleet, progra
     fleet.backup_target()
     fleet.run("backup", "start", account.id)
     assert f"upgrade cell {account.other_cell()}" in fleet.fails("backup", "drill", account.id)
+
+
+@pytest.mark.release
+def test_bucket_named_minio_survives_an_upgrade_and_a_move(released_fleet, programs):
+    fleet = released_fleet
+    account = fleet.account("owner")
+    account.bucket("minio")
+    bodies = {"health/live": b"alive", "admin/v3/info": b"info"}
+    for key, body in bodies.items():
+        account.s3.put_object(Bucket="minio", Key=key, Body=body)
+
+    servers = processes(fleet, role="cell") + processes(fleet, role="router")
+    for server in servers:
+        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        wait_until_ready(servers)
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+
+    account.assert_holds("minio", bodies)
+    assert http_request(fleet.s3_address, "GET", "/minio/health/live") == (200, "")
+    assert "admin API" in Mc(account).fails("admin", "config", "set", "s3", "api", "cors=on")
+    assert account.s3.list_objects_v2(Bucket="minio")["KeyCount"] == len(bodies)
