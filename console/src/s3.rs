@@ -38,7 +38,10 @@ pub fn request_target(request_headers: &HeaderMap) -> Result<PathAndQuery, Conso
 /// Returns the signed headers and [`ALWAYS_FORWARDED_HEADERS`]. Other headers, which the browser added, are dropped.
 /// Otherwise S3 would, for example, store the browser's `Cache-Control` with an uploaded object.
 fn forwarded_headers(request_headers: &HeaderMap) -> HeaderMap {
-    let mut fields = headers::value_or_empty(request_headers, header::AUTHORIZATION).split([' ', ',']);
+    // The access key id comes first, and may contain spaces and non-ASCII characters.
+    let authorization = request_headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes).unwrap_or_default();
+    let authorization = String::from_utf8_lossy(authorization);
+    let mut fields = authorization.rsplit([' ', ',']);
     let signed_headers = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();
     let names: Vec<&str> = signed_headers.split(';').chain(ALWAYS_FORWARDED_HEADERS).collect();
     let mut forwarded = headers::copy_by_name(request_headers, &names);

@@ -38,7 +38,8 @@ fn is_probe(headers: &HeaderMap) -> bool {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     authorization
         .and_then(|text| text.strip_prefix("AWS4-HMAC-SHA256 Credential="))
-        .is_some_and(|key| key.starts_with(probe::ACCESS_KEY_ID))
+        .and_then(|scope| scope.strip_prefix(probe::ACCESS_KEY_ID))
+        .is_some_and(|rest| rest.starts_with('/') && rest.matches('/').count() <= 4)
 }
 
 fn redirect_response(location: Option<HeaderValue>) -> Response<Full<Bytes>> {

@@ -128,7 +128,7 @@ pub(super) async fn put_access_key(
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
     let account: AccountId = parse_id(&account)?;
-    let key: AccessKeyId = parse_id(&key)?;
+    let key = parse_generated_key_id(&key)?;
     let credential = encrypt_credential(&admin, account, &key, &parse_json(&body)?)?;
     admin.execute(Command::PutCredential { key, credential }).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -140,9 +140,15 @@ pub(super) async fn delete_access_key(
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, AdminError> {
     let account = parse_id(&account)?;
-    let key = parse_id(&key)?;
+    let key = parse_generated_key_id(&key)?;
     admin.execute(Command::DeleteCredential { key, account }).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Parses the id of a root key that the control plane has generated. Older builds cannot decode any other form.
+fn parse_generated_key_id(text: &str) -> Result<AccessKeyId, AdminError> {
+    let invalid = || AdminError::InvalidRequest("the access key id must have 20 characters from A-Z and 0-9".into());
+    text.parse().ok().filter(AccessKeyId::has_standard_form).ok_or_else(invalid)
 }
 
 fn validate_limits(PutLimits { limits, version }: PutLimits) -> Result<RateLimitsRecord, AdminError> {

@@ -8,6 +8,7 @@ mod access;
 mod accounts;
 mod audit_log;
 mod cell;
+mod custom_keys;
 mod damage;
 mod destinations;
 pub mod disks;
@@ -192,6 +193,7 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
     let health_routes = health::routes(metrics, Arc::clone(&admin.readiness_check));
     recovery::routes()
         .merge(restrictions::routes())
+        .merge(custom_keys::routes())
         .route("/admin/v1/form", post(cell::form_raft_group))
         .route("/admin/v1/status", get(cell::status))
         .route("/admin/v1/replica", get(cell::replica_status))

@@ -39,11 +39,13 @@ pub(super) async fn list(
         let user_keys = keys.iter().filter(|(_, key)| key.user.eq_ignore_ascii_case(&user.name));
         let user_keys = user_keys.map(|(id, key)| {
             Ok::<_, StoreError>(UserKey {
-                access_key_id: id.clone(),
+                access_key_id: key.public_id(id).clone(),
                 created_at: key.created_at,
                 disabled: !key.is_active,
                 expires_at: key.expires_at,
                 last_used_at: view.access_key_last_use(id)?.map(|last_use| last_use.used_at),
+                has_policy: key.custom.as_ref().is_some_and(|custom| custom.policy.is_some()),
+                name: key.custom.as_ref().and_then(|custom| custom.name.clone()),
             })
         });
 

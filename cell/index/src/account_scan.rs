@@ -190,7 +190,7 @@ fn row_change(family: StateColumnFamily, key: &[u8], value: &[u8]) -> RowChange 
 }
 
 /// Calls `visit` for each row at or after `from` whose key starts with `prefix`, until it returns false.
-fn for_each_row(
+pub(crate) fn for_each_row(
     view: &dyn StateReader,
     family: StateColumnFamily,
     from: &[u8],

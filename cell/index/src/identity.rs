@@ -7,7 +7,10 @@ use super::{
     record::Credential,
     version::Tags,
 };
-use crate::queue::{Queue, topic::Topic};
+use crate::{
+    format::StoredUserKey,
+    queue::{Queue, topic::Topic},
+};
 use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Restriction};
 use serde::{Deserialize, Serialize};
 
@@ -84,15 +87,44 @@ pub struct PolicyVersion {
     pub created_at: Timestamp,
 }
 
-/// An access key of a user.
+/// An access key of a user, or a custom key of the root user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredUserKey", into = "StoredUserKey")]
 pub struct UserAccessKey {
+    /// Empty for the root user.
     pub user: String,
     pub created_at: Timestamp,
     /// Requests signed with an inactive key are rejected.
     pub is_active: bool,
     /// Requests signed with the key are also rejected from this time on.
     pub expires_at: Option<Timestamp>,
+    /// Set for a [custom key](bulkhead_model::api::custom_keys). Needs format 15.
+    pub custom: Option<Box<CustomKeyDetails>>,
+}
+
+impl UserAccessKey {
+    /// The name of the user who owns the key, or `None` for the root user.
+    pub fn owner(&self) -> Option<&str> {
+        Some(self.user.as_str()).filter(|user| !user.is_empty())
+    }
+
+    /// The id by which clients know the key that is stored under `stored_id`.
+    pub fn public_id<'k>(&'k self, stored_id: &'k AccessKeyId) -> &'k AccessKeyId {
+        self.custom.as_ref().map_or(stored_id, |custom| &custom.id)
+    }
+}
+
+/// The fields that only custom keys have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CustomKeyDetails {
+    /// The id with which clients sign requests.
+    pub id: AccessKeyId,
+    /// The policy that restricts the key. It was valid when it was stored.
+    pub policy: Option<String>,
+    pub name: Option<String>,
+    pub description: Option<String>,
+    /// Whether an operator created the key, as opposed to the tenant.
+    pub is_from_operator: bool,
 }
 
 /// The last use of an access key, accurate to one hour. Needs format 6.

@@ -13,6 +13,7 @@ pub mod cell_recovery;
 pub mod checksum_hasher;
 pub mod coding;
 pub mod command;
+pub mod custom_keys;
 pub mod date;
 pub mod day_length;
 pub mod digest;

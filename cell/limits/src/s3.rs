@@ -35,6 +35,12 @@ pub const MANAGED_POLICIES_MAX: usize = 300;
 pub const GROUPS_PER_USER_MAX: usize = 10;
 /// Access keys of one user, as in IAM.
 pub const KEYS_PER_USER_MAX: usize = 2;
+/// Custom keys of one user, in addition to those above. Renaming the user rewrites them all in one command.
+pub const CUSTOM_KEYS_PER_USER_MAX: usize = 100;
+/// Custom keys of an account's root user and all its other users.
+pub const CUSTOM_KEYS_PER_ACCOUNT_MAX: usize = 5_000;
+/// Custom keys in one page of the list of all those in a cell.
+pub const CUSTOM_KEYS_PER_PAGE_MAX: usize = 1_000;
 /// Managed policies of a user or group, as in IAM.
 pub const ATTACHED_POLICIES_MAX: usize = 10;
 /// Versions of a managed policy, as in IAM.

@@ -18,7 +18,7 @@ pub struct Request {
 /// Fails with `NoSuchUpload` if the upload does not exist.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { bucket, key, upload_id } = request;
-    let resource = uploads::resource_for_abort_or_list(node, &caller.requester.identity, (&bucket, &key), upload_id)?;
+    let resource = uploads::resource_for_abort_or_list(node, caller, (&bucket, &key), upload_id)?;
     let target = bucket::authorise_write(node, caller, Call::AbortMultipartUpload, resource).await?;
     let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload_id };
     match target.execute(node, caller, caller.request_id, caller.deadline, command).await? {

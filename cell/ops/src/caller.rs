@@ -3,7 +3,7 @@
 
 use super::{OpError, denial::PolicySource, identities::attributes::CallerAttributes, policies::PolicyCache};
 use bulkhead_cell_admission::{AdmissionPermit, AdmittedRequest, cost::Cost};
-use bulkhead_model::{AccountId, Epoch, RequestId};
+use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, Timestamp};
 use bulkhead_policy::{ConditionValueList, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy};
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
@@ -14,8 +14,10 @@ use tokio::time::Instant;
 pub struct CallerPolicies {
     /// The policies of a user and its groups, or of a role.
     pub identity_policies: Arc<[Arc<Policy>]>,
-    /// The policy that limits a session of a role.
+    /// The policy that limits a session or a custom key.
     pub session_policy: Option<Arc<Policy>>,
+    /// Set if the credentials are, or were obtained with, a custom or expiring access key.
+    pub bound_key: Option<Arc<BoundKey>>,
     pub attributes: Arc<CallerAttributes>,
     /// The names of the policies in `identity_policies`, in the same order. Empty if they are not known.
     pub policy_sources: Arc<[PolicySource]>,
@@ -23,7 +25,19 @@ pub struct CallerPolicies {
     pub wants_denial_explanations: bool,
 }
 
+/// An access key that no credentials obtained with it may outlive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BoundKey {
+    pub stored_id: AccessKeyId,
+    pub expires_at: Option<Timestamp>,
+}
+
 impl CallerPolicies {
+    /// Returns the id under which the index stores the caller's access key, given the id that signed the request.
+    pub fn stored_key_id<'k>(&'k self, signing_id: &'k AccessKeyId) -> &'k AccessKeyId {
+        self.bound_key.as_ref().map_or(signing_id, |key| &key.stored_id)
+    }
+
     /// Returns whether one of these policies, or the resource's policy, refers to a condition key that `predicate`
     /// accepts.
     pub(super) fn any_policy_uses_condition_key(
@@ -162,9 +176,19 @@ impl Caller {
         matches!(&self.requester.identity, bulkhead_policy::Caller::Authenticated(identity) if identity.account() == owner)
     }
 
-    /// Whether the root user of `owner` makes the call.
-    pub(super) fn is_root_of(&self, owner: AccountId) -> bool {
+    /// Whether the root user of `owner` makes the call, with a key that no policy restricts.
+    pub fn is_root_of(&self, owner: AccountId) -> bool {
         self.requester.identity == bulkhead_policy::Caller::Authenticated(Identity::Root(owner))
+            && !self.has_key_policy()
+    }
+
+    /// Whether the policy of a custom key restricts the call. Users and the root user have no other session policies.
+    pub fn has_key_policy(&self) -> bool {
+        self.requester.caller_policies.session_policy.is_some()
+            && matches!(
+                self.requester.identity,
+                bulkhead_policy::Caller::Authenticated(Identity::Root(_) | Identity::User { .. })
+            )
     }
 
     /// Waits until the node's concurrency limit has capacity for the next stage of the call. A stage is a step that is

@@ -53,7 +53,7 @@ pub struct Entry {
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, upload_id, start_after: after, entries_max, customer_key } = request;
     let view = node.linearizable_view(caller).await?;
-    let resource = uploads::resource_for_abort_or_list(node, &caller.requester.identity, (&bucket, &key), upload_id)?;
+    let resource = uploads::resource_for_abort_or_list(node, caller, (&bucket, &key), upload_id)?;
     let bucket = bucket::find_and_authorise(&view, caller, Call::ListParts, resource)?;
     let owner = Owner::load(&view, bucket.owner)?;
     let upload_record = view.upload(bucket.id, &key, upload_id)?.ok_or(Rejection::NoSuchUpload)?;

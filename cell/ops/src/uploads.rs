@@ -24,12 +24,14 @@ use bulkhead_cell_index::{
 /// Fails if the index cannot be read.
 pub fn resource_for_abort_or_list<'r>(
     node: &NodeContext,
-    identity: &bulkhead_policy::Caller,
+    caller: &Caller,
     (bucket, key): (&'r String, &'r String),
     upload_id: UploadId,
 ) -> Result<Resource<'r>, OpError> {
-    let bucket_record =
-        node.index.local_view().bucket(bucket)?.filter(|_| *identity != bulkhead_policy::Caller::Anonymous);
+    // A key with a policy gets no exemption, because the upload may have been started with another key of its owner.
+    let identity = &caller.requester.identity;
+    let may_be_initiator = *identity != bulkhead_policy::Caller::Anonymous && !caller.has_key_policy();
+    let bucket_record = node.index.local_view().bucket(bucket)?.filter(|_| may_be_initiator);
     let is_own_upload = bucket_record
         .map_or(Ok(false), |bucket_record| node.is_upload_initiator(bucket_record.owner, upload_id, identity))?;
     Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })

@@ -66,13 +66,14 @@ fn authorise_guest(
     bucket_name: &String,
 ) -> Result<AccountId, OpError> {
     let bucket = view.bucket(bucket_name)?.ok_or(Rejection::NoSuchBucket)?;
+    let caller = cx.caller_for_account(bucket.owner);
     let wildcard_key = "*".to_owned();
     let (call, resource) = match (call, &cx.head.address.key) {
         // The objects to delete are not known yet, so the guest must be allowed to delete all objects.
         (Call::DeleteObjects, _) => (Call::DeleteObject, Resource::from((bucket_name, &wildcard_key))),
         (call @ (Call::AbortMultipartUpload | Call::ListParts), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default())?;
-            (call, uploads::resource_for_abort_or_list(cx.node(), &cx.identity, (bucket_name, key), upload)?)
+            (call, uploads::resource_for_abort_or_list(cx.node(), &caller, (bucket_name, key), upload)?)
         }
         (call @ (Call::UploadPart | Call::UploadPartCopy | Call::CompleteMultipartUpload), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default());
@@ -90,7 +91,7 @@ fn authorise_guest(
         (call, None) => (call, Resource::from(bucket_name)),
     };
 
-    authorise(view, &cx.caller_for_account(bucket.owner), call, &bucket, resource)?;
+    authorise(view, &caller, call, &bucket, resource)?;
     if view.account_settings(bucket.owner)?.is_suspended { Err(OpError::AccessDenied(None)) } else { Ok(bucket.owner) }
 }
 

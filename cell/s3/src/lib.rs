@@ -75,7 +75,7 @@ use http_body_util::BodyExt as _;
 use reply::{NodeHeaders, Reply};
 use share_scope::ShareScope;
 use signature::{
-    RequestSignature,
+    RequestSignature, SigningKey,
     keys::{AccessKeyResolver, RequestCredentials, Signer},
 };
 use std::{
@@ -349,8 +349,7 @@ impl S3Api {
         }
 
         self.reject_before_authentication(cx, call, &signature.access_key)?;
-        let (signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
-        let signing_key = signature.verify(&secret, &signer.signing_key_cache, &cx.head)?;
+        let (signer, signing_key) = self.verify_signature(cx, &signature).await?;
         let share_scope = signer.session.as_deref().and_then(ShareScope::from_session);
         cx.explains_denials = share_scope.is_none() && denials::is_explanation_requested(&signature, &cx.head);
         self.reject_if_signer_account_moved(cx, signer.credential.account)?;
@@ -364,7 +363,7 @@ impl S3Api {
             let region = signature.scope().map_or(self.region.as_str(), |scope| &scope.region);
             let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
             self.node.access_key_uses.record_use(
-                key,
+                signer.policies.stored_key_id(key),
                 AccessKeyLastUse { used_at: clock.wall_time(), region, service: signature.service().to_owned() },
             );
         }
@@ -378,6 +377,26 @@ impl S3Api {
         cx.audit_subject = signer.session.as_ref().and_then(|session| session.audit_subject.clone());
         share_scope.map_or(Ok(()), |share_scope| share_scope.check(cx, call))?;
         rewrite_if_copy_source(cx, call)
+    }
+
+    /// Returns the signer of a request, and the key for the signatures of the body's chunks.
+    async fn verify_signature(
+        &self,
+        cx: &RequestContext,
+        signature: &RequestSignature,
+    ) -> Result<(Arc<Signer>, Option<SigningKey>), Error> {
+        let (mut signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
+        let mut result = signature.verify(&secret, &signer.signing_key_cache, &cx.head);
+
+        // A custom key may have a new secret that this node does not know yet.
+        if result.is_err() && signer.session.is_none() && signer.policies.bound_key.is_some() {
+            Box::pin(self.access_keys.refresh(&signature.access_key, cx.deadline)).await?;
+            let (current_signer, secret) = Box::pin(self.look_up_signer(cx, &signature.access_key)).await?;
+            result = signature.verify(&secret, &current_signer.signing_key_cache, &cx.head);
+            signer = current_signer;
+        }
+
+        Ok((signer, result?))
     }
 
     /// Looks up the signer and the secret key of the request's credentials.

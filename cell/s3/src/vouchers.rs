@@ -26,7 +26,7 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::{Timestamp, headers};
 use bulkhead_policy::{Caller, Identity, Policy, WebIdentity};
-use bulkhead_s3::Call;
+use bulkhead_s3::{Call, credential};
 use bulkhead_service::{auth::Token, env::Rng};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::StatusCode;
@@ -65,7 +65,7 @@ pub(super) struct Voucher {
     holder: Identity,
     /// The JSON documents of the holder's policies.
     policies: Vec<String>,
-    /// The session policy, which further limits the permissions of temporary credentials.
+    /// The session policy, which further limits the permissions of temporary credentials or of a custom key.
     session_policy: Option<String>,
     /// The holder's attributes for policy conditions, such as tags. They are encoded separately, after the fields
     /// above. `None` if an older build created the voucher, or if the attributes made the voucher too long.
@@ -157,20 +157,21 @@ impl S3Api {
     /// Fails if this cell would reject requests signed with the key, or if the holder's policies are too long for a
     /// voucher.
     pub(super) async fn issue_voucher(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
-        let scope = cx
-            .head
-            .header_text(headers::KEY_VOUCHER_REQUEST)?
-            .and_then(CredentialScope::parse)
+        let requested_scope = cx.head.headers.get(headers::KEY_VOUCHER_REQUEST);
+        let scope = requested_scope
+            .and_then(|value| CredentialScope::parse(&credential::header_text(value)))
             .ok_or(Code::AuthorizationHeaderMalformed)?;
         self.check_route(cx).await?;
 
         let (signer, secret) = self.look_up_signer(cx, &scope.access_key).await?;
         let Caller::Authenticated(holder) = signer.identity.clone() else { return Err(Code::AccessDenied.into()) };
         let document = |policy: &Arc<Policy>| policy.document().to_owned();
+        let expires = self.node.env.clock.wall_time().plus(VOUCHER_LIFETIME);
+        let key_expires_at = signer.policies.bound_key.as_ref().and_then(|key| key.expires_at);
         let mut voucher = Voucher {
             scope: scope_fields(&scope),
             signing_key: signer.signing_key_cache.get_or_derive(&secret, &scope),
-            expires: self.node.env.clock.wall_time().plus(VOUCHER_LIFETIME),
+            expires: key_expires_at.map_or(expires, |key_expires_at| key_expires_at.min(expires)),
             policies: signer.policies.identity_policies.iter().map(document).collect(),
             session_policy: signer.policies.session_policy.as_ref().map(document),
             attributes: Some((

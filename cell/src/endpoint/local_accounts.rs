@@ -5,7 +5,8 @@ use super::{
     routes::{LookupFreshness, Routes},
 };
 use bulkhead_cell_index::{
-    feed::CONSUMER_NEVER_EXPIRES, index::IndexHandle, keys, ownership_gate::FleetRouting as _, view::IndexView,
+    custom_keys, feed::CONSUMER_NEVER_EXPIRES, index::IndexHandle, keys, ownership_gate::FleetRouting as _,
+    view::IndexView,
 };
 use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
@@ -104,7 +105,16 @@ impl LocalAccountLookup for LocalAccounts {
 
     fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId> {
         self.read_through_cache(&self.access_key_owners, key, |view| {
-            Ok(view.credential(key)?.map(|credential| credential.account))
+            if let Some(credential) = view.credential(key)? {
+                return Ok(Some(credential.account));
+            }
+
+            // Let a router decide unless there is exactly one such key, and it is enabled. The id may belong to another
+            // account by now.
+            Ok(match custom_keys::with_public_id(view.reader(), key)?.as_slice() {
+                [only] if only.record.is_active => Some(only.account),
+                _ => None,
+            })
         })
     }
 

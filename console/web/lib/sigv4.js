@@ -38,8 +38,10 @@ export function signHeaders(request, { accessKeyId, secretAccessKey, sessionToke
     ...(request.service === "s3" && { "x-amz-content-sha256": request.payloadHash }),
     ...(sessionToken && { "x-amz-security-token": sessionToken }),
   };
+  // Browsers send each character of a header as one byte.
+  const keyIdBytes = String.fromCharCode(...new TextEncoder().encode(accessKeyId));
   const parts = [
-    `Credential=${[accessKeyId, ...scope(time, request.service)].join("/")}`,
+    `Credential=${[keyIdBytes, ...scope(time, request.service)].join("/")}`,
     `SignedHeaders=${Object.keys(headers).sort().join(";")}`,
     `Signature=${signature({ ...request, headers }, time, secretAccessKey)}`,
   ];

@@ -97,6 +97,7 @@ pub struct RoutingTable {
     pub cells: BTreeMap<CellId, Vec<NodeRoute>>,
     pub accounts: PackedMap<AccountId, AccountRoute>,
     pub buckets: PackedMap<String, AccountId>,
+    /// Generated root keys by their ids, and custom keys by their [routing ids](AccessKeyId::routing_id).
     pub keys: PackedMap<AccessKeyId, AccountId>,
 }
 

@@ -8,6 +8,7 @@
 pub mod actions;
 pub mod address;
 pub mod call;
+pub mod credential;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod kms;

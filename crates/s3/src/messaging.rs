@@ -1,7 +1,7 @@
 //! How routers and cells recognise requests to SQS and SNS, and the names of those services' permissions and common
 //! errors.
 
-use crate::{Call, Query, kms::TARGET_HEADER};
+use crate::{Call, Query, credential, kms::TARGET_HEADER};
 use http::{HeaderMap, Method, Uri, header};
 use std::str::FromStr;
 
@@ -85,12 +85,13 @@ pub fn find_call(method: &Method, uri: &Uri, headers: &HeaderMap, query: &Query)
         return None;
     }
 
-    let credential = match headers.get(header::AUTHORIZATION) {
-        Some(value) => Some(value.to_str().ok()?.split_once("Credential=")?.1),
+    let authorization = headers.get(header::AUTHORIZATION).map(credential::header_text);
+    let scope = match &authorization {
+        Some(text) => Some(credential::from_authorization(text)?),
         None => query.get("X-Amz-Credential"),
     };
 
-    match credential.map(|credential| credential.split('/').nth(3)) {
+    match scope.map(|scope| credential::split(scope).map(|[.., service]| service)) {
         Some(Some("sqs")) => Some(Call::Sqs),
         Some(Some("sns")) => Some(Call::Sns),
         // Recognise unsigned SQS requests too, so that they are later rejected in the protocol that the client expects.

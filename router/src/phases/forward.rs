@@ -82,8 +82,8 @@ pub async fn run(
 /// Whether the request's signature may cover the header `name`. It is used for `Expect`, which hardly any client signs.
 fn may_be_signed(name: &HeaderName, headers: &HeaderMap, path_and_query: &PathAndQuery) -> bool {
     let mentions_header = |text: &str| text.to_ascii_lowercase().contains(name.as_str());
-    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    authorization.is_some_and(mentions_header) || path_and_query.query().is_some_and(mentions_header)
+    let authorization = headers.get(header::AUTHORIZATION).map(bulkhead_s3::credential::header_text);
+    authorization.as_deref().is_some_and(mentions_header) || path_and_query.query().is_some_and(mentions_header)
 }
 
 fn is_small_write(method: &Method, body: &RequestBody) -> bool {

@@ -8,7 +8,7 @@ use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_s3::{
     BucketAndKey, Call, CallClass, Query, ResourceKind,
     address::{bucket_in_cell_endpoint_host, bucket_in_host, without_port},
-    messaging,
+    credential, messaging,
     minio::{self, MinioPath},
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
@@ -169,39 +169,35 @@ fn host(version: Version, headers: &HeaderMap) -> Result<&str, RouterError> {
 }
 
 fn access_key_from_request(headers: &HeaderMap, query: &Query) -> ClaimedKey {
-    match headers.get(header::AUTHORIZATION) {
-        Some(value) => {
-            let text = value.to_str().unwrap_or_default();
-            text.strip_prefix("AWS ")
-                .map_or_else(|| access_key_from_v4_header(text), |v2| parse_key_id(v2.split(':').next().unwrap_or(v2)))
-        }
-        None => access_key_from_query(query),
-    }
+    let Some(authorization) = headers.get(header::AUTHORIZATION).map(credential::header_text) else {
+        return access_key_from_query(query);
+    };
+    let key = match authorization.strip_prefix("AWS ") {
+        Some(v2) => v2.rsplit_once(':').map_or(v2, |(key, _)| key),
+        None => credential::from_authorization(&authorization).map_or("", key_in_scope),
+    };
+    parse_key_id(key)
 }
 
-fn access_key_from_v4_header(authorization: &str) -> ClaimedKey {
-    parse_key_id(credential_scope(authorization).split('/').next().unwrap_or_default())
-}
-
-/// Returns the credential scope of a SigV4 header (`… Credential=<key>/<date>/<region>/s3/aws4_request, …`), or an
-/// empty string if there is none.
-fn credential_scope(authorization: &str) -> &str {
-    let scope = authorization.split_once("Credential=").map_or("", |(_, scope)| scope);
-    scope.split(',').next().unwrap_or_default().trim()
+/// Returns the access key id in a credential scope. If the scope is malformed, returns its first field, so that the
+/// key's cell can report the problem.
+fn key_in_scope(scope: &str) -> &str {
+    credential::split(scope).map_or_else(|| scope.split('/').next().unwrap_or(scope), |[key, ..]| key)
 }
 
 /// Returns the credential scope from a request's header or query, and the session token if the credentials are
 /// temporary.
 pub fn credential_scope_and_token(headers: &HeaderMap, query: &Query) -> Option<(String, Option<String>)> {
-    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let scope = header(header::AUTHORIZATION.as_str()).map(credential_scope).or(query.get("X-Amz-Credential"));
-    let token = header("x-amz-security-token").or(query.get("X-Amz-Security-Token"));
+    let authorization = headers.get(header::AUTHORIZATION).map(credential::header_text);
+    let scope = authorization.as_deref().map_or(query.get("X-Amz-Credential"), credential::from_authorization);
+    let token = headers.get("x-amz-security-token").and_then(|value| value.to_str().ok());
+    let token = token.or(query.get("X-Amz-Security-Token"));
     scope.filter(|scope| !scope.is_empty()).map(|scope| (scope.to_owned(), token.map(str::to_owned)))
 }
 
 fn access_key_from_query(query: &Query) -> ClaimedKey {
-    let scope = query.get("X-Amz-Credential").map(|scope| scope.split('/').next().unwrap_or(scope));
-    scope.or(query.get("AWSAccessKeyId")).map_or(ClaimedKey::Anonymous, parse_key_id)
+    let key = query.get("X-Amz-Credential").map(key_in_scope);
+    key.or(query.get("AWSAccessKeyId")).map_or(ClaimedKey::Anonymous, parse_key_id)
 }
 
 fn parse_key_id(text: &str) -> ClaimedKey {
@@ -271,7 +267,12 @@ mod tests {
             (format!("/b/k?AWSAccessKeyId={ACCESS_KEY_ID}&Signature=x&Expires=1"), None, claimed_key),
             ("/b/k?list-type=2".to_owned(), None, ClaimedKey::Anonymous),
             ("/b/k".to_owned(), None, ClaimedKey::Anonymous),
-            ("/b/k".to_owned(), Some("AWS short:x"), ClaimedKey::Invalid),
+            ("/b/k".to_owned(), Some("AWS ab:x"), ClaimedKey::Invalid),
+            (
+                "/b/k?X-Amz-Credential=a%20b%2Fc%2F20261120%2Fus-east-1%2Fs3%2Faws4_request".to_owned(),
+                None,
+                ClaimedKey::Id("a b/c".parse().expect("a key id")),
+            ),
             ("/b/k".to_owned(), Some("Bearer token"), ClaimedKey::Invalid),
         ] {
             assert_eq!(

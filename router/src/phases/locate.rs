@@ -100,12 +100,12 @@ pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destin
     }
 
     let signer = match &identity.access_key {
-        // The access keys of IAM users are created in the cell and are not in the table. They are routed by the account
-        // id that is embedded in the key id.
-        ClaimedKey::Id(key) => table
-            .keys
-            .get(key)
-            .or_else(|| key.embedded_account_id().filter(|account| table.accounts.get(account).is_some())),
+        // The generated keys of IAM users are not in the table. They are routed by the account id that is embedded in
+        // the key id. Custom keys are listed under a hash of their id.
+        ClaimedKey::Id(key) => table.keys.get(key).or_else(|| {
+            let account = key.embedded_account_id().or_else(|| table.keys.get(&key.routing_id()));
+            account.filter(|account| table.accounts.get(account).is_some())
+        }),
         ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
     };
 
@@ -229,6 +229,18 @@ mod tests {
                 locate(&table, &identity).ok().as_ref().map(|destination| destination.route.cell.as_str()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn chosen_key_id_is_found_by_its_routing_id() {
+        let chosen: AccessKeyId = "a b/c".parse().expect("a key id");
+        let identity = RequestIdentity { access_key: ClaimedKey::Id(chosen.clone()), ..RequestIdentity::default() };
+        for (owner, expected) in [(OTHER, Ok(Some(account(OTHER)))), (WITHOUT_CELL, Err(RouterError::UnknownAccessKey))]
+        {
+            let mut table = table();
+            table.keys.insert(chosen.routing_id(), account(owner));
+            assert_eq!(locate(&table, &identity).map(|destination| destination.signer), expected);
         }
     }
 

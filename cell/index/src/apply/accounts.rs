@@ -127,7 +127,7 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
     cursor.seek(&account_prefix)?;
     while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &account_prefix) {
         let key = keys::credentials::parse_access_key(key_suffix)?;
-        identities::delete_access_key(transaction, account, &key);
+        identities::delete_access_key(transaction, account, &key)?;
         cursor.advance()?;
     }
 

@@ -10,7 +10,7 @@ use super::{ApplyResult, moves, queues, restrictions, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     format::Record,
-    identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision, IdentityKind},
+    identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision, IdentityKind, UserAccessKey},
     keys::{self, Row, entry_with_prefix},
 };
 use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
@@ -74,9 +74,9 @@ pub(super) fn change(
                     Some((credential, user_key)) => {
                         transaction.put(credential_row, &credential);
                         transaction.put(keys::credentials::by_account(account, &key), &());
-                        transaction.put(keys::identities::user_access_key(&key), &user_key);
+                        put_or_delete_user_key(transaction, &key, Some(user_key))?;
                     }
-                    None => delete_access_key(transaction, account, &key),
+                    None => delete_access_key(transaction, account, &key)?,
                 }
             }
         }
@@ -98,11 +98,33 @@ pub(super) fn increment_config_revision(
 }
 
 /// Deletes all rows of an access key.
-pub(super) fn delete_access_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccessKeyId) {
+pub(super) fn delete_access_key(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    key: &AccessKeyId,
+) -> Result<(), StoreError> {
     transaction.delete(keys::credentials::by_access_key(key));
     transaction.delete(keys::credentials::by_account(account, key));
-    transaction.delete(keys::identities::user_access_key(key));
     transaction.delete(keys::identities::access_key_last_use(key));
+    put_or_delete_user_key(transaction, key, None)
+}
+
+/// Stores or deletes the record of a user's key, and the row by which a custom key is found.
+pub(super) fn put_or_delete_user_key(
+    transaction: &mut Transaction<'_>,
+    stored_id: &AccessKeyId,
+    record: Option<UserAccessKey>,
+) -> Result<(), StoreError> {
+    let row = keys::identities::user_access_key(stored_id);
+    if let Some(custom) = transaction.get(&row)?.and_then(|old| old.custom) {
+        transaction.delete(keys::credentials::by_public_id(&custom.id, stored_id));
+    }
+    if let Some(custom) = record.as_ref().and_then(|new| new.custom.as_ref()) {
+        transaction.put(keys::credentials::by_public_id(&custom.id, stored_id), &());
+    }
+
+    put_or_delete(transaction, row, record);
+    Ok(())
 }
 
 /// Stores a value, or deletes the row.

@@ -9,7 +9,8 @@
 //! never overwrites newer data with older data.
 
 use super::{
-    ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, moves, ref_counts, sharing,
+    ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, identities, moves, ref_counts,
+    sharing,
     transaction::Transaction,
     usage,
     write::{self, ObjectRef, UsageLimit, decode_error_to_rejection},
@@ -204,6 +205,10 @@ fn put_access_key_row(
 ) -> ApplyResult<()> {
     if transaction.get(&credentials::by_access_key(id))?.is_some_and(|existing| existing.account != account) {
         return Err(Rejection::KeyOfAnotherAccount.into());
+    }
+
+    if keys::identities::user_access_key(id).key == row_key {
+        return Ok(identities::put_or_delete_user_key(transaction, id, decode(value.as_ref())?)?);
     }
 
     if credentials::by_access_key(id).key != row_key {

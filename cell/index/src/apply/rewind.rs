@@ -293,7 +293,7 @@ impl Rewinder<'_, '_> {
 
             match former_name.clone() {
                 Some(user) => self.transaction.put(row, &UserAccessKey { user, ..stored_key }),
-                None => super::identities::delete_access_key(self.transaction, self.account, &key),
+                None => super::identities::delete_access_key(self.transaction, self.account, &key)?,
             }
         }
 

@@ -71,9 +71,8 @@ fn format_for_attributes(attributes: &VersionAttributes) -> u8 {
 /// The oldest format that can express this change.
 fn format_for_config_change(change: &AccountConfigChange) -> u8 {
     match change {
-        AccountConfigChange::Identity { .. }
-        | AccountConfigChange::Policy { .. }
-        | AccountConfigChange::AccessKey { .. } => V5,
+        AccountConfigChange::Identity { .. } | AccountConfigChange::Policy { .. } => V5,
+        AccountConfigChange::AccessKey { value, .. } => value.as_ref().map_or(V5, |(_, key)| key.version()),
         AccountConfigChange::Provider { .. } => V8,
         AccountConfigChange::NamedKey { .. } | AccountConfigChange::Alias { .. } => V10,
         AccountConfigChange::Queue { .. } | AccountConfigChange::Topic { .. } => V14,

@@ -3,6 +3,7 @@
 
 mod commands;
 mod rules;
+mod user_keys;
 
 use super::{
     access::{BucketAccess, CorsConfig},
@@ -18,7 +19,7 @@ use super::{
     directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
+    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy},
     lifecycle::Lifecycle,
     metering::{MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
     move_state::{AccountSecret, KmsKeyRegion, MoveState, TransferPrivateKey},
@@ -43,6 +44,7 @@ use crate::rewind::Rewind;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
 use bulkhead_raft_store::{fields_added_later, records};
 pub(crate) use rules::{StoredLifecycleRule, format_for_lifecycle_rules};
+pub(crate) use user_keys::StoredUserKey;
 
 /// The first format.
 const V1: u8 = 1;
@@ -120,8 +122,7 @@ records! {
     WebsiteConfig => "a bucket's website configuration",
     AccountConfigRevision => "a revision of identities",
     Identity => "a user or group",
-    ManagedPolicy => "a managed policy",
-    UserAccessKey => "a user's access key";
+    ManagedPolicy => "a managed policy";
     V6;
     AccessKeyLastUse => "the last use of an access key";
     V7;

@@ -5,6 +5,7 @@ use super::{GoldenLines, blob, object};
 use crate::{
     cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
     command::{Command, CommandEnvelope},
+    identity::{CustomKeyDetails, UserAccessKey},
     keys,
     manifest::SourceBlob,
     record::{BucketId, Object, Segment},
@@ -142,4 +143,26 @@ fn restore_with_object_locks_needs_format_15() {
     );
 
     assert_eq!(lines.0, ["Command.RestoredWithLocks 0f030000290001016b060101000003"]);
+}
+
+#[test]
+fn custom_key_needs_format_15() {
+    let details = CustomKeyDetails {
+        id: "abc".parse().expect("a key id"),
+        policy: Some("p".into()),
+        name: Some("n".into()),
+        description: None,
+        is_from_operator: true,
+    };
+    let key = UserAccessKey {
+        user: "u".into(),
+        created_at: Timestamp(1),
+        is_active: true,
+        expires_at: Some(Timestamp(3)),
+        custom: Some(Box::new(details)),
+    };
+
+    let mut lines = GoldenLines(Vec::new());
+    lines.add("CustomKey", &key);
+    assert_eq!(lines.0, ["CustomKey 0f017501010201030361626301017001016e0001"]);
 }

@@ -78,8 +78,13 @@ fn policy() -> ManagedPolicy {
 }
 
 fn add_identities(lines: &mut GoldenLines) {
-    let user_key =
-        UserAccessKey { user: "n".into(), created_at: Timestamp(1), is_active: true, expires_at: Some(Timestamp(300)) };
+    let user_key = UserAccessKey {
+        user: "n".into(),
+        created_at: Timestamp(1),
+        is_active: true,
+        expires_at: Some(Timestamp(300)),
+        custom: None,
+    };
     lines.add("Revision", &AccountConfigRevision(300));
     lines.add("Identity", &user());
 

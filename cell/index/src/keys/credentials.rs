@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `01`, access key id | [`Credential`] |
 //! | `02`, account, access key id | – |
+//! | `05`, routing id of a custom key, its stored id | – |
 //!
 //! [`super::identities`] has further rows in this family.
 
@@ -23,6 +24,20 @@ const BY_ACCOUNT: u8 = CredentialRowType::ByAccount as u8;
 
 /// Prefix of the keys of [`by_account`].
 pub const BY_ACCOUNT_PREFIX: [u8; 1] = [BY_ACCOUNT];
+
+/// Prefix of the keys of [`by_public_id`].
+pub const BY_PUBLIC_ID_PREFIX: [u8; 1] = [CredentialRowType::ByPublicId as u8];
+
+/// An empty row by which a custom key is found. Several keys can have the same public id, because the cell may also
+/// hold outdated copies of accounts.
+pub fn by_public_id(public_id: &AccessKeyId, stored_id: &AccessKeyId) -> Row<()> {
+    Row::new(FAMILY, [public_id_prefix(public_id).as_slice(), stored_id.as_str().as_bytes()].concat())
+}
+
+/// Prefix of the keys of all [`by_public_id`] rows for one public id.
+pub fn public_id_prefix(public_id: &AccessKeyId) -> Vec<u8> {
+    [BY_PUBLIC_ID_PREFIX.as_slice(), public_id.routing_id().as_str().as_bytes()].concat()
+}
 
 /// The credential of an access key.
 pub fn by_access_key(key: &AccessKeyId) -> Row<Credential> {

@@ -96,6 +96,7 @@ row_types! {
         ByAccount = 2: CellLocal,
         UserKey = 3: Tenant,
         KeyUse = 4: Tenant,
+        ByPublicId = 5: CellLocal,
     }
 }
 

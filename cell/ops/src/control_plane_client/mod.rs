@@ -1,11 +1,14 @@
 //! The cell's client for the control plane. It claims (reserves) and releases bucket names, which are unique across all
-//! cells, and looks up buckets and principals in other cells.
+//! cells, claims the ids of custom keys, and looks up buckets and principals in other cells.
 //!
 //! All calls are idempotent. This module must not depend on the contents of buckets.
 
 use bulkhead_model::{
     AccountId, ClaimId,
-    api::control_plane::{CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
+    api::{
+        control_plane::{CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
+        custom_keys::ClaimKeyId,
+    },
 };
 use bulkhead_service::{
     client::{ClientError, FailoverClient},
@@ -64,13 +67,18 @@ impl ControlPlaneClient {
         let request = ClaimBucket { bucket: bucket.to_owned(), account };
         let response =
             self.http_client.call_json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
-        response.map(|ClaimResponse { claim }| claim).map_err(|error| match error.status() {
-            Some(StatusCode::CONFLICT) => ClaimError::NameTaken,
-            Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) => {
-                ClaimError::Invalid(error_message(error))
-            }
-            Some(_) | None => ClaimError::Unavailable(error_message(error)),
-        })
+        response.map(|ClaimResponse { claim }| claim).map_err(claim_error)
+    }
+
+    /// Claims the id of a custom key. The control plane releases the claim when it finds that the key does not exist.
+    ///
+    /// # Errors
+    /// Fails with a [`ClaimError`].
+    pub async fn claim_key_id(&self, request: &ClaimKeyId, deadline: Instant) -> Result<(), ClaimError> {
+        let timeout = deadline.saturating_duration_since(self.clock.now());
+        let response =
+            self.http_client.call_json_idempotent(Method::POST, "/v1/key-claims", Some(request), timeout).await;
+        response.map_err(claim_error)
     }
 
     /// Returns whether a replication destination bucket, which may be in any cell, is known to have Object Lock
@@ -137,6 +145,16 @@ impl ControlPlaneClient {
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
             Err(error) => Err(ReleaseError(error_message(error))),
         }
+    }
+}
+
+fn claim_error(error: ClientError) -> ClaimError {
+    match error.status() {
+        Some(StatusCode::CONFLICT) => ClaimError::NameTaken,
+        Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) => {
+            ClaimError::Invalid(error_message(error))
+        }
+        Some(_) | None => ClaimError::Unavailable(error_message(error)),
     }
 }
 

@@ -1,13 +1,15 @@
-//! Creates, changes and lists the access keys of users. The keys of the root user come from the control plane.
+//! Creates, changes and lists the access keys of users. The generated keys of the root user come from the control
+//! plane.
 
 use super::{IdentityEdit, IdentityError};
 use crate::OpError;
 use bulkhead_cell_index::{
     cell_key::CellKey,
+    custom_keys,
     identity::{AccessKeyLastUse, AccountConfigChange, IdentityKind, UserAccessKey},
 };
 use bulkhead_cell_limits::KEYS_PER_USER_MAX;
-use bulkhead_model::AccessKeyId;
+use bulkhead_model::{AccessKeyId, Timestamp};
 use std::time::Duration;
 
 /// A new access key. Its secret is returned to the client only in the response that creates the key.
@@ -18,7 +20,7 @@ pub struct NewAccessKey {
 }
 
 impl IdentityEdit<'_> {
-    /// Returns the access keys of a user, ordered by id.
+    /// Returns the access keys of a user, ordered by their stored ids.
     ///
     /// # Errors
     /// Fails if the index cannot be read.
@@ -27,8 +29,8 @@ impl IdentityEdit<'_> {
         Ok(keys.into_iter().filter(|(_, key)| key.user.eq_ignore_ascii_case(user)).collect())
     }
 
-    /// Creates an access key for a user. The key expires after `lifetime`, if one is given. `cell_key` encrypts its
-    /// secret.
+    /// Creates an access key for a user. The key expires after `lifetime`, if one is given, and no later than the
+    /// caller's key. `cell_key` encrypts its secret.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` or `LimitExceeded`.
@@ -38,10 +40,12 @@ impl IdentityEdit<'_> {
         lifetime: Option<Duration>,
         cell_key: &CellKey,
     ) -> Result<NewAccessKey, OpError> {
+        self.reject_if_key_policy("create access keys")?;
         let user = self.identity(IdentityKind::User, user)?.name;
         // Derive the key id from the request id, so that every retry of the request creates the same key.
         let id = AccessKeyId::for_user(self.account, u64::try_from(self.request_id >> 64).unwrap_or_default());
-        let other_key_count = self.user_keys(&user)?.into_iter().filter(|(existing_id, _)| *existing_id != id).count();
+        let keys = self.user_keys(&user)?;
+        let other_key_count = keys.iter().filter(|(other_id, key)| *other_id != id && key.custom.is_none()).count();
         if other_key_count >= KEYS_PER_USER_MAX {
             return Err(IdentityError::LimitExceeded { quota: "AccessKeysPerUser", max: KEYS_PER_USER_MAX }.into());
         }
@@ -52,7 +56,8 @@ impl IdentityEdit<'_> {
             user,
             created_at: self.now,
             is_active: true,
-            expires_at: lifetime.map(|lifetime| self.now.plus(lifetime)),
+            expires_at: self.limit_to_caller_expiry(lifetime.map(|lifetime| self.now.plus(lifetime))),
+            custom: None,
         };
 
         self.changes
@@ -66,12 +71,9 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity` if the account has no such key.
     pub fn key_owner_and_last_use(&self, id: &str) -> Result<(Option<String>, Option<AccessKeyLastUse>), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key_id: AccessKeyId = id.parse().map_err(|_| not_found())?;
-        let is_in_account = self.view.credential(&key_id)?.is_some_and(|credential| credential.account == self.account);
-        if !is_in_account {
-            return Err(not_found().into());
-        }
-        Ok((self.view.user_access_key(&key_id)?.map(|key| key.user), self.view.access_key_last_use(&key_id)?))
+        let key_id = self.stored_key_id(id)?.ok_or_else(not_found)?;
+        let user = self.view.user_access_key(&key_id)?.and_then(|key| key.owner().map(str::to_owned));
+        Ok((user, self.view.access_key_last_use(&key_id)?))
     }
 
     /// Activates or deactivates an access key, or deletes it if `is_active` is `None`.
@@ -80,14 +82,58 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity` if the user has no such key.
     pub fn set_active_or_delete_key(&mut self, user: &str, id: &str, is_active: Option<bool>) -> Result<(), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key_id: AccessKeyId = id.parse().map_err(|_| not_found())?;
-        let user_key = self.view.user_access_key(&key_id)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
-        let credential = self.view.credential(&key_id)?.filter(|credential| credential.account == self.account);
-        let Some((user_key, credential)) = user_key.zip(credential) else {
-            return if self.was_already_executed && is_active.is_none() { Ok(()) } else { Err(not_found().into()) };
+        let user_key = match self.stored_key_id(id)? {
+            Some(key_id) => self.view.user_access_key(&key_id)?.map(|user_key| (key_id, user_key)),
+            None => None,
         };
-        let value = is_active.map(|is_active| (credential, UserAccessKey { is_active, ..user_key }));
+
+        match user_key.filter(|(_, key)| key.owner().is_some_and(|owner| owner.eq_ignore_ascii_case(user))) {
+            Some((key_id, user_key)) => self.set_active_or_delete_stored_key(key_id, user_key, is_active),
+            None if self.was_already_executed && is_active.is_none() => Ok(()),
+            None => Err(not_found().into()),
+        }
+    }
+
+    pub(super) fn set_active_or_delete_stored_key(
+        &mut self,
+        key_id: AccessKeyId,
+        key: UserAccessKey,
+        is_active: Option<bool>,
+    ) -> Result<(), OpError> {
+        // The key may have been disabled because another account has its id.
+        if let Some(custom) = key.custom.as_ref().filter(|_| is_active == Some(true)) {
+            self.key_ids_to_claim.push(custom.id.clone());
+        }
+
+        let credential = self.view.credential(&key_id)?;
+        let value = credential.zip(is_active.map(|is_active| UserAccessKey { is_active, ..key }));
         self.changes.push(AccountConfigChange::AccessKey { key_id, value });
+        Ok(())
+    }
+
+    /// Returns the stored id of the account's access key that clients know as `id`.
+    pub(super) fn stored_key_id(&self, id: &str) -> Result<Option<AccessKeyId>, OpError> {
+        let Ok(id) = id.parse::<AccessKeyId>() else { return Ok(None) };
+        let Some(stored_id) = custom_keys::resolve(self.view.reader(), &id, Some(self.account))? else {
+            return Ok(None);
+        };
+        let is_in_account =
+            self.view.credential(&stored_id)?.is_some_and(|credential| credential.account == self.account);
+        Ok(is_in_account.then_some(stored_id))
+    }
+
+    /// Returns the earlier of `expires_at` and the expiry time of the caller's key. `None` means never.
+    pub(super) fn limit_to_caller_expiry(&self, expires_at: Option<Timestamp>) -> Option<Timestamp> {
+        expires_at.into_iter().chain(self.bound_key.and_then(|key| key.expires_at)).min()
+    }
+
+    /// Rejects a caller whose key has a policy, because the action gives credentials to which that policy would not
+    /// apply.
+    pub(super) fn reject_if_key_policy(&self, action: &str) -> Result<(), OpError> {
+        if self.has_key_policy {
+            let message = format!("An access key that has a policy of its own cannot {action}.");
+            return Err(OpError::AccessDenied(Some(message.into())));
+        }
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 mod access_keys;
 pub mod attributes;
 pub mod aws_managed;
+pub mod custom_keys;
 mod policies;
 pub mod providers;
 pub mod sessions;
@@ -16,6 +17,7 @@ pub use access_keys::NewAccessKey;
 
 use super::{
     Caller, NodeContext, OpError,
+    caller::BoundKey,
     context::{recorded_outcome, unexpected_response_error},
     denial::PolicySource,
     principals::RemotePrincipalIds,
@@ -32,7 +34,7 @@ use bulkhead_cell_limits::{
     ACCOUNT_CONFIG_CHANGE_ATTEMPTS, IDENTITY_TAGS_MAX, TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX,
 };
 use bulkhead_model::{
-    AccountId, Timestamp,
+    AccessKeyId, AccountId, Timestamp,
     api::cell::PolicyHolder,
     restrictions::Restriction,
     settings::{HostAllowlist, IDENTITY_PROVIDER_HOSTS},
@@ -70,6 +72,12 @@ pub struct IdentityEdit<'v> {
     pub view: &'v IndexView,
     pub account: AccountId,
     pub now: Timestamp,
+    /// Whether the policy of a custom key restricts the caller.
+    pub has_key_policy: bool,
+    /// The key that the credentials which the caller obtains must not outlive.
+    bound_key: Option<&'v BoundKey>,
+    /// The ids of custom keys that must be claimed at the control plane before the changes are committed.
+    key_ids_to_claim: Vec<AccessKeyId>,
     pub(super) rng: &'v Rng,
     /// Whether this is a retry of a request that was already executed. If so, its creations and deletions have already
     /// taken effect, and no changes are applied again.
@@ -100,13 +108,16 @@ pub async fn commit_edit<T>(
     let remote_principal_ids = RemotePrincipalIds::default();
     for _ in 0..ACCOUNT_CONFIG_CHANGE_ATTEMPTS {
         remote_principal_ids.fetch_pending(node, caller).await;
-        let (output, command) = {
+        let (output, key_ids_to_claim, command) = {
             let view = node.linearizable_view(caller).await?;
             let was_already_executed = matches!(recorded_outcome(&view, caller)?, Some(Ok(_)));
             let mut edit = IdentityEdit {
                 view: &view,
                 account: caller.account,
                 now: node.env.clock.wall_time(),
+                has_key_policy: caller.has_key_policy(),
+                bound_key: caller.requester.caller_policies.bound_key.as_deref(),
+                key_ids_to_claim: Vec::new(),
                 rng: &node.env.rng,
                 was_already_executed,
                 request_id: caller.request_id.0,
@@ -125,14 +136,22 @@ pub async fn commit_edit<T>(
             blocked_sources::update_blocked_sources(node, caller, &mut edit)?;
             let account = edit.account;
             let changes = edit.changes;
-            if changes.is_empty() || was_already_executed {
+            if was_already_executed {
                 return Ok(output);
             }
 
             let revision = view.account_config_revision(account)?;
-            (output, Command::ChangeAccountConfig { account, revision, changes })
+            let command = (!changes.is_empty()).then_some(Command::ChangeAccountConfig { account, revision, changes });
+            (output, edit.key_ids_to_claim, command)
         };
 
+        // The revision was read before the claims are made, and the control plane increments it before it releases a
+        // claim. The command therefore cannot create a key whose claim was released.
+        for id in key_ids_to_claim {
+            custom_keys::claim_id(node, caller, id).await?;
+        }
+
+        let Some(command) = command else { return Ok(output) };
         match node.execute(caller, caller.request_id, command, caller.deadline).await {
             Ok(CommandResponse::Ok) => return Ok(output),
             Ok(other) => return Err(unexpected_response_error(&other)),

@@ -82,9 +82,13 @@ pub struct Session {
     #[serde(skip)]
     pub(super) source_access_key_id: Option<AccessKeyId>,
     /// When this share link was created, if a session created it. Such a link inherits `issued_at` from that session.
-    /// Encoded last.
+    /// Encoded after `source_access_key_id`.
     #[serde(skip)]
     pub(super) link_created_at: Option<Timestamp>,
+    /// The stored id of the custom or expiring key with which this role session, or its chain of roles, was started.
+    /// The session is valid only as long as that key. Encoded last.
+    #[serde(skip)]
+    pub bound_key_id: Option<AccessKeyId>,
 }
 
 /// The credentials with which a role is assumed.
@@ -141,6 +145,7 @@ impl Session {
             parent_session_key_id: None,
             source_access_key_id: None,
             link_created_at: None,
+            bound_key_id: None,
         }
     }
 
@@ -165,7 +170,8 @@ impl Session {
         let (audit_subject, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (parent_session_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (source_access_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (link_created_at, _) = decode_if_present(!rest.is_empty(), rest)?;
+        let (link_created_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (bound_key_id, _) = decode_if_present(!rest.is_empty(), rest)?;
         Some(Self {
             policy,
             web_identity,
@@ -176,6 +182,7 @@ impl Session {
             parent_session_key_id,
             source_access_key_id,
             link_created_at,
+            bound_key_id,
             ..session
         })
     }
@@ -280,7 +287,8 @@ impl Session {
                 if self.issued_at.is_some()
                     || self.audit_subject.is_some()
                     || self.parent_session_key_id.is_some()
-                    || self.source_access_key_id.is_some() =>
+                    || self.source_access_key_id.is_some()
+                    || self.bound_key_id.is_some() =>
             {
                 postcard::to_extend(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
                     .expect(expect_message)
@@ -293,10 +301,13 @@ impl Session {
             }
         };
 
-        if self.link_created_at.is_some() {
+        if self.link_created_at.is_some() || self.bound_key_id.is_some() {
             let fields =
                 (&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id, self.link_created_at);
             bytes = postcard::to_extend(&fields, bytes).expect(expect_message);
+            if self.bound_key_id.is_some() {
+                bytes = postcard::to_extend(&self.bound_key_id, bytes).expect(expect_message);
+            }
         } else if self.source_access_key_id.is_some() {
             bytes = postcard::to_extend(
                 &(&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id),
@@ -387,12 +398,22 @@ impl IdentityEdit<'_> {
         Ok(Session { issued_at, ..Session::new(self.account, key, expires_at, holder) })
     }
 
-    /// Issues temporary credentials. Nothing is stored.
+    /// Issues temporary credentials, which expire no later than the caller's key. Nothing is stored.
     ///
     /// # Errors
     /// Fails with `UpgradeRequired` if some node might not be able to read the token, and with `Invalid` if the token
     /// is too long.
-    pub fn issue_credentials(&self, session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
+    pub fn issue_credentials(&self, mut session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
+        session.expires_at = self.limit_to_caller_expiry(Some(session.expires_at)).unwrap_or(session.expires_at);
+        match session.holder {
+            SessionHolder::Key(_) => {}
+            SessionHolder::Federated { .. } => self.reject_if_key_policy("create federated users")?,
+            SessionHolder::Role { .. } => {
+                self.reject_if_key_policy("assume roles")?;
+                session.bound_key_id = self.bound_key.map(|key| key.stored_id.clone());
+            }
+        }
+
         if session.attributes != SessionAttributes::default() && self.data_format < V14 {
             return Err(OpError::UpgradeRequired("A session with tags or a source identity"));
         }
@@ -415,12 +436,15 @@ impl IdentityEdit<'_> {
         Ok(IssuedCredentials { secret: cell_key.derive_user_key_secret(&session.access_key_id), session, token })
     }
 
-    /// Validates a session policy. If the policy has conditions on tags or key aliases, also records that the account
-    /// uses such policies. Changing a tag or alias can then take access away from a session, so from then on such
-    /// changes are recorded as restrictions, which a restore cannot undo.
     fn check_and_record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
         check_session_policy(policy, self.data_format)?;
+        self.record_session_policy(policy)
+    }
 
+    /// If the policy of a session or custom key has conditions on tags or key aliases, records that the account uses
+    /// such policies. Changing a tag or alias can then take access away, so from then on such changes are recorded as
+    /// restrictions, which a restore cannot undo.
+    pub(super) fn record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
         for restriction in restrictions::request_restrictions::for_session_issued(policy) {
             if self.data_format >= V15
                 && restrictions::load_restriction_state(self.view.reader(), self.account, &restriction)?.is_none()
@@ -540,6 +564,12 @@ mod tests {
                 9,
                 5,
                 b"\0\0\x01\x09\0\0\0\x02\x03bkt\x01k\x01\x04null",
+            ),
+            (
+                Session { bound_key_id: "key".parse().ok(), ..with_issue_time.clone() },
+                9,
+                3,
+                b"\0\0\x01\x09\0\0\0\0\x01\x03key",
             ),
             (with_issue_time, 9, 3, b"\0\0\x01\x09"),
             (tagged, 9, 4, b"\0\0\x01\x09\x01\x01k\x01v\x01\x01k\x01\x01s"),

@@ -68,7 +68,7 @@ const PAGE_ENTRIES_MAX: usize = 1_000;
 pub struct Form {
     fields: Query,
     caller: Caller,
-    /// The access key that signed the request; `None` for temporary credentials.
+    /// The stored id of the access key that signed the request; `None` for temporary credentials.
     access_key: Option<AccessKeyId>,
     /// The tags of the session that the request creates, including inherited ones. Set by [`super::handle`].
     pub new_session_tags: SessionAttributes,

@@ -41,7 +41,8 @@ const NAMESPACE_STS: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
 /// Executes the action that the request specifies.
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let mut form = Form::parse(&cx.head.uri, &cx.buffered_body, cx.identity.clone(), cx.access_key_id.clone())?;
+    let stored_key_id = cx.access_key_id.as_ref().map(|id| cx.policies.stored_key_id(id).clone());
+    let mut form = Form::parse(&cx.head.uri, &cx.buffered_body, cx.identity.clone(), stored_key_id)?;
     let action = actions::find(form.action())?;
     form.check_parameters(action.service())?;
     cx.affected_resources = AffectedResources::from_iam_or_sts_request(&form);

@@ -21,7 +21,7 @@ use bulkhead_policy::{Caller, Identity};
 /// to edit this identity is not enough to remove them.
 fn check_may_edit_restrictions_policy(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<(), OpError> {
     if form.required("PolicyName")? != RESTRICTIONS_POLICY_NAME
-        || matches!(form.caller(), Caller::Authenticated(Identity::Root(_)))
+        || (matches!(form.caller(), Caller::Authenticated(Identity::Root(_))) && !edit.has_key_policy)
     {
         return Ok(());
     }

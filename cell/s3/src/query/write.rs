@@ -99,7 +99,7 @@ pub fn url_encode(document: &str) -> String {
 /// Writes the fields of an access key, without its secret.
 pub fn key(xml: &mut XmlWriter, id: &AccessKeyId, user_key: &UserAccessKey) {
     xml.text("UserName", &user_key.user);
-    xml.text("AccessKeyId", id.as_str());
+    xml.sanitized_text("AccessKeyId", user_key.public_id(id).as_str());
     xml.text("Status", if user_key.is_active { "Active" } else { "Inactive" });
     xml.text("CreateDate", &xml_date(user_key.created_at));
 }

@@ -9,6 +9,7 @@ use super::SigningKeyCache;
 use crate::error::{Code, Error};
 use bulkhead_cell_index::{
     cell_key::CellKey,
+    custom_keys,
     identity::{Identity as StoredIdentity, IdentityKind, UserAccessKey},
     index::IndexHandle,
     record::Credential,
@@ -17,7 +18,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{CREDENTIAL_CACHE_TTL, CREDENTIALS_CACHED_MAX};
 use bulkhead_cell_ops::{
     OpError,
-    caller::CallerPolicies,
+    caller::{BoundKey, CallerPolicies},
     identities::{
         self,
         attributes::CallerAttributes,
@@ -101,6 +102,18 @@ impl AccessKeyResolver {
         cache_get(&self.cache.lock(), &key.parse().ok()?, now).map(|signer| signer.credential.account)
     }
 
+    /// Makes the next lookup of an access key reflect every change that has been acknowledged.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub async fn refresh(&self, key: &str, deadline: Instant) -> Result<(), OpError> {
+        self.index.linearizable_view(deadline).await?;
+        if let Ok(key) = key.parse::<AccessKeyId>() {
+            self.cache.lock().remove(&key);
+        }
+        Ok(())
+    }
+
     /// Returns the holder and the secret of the credentials. `wall_time` is used to check expiry.
     ///
     /// # Errors
@@ -129,11 +142,11 @@ impl AccessKeyResolver {
         }
 
         let cached = cache_get(&self.cache.lock(), &key, now);
-        let signer = match cached {
+        let signer = match cached.filter(|signer| account.is_none_or(|account| account == signer.credential.account)) {
             Some(signer) => signer,
             None => {
                 let view_before_lookup = self.index.local_view();
-                let Some(loaded_signer) = self.look_up_signer(&key, deadline).await? else {
+                let Some(loaded_signer) = self.look_up_signer(&key, account, deadline).await? else {
                     return Err(match account {
                         Some(account) if !self.serves_account(account) => {
                             Error::new(Code::AccessDenied, CROSS_CELL_SIGNATURE_MESSAGE)
@@ -143,7 +156,8 @@ impl AccessKeyResolver {
                 };
 
                 let loaded_signer = Arc::new(loaded_signer);
-                self.check_usable(&key, loaded_signer.credential.account, wall_time)?;
+                let stored_id = loaded_signer.policies.stored_key_id(&key);
+                self.check_usable(stored_id, loaded_signer.credential.account, wall_time)?;
                 // Do not cache the key if this cell held only an inactive copy of the account when the lookup started,
                 // because that copy may be missing revocations.
                 if !view_before_lookup.is_fenced_or_copy(loaded_signer.credential.account).map_err(OpError::from)? {
@@ -153,7 +167,8 @@ impl AccessKeyResolver {
             }
         };
 
-        let secret = self.cell_key.decrypt_secret(&key, &signer.credential).map_err(|error| {
+        let stored_id = signer.policies.stored_key_id(&key);
+        let secret = self.cell_key.decrypt_secret(stored_id, &signer.credential).map_err(|error| {
             tracing::error!(access_key = %key, %error, "a stored secret cannot be decrypted");
             Error::from(Code::InternalError)
         })?;
@@ -214,14 +229,9 @@ impl AccessKeyResolver {
         let session_policy =
             session.policy.as_deref().map(|policy| self.policy_cache.identity_policy(policy)).transpose()?;
         let holder_signer = match &session.holder {
-            SessionHolder::Key(parent_key) => {
-                let parent_signer = self.look_up_signer(parent_key, deadline).await?;
-                self.check_usable(parent_key, account, wall_time)?;
-                parent_signer
-            }
+            SessionHolder::Key(parent_key) => self.parent_signer(parent_key, account, wall_time, deadline).await?,
             SessionHolder::Federated { key: parent_key, name } => {
-                let mut parent_signer = self.look_up_signer(parent_key, deadline).await?;
-                self.check_usable(parent_key, account, wall_time)?;
+                let mut parent_signer = self.parent_signer(parent_key, account, wall_time, deadline).await?;
                 if let Some(signer) = &mut parent_signer {
                     // The root user has no policies from which its federated users could inherit permissions, so they
                     // get the session policy as their only identity policy.
@@ -234,7 +244,7 @@ impl AccessKeyResolver {
                 parent_signer
             }
             SessionHolder::Role { name, id, session_name } => {
-                let signer = match self.role_signer(&self.index.local_view(), account, (name, id), session_name)? {
+                let mut signer = match self.role_signer(&self.index.local_view(), account, (name, id), session_name)? {
                     // The node's local view may not have a role that was just created.
                     None => self.role_signer(
                         &self.index.linearizable_view(deadline).await.map_err(OpError::from)?,
@@ -246,6 +256,10 @@ impl AccessKeyResolver {
                 };
 
                 self.check_usable(key, account, wall_time)?;
+                if let Some((signer, bound_key_id)) = signer.as_mut().zip(session.bound_key_id.as_ref()) {
+                    let key_signer = self.parent_signer(bound_key_id, account, wall_time, deadline).await?;
+                    signer.policies.bound_key = key_signer.ok_or(Code::InvalidToken)?.policies.bound_key;
+                }
                 signer
             }
         };
@@ -258,12 +272,26 @@ impl AccessKeyResolver {
         // If there is no signer, the session's user or role has been deleted.
         let mut signer =
             holder_signer.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
-        signer.policies.session_policy = session_policy;
+        // A key that has a policy can obtain only sessions that have none.
+        signer.policies.session_policy = signer.policies.session_policy.take().or(session_policy);
         signer.web_identity = session.web_identity.map(Arc::new);
 
         let attributes = Arc::make_mut(&mut signer.policies.attributes);
         attributes.issued_at = issued_at;
         attributes.session_attributes = session.attributes;
+        Ok(signer)
+    }
+
+    /// Returns the holder of the key with which a session was obtained, or `None` if the key was deleted or replaced.
+    async fn parent_signer(
+        &self,
+        stored_id: &AccessKeyId,
+        account: AccountId,
+        wall_time: Timestamp,
+        deadline: Instant,
+    ) -> Result<Option<Signer>, Error> {
+        let signer = self.find_signer(deadline, |view| self.signer_in_view(view, stored_id)).await?;
+        self.check_usable(stored_id, account, wall_time)?;
         Ok(signer)
     }
 
@@ -303,26 +331,53 @@ impl AccessKeyResolver {
         Ok(CallerPolicies { identity_policies, attributes, policy_sources: sources, ..CallerPolicies::default() })
     }
 
-    async fn look_up_signer(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {
-        if let Some(signer) = self.signer_in_view(&self.index.local_view(), key)? {
+    /// Returns the holder of the key that a request names. `owner` is the key's account according to the router.
+    async fn look_up_signer(
+        &self,
+        key: &AccessKeyId,
+        owner: Option<AccountId>,
+        deadline: Instant,
+    ) -> Result<Option<Signer>, OpError> {
+        let find = |view: &IndexView| match custom_keys::resolve(view.reader(), key, owner)? {
+            Some(stored_id) => self.signer_in_view(view, &stored_id),
+            None => Ok(None),
+        };
+        self.find_signer(deadline, find).await
+    }
+
+    /// Calls `find` with the local view, and then with a linearizable view if it has found nothing.
+    async fn find_signer(
+        &self,
+        deadline: Instant,
+        find: impl Fn(&IndexView) -> Result<Option<Signer>, OpError>,
+    ) -> Result<Option<Signer>, OpError> {
+        if let Some(signer) = find(&self.index.local_view())? {
             return Ok(Some(signer));
         }
         let view = self.index.linearizable_view(deadline).await?;
-        self.signer_in_view(&view, key)
+        find(&view)
     }
 
-    fn signer_in_view(&self, view: &IndexView, key: &AccessKeyId) -> Result<Option<Signer>, OpError> {
-        let Some(credential) = view.credential(key)? else { return Ok(None) };
+    fn signer_in_view(&self, view: &IndexView, stored_id: &AccessKeyId) -> Result<Option<Signer>, OpError> {
+        let Some(credential) = view.credential(stored_id)? else { return Ok(None) };
         let account = credential.account;
-        let Some(UserAccessKey { user, .. }) = view.user_access_key(key)? else {
-            let identity = Caller::Authenticated(Identity::Root(account));
-            return Ok(Some(Signer::new(credential, identity, CallerPolicies::default())));
+        let key = view.user_access_key(stored_id)?;
+        let (identity, mut policies) = match key.as_ref().and_then(UserAccessKey::owner) {
+            None => (Identity::Root(account), CallerPolicies::default()),
+            Some(user) => {
+                let Some(user) = view.identity(account, IdentityKind::User, user)? else { return Ok(None) };
+                let policies = self.load_policies(view, account, &user)?;
+                (Identity::User { account, path: user.path, name: user.name, id: user.id }, policies)
+            }
         };
 
-        let Some(user) = view.identity(account, IdentityKind::User, &user)? else { return Ok(None) };
-        let policies = self.load_policies(view, account, &user)?;
-        let identity = Caller::Authenticated(Identity::User { account, path: user.path, name: user.name, id: user.id });
-        Ok(Some(Signer::new(credential, identity, policies)))
+        if let Some(key) = key.filter(|key| key.custom.is_some() || key.expires_at.is_some()) {
+            policies.bound_key = Some(Arc::new(BoundKey { stored_id: stored_id.clone(), expires_at: key.expires_at }));
+            let policy = key.custom.and_then(|custom| custom.policy);
+            policies.session_policy = policy.map(|policy| self.policy_cache.identity_policy(&policy)).transpose()?;
+        }
+
+        Ok(Some(Signer::new(credential, Caller::Authenticated(identity), policies)))
     }
 }
 
@@ -373,6 +428,7 @@ mod tests {
             created_at: Timestamp(1),
             is_active,
             expires_at: expires.map(Timestamp),
+            custom: None,
         };
 
         for (key, is_usable) in [

@@ -19,7 +19,7 @@ use super::{
 use bulkhead_cell_index::date::{amz_date, parse_amz_date, parse_http_date};
 use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, PRESIGN_SECONDS_MAX};
 use bulkhead_model::Timestamp;
-use bulkhead_s3::{Query, kms};
+use bulkhead_s3::{Query, credential, kms};
 use http::{HeaderMap, header};
 use v4::ALGORITHM;
 
@@ -58,7 +58,7 @@ impl RequestSignature {
         let authorization = headers.get(header::AUTHORIZATION);
         match (authorization, has_v4_query, has_v2_query) {
             (None, false, false) => Ok(None),
-            (Some(value), false, false) => Self::from_header(value.to_str().unwrap_or_default(), headers).map(Some),
+            (Some(value), false, false) => Self::from_header(&credential::header_text(value), headers).map(Some),
             (None, true, false) => Self::from_query(query, headers).map(Some),
             (None, false, true) => Self::from_query_v2(query).map(Some),
             _ => Err(Error::new(

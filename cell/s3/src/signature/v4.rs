@@ -32,10 +32,8 @@ pub struct CredentialScope {
 impl CredentialScope {
     /// Reads `<key>/<date>/<region>/<service>/aws4_request`.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut fields = text.split('/').map(str::to_owned);
-        let [access_key, date, region, service] = [fields.next()?, fields.next()?, fields.next()?, fields.next()?];
-        let is_complete = fields.next().as_deref() == Some("aws4_request") && fields.next().is_none();
-        is_complete.then_some(Self { access_key, date, region, service })
+        let [access_key, date, region, service] = bulkhead_s3::credential::split(text)?.map(str::to_owned);
+        Some(Self { access_key, date, region, service })
     }
 }
 

@@ -163,7 +163,8 @@ fn populate_account(test_index: &mut TestIndex) {
         role: None,
     };
 
-    let user_key = UserAccessKey { user: "ada".into(), created_at: START_TIME, is_active: true, expires_at: None };
+    let user_key =
+        UserAccessKey { user: "ada".into(), created_at: START_TIME, is_active: true, expires_at: None, custom: None };
     let changes = vec![
         AccountConfigChange::Identity { kind: IdentityKind::User, name: "ada".into(), identity: Some(user) },
         AccountConfigChange::AccessKey { value: Some((credential(&user_key_id), user_key)), key_id: user_key_id },

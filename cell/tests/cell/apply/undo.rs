@@ -338,7 +338,16 @@ fn rewind_restores_users_but_not_access_keys_and_deletes_newer_users() {
 
         let access_key = id.map(|_| {
             let credential = Credential { account: account(1), encrypted_secret: Vec::new() };
-            (credential, UserAccessKey { user: name.into(), created_at: START_TIME, is_active: true, expires_at: None })
+            (
+                credential,
+                UserAccessKey {
+                    user: name.into(),
+                    created_at: START_TIME,
+                    is_active: true,
+                    expires_at: None,
+                    custom: None,
+                },
+            )
         });
 
         let changes = vec![

@@ -62,7 +62,7 @@ export function createKey({ account_id: id, display_name: name }, onCreated) {
  * @param {() => unknown} onChanged
  */
 export function changeKey({ account_id: id }, key, action, onChanged) {
-  const path = `accounts/${id}/keys/${key}`;
+  const path = `accounts/${id}/keys/${encodeURIComponent(key)}`;
   actionDialog({
     title: `${words(action)} key ${key}`,
     submit: `${words(action)} key`,

@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod cell;
 pub mod control_plane;
+pub mod custom_keys;
 pub mod endpoint;
 pub mod error;
 pub mod faults;

@@ -65,7 +65,7 @@ impl LookupKey for AccessKeyId {
 
 impl PackedKey for AccessKeyId {
     fn unpack(bytes: &[u8]) -> Option<Self> {
-        std::str::from_utf8(bytes).ok()?.parse().ok()
+        std::str::from_utf8(bytes).ok()?.parse().ok().filter(Self::has_standard_form)
     }
 }
 

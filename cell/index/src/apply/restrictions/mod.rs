@@ -441,7 +441,7 @@ fn restrict_credentials(
         };
 
         if is_deleted {
-            identities::delete_access_key(transaction, account, &key);
+            identities::delete_access_key(transaction, account, &key)?;
         } else if is_disabled == Some(true) {
             transaction.put(keys::identities::user_access_key(&key), &UserAccessKey { is_active: false, ..user_key });
         } else {

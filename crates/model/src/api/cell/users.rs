@@ -30,6 +30,11 @@ pub struct UserKey {
     /// When the key last signed a request, to the hour.
     #[serde(default)]
     pub last_used_at: Option<Timestamp>,
+    /// Whether a policy of its own restricts the key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_policy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// Changes the users of an account. Retries with the same request id are executed only once.

@@ -1,0 +1,112 @@
+//! Lets operators manage [custom keys](bulkhead_model::api::custom_keys), and tells the control plane which of their
+//! ids are in use.
+
+use super::{AdminState, accounts::parse_json, error::AdminError, fleet::PageQuery};
+use axum::{
+    Json, Router,
+    body::Bytes,
+    extract::{Path, Query, State},
+    routing::{get, post},
+};
+use bulkhead_cell_index::{
+    command::{Command, Rejection},
+    custom_keys::list as list_stored_ids,
+    format::V15,
+    move_state::UNSERVED_EPOCH,
+    view::IndexView,
+};
+use bulkhead_cell_limits::CUSTOM_KEYS_PER_PAGE_MAX;
+use bulkhead_cell_ops::{
+    AuthorizationContext, Caller, OpError,
+    identities::{
+        IdentityEdit, commit_edit,
+        custom_keys::{self, KeyManager},
+    },
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId,
+    api::custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
+};
+
+pub(super) fn routes() -> Router<AdminState> {
+    Router::new()
+        .route("/admin/v1/holdings/key-ids", get(list_all_ids))
+        .route("/admin/v1/accounts/{account}/custom-keys", get(list).post(change))
+        .route("/admin/v1/accounts/{account}/custom-keys/settle", post(settle_claims))
+}
+
+async fn list_all_ids(
+    State(admin): State<AdminState>,
+    Query(PageQuery { after }): Query<PageQuery>,
+) -> Result<Json<Vec<StoredKeyId>>, AdminError> {
+    let after = after.unwrap_or_default();
+    let page =
+        admin.run_linearizable_read(move |view| list_stored_ids(view.reader(), &after, CUSTOM_KEYS_PER_PAGE_MAX));
+    Ok(Json(page.await?))
+}
+
+async fn list(
+    State(admin): State<AdminState>,
+    Path(account): Path<AccountId>,
+) -> Result<Json<Vec<CustomKey>>, AdminError> {
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
+    Ok(Json(custom_keys::list(&view, account)?))
+}
+
+/// Applies a change. Only [`CustomKeyChange::Set`] has a result.
+async fn change(
+    State(admin): State<AdminState>,
+    Path(account): Path<AccountId>,
+    body: Bytes,
+) -> Result<Json<Option<SavedKey>>, AdminError> {
+    let ChangeCustomKey { request: request_id, change } = parse_json(&body)?;
+    // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
+    admin.index.linearizable_view(admin.deadline()).await?;
+    admin.require_format(V15)?;
+
+    let caller = Caller::internal(account, AuthorizationContext::root(account), request_id, admin.deadline());
+    let apply_change = |edit: &mut IdentityEdit<'_>| -> Result<Option<SavedKey>, OpError> {
+        let (id, is_active) = match &change {
+            CustomKeyChange::Set(key) => {
+                return edit.set_custom_key(key, KeyManager::Operator, &admin.cell_key).map(Some);
+            }
+            CustomKeyChange::SetDisabled { id, disabled } => (id, Some(!disabled)),
+            CustomKeyChange::Delete { id } => (id, None),
+        };
+        edit.set_active_or_delete_custom_key(id.as_str(), is_active, KeyManager::Operator).map(|()| None)
+    };
+
+    Ok(Json(commit_edit(&admin.node_context, &caller, apply_change).await?))
+}
+
+/// Returns the ids of the account's custom keys, after which no claim made before this call can create another key. If
+/// the body is the id of a key that exists, returns only that id, and does not disturb changes that are in progress.
+async fn settle_claims(
+    State(admin): State<AdminState>,
+    Path(account): Path<AccountId>,
+    Json(wanted_id): Json<Option<AccessKeyId>>,
+) -> Result<Json<Vec<AccessKeyId>>, AdminError> {
+    let revision = {
+        let view = admin.index.linearizable_view(admin.deadline()).await?;
+        let ids = ids_of_served_account(&view, account)?;
+        if let Some(id) = wanted_id.filter(|id| ids.contains(id)) {
+            return Ok(Json(vec![id]));
+        }
+        view.account_config_revision(account)?
+    };
+
+    // A change that has claimed an id is based on this revision or an earlier one, so a later revision rejects it.
+    match admin.execute(Command::ChangeAccountConfig { account, revision, changes: Vec::new() }).await {
+        Ok(_) | Err(AdminError::Rejected(Rejection::AccountConfigChanged)) => {}
+        Err(error) => return Err(error),
+    }
+
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    Ok(Json(ids_of_served_account(&view, account)?))
+}
+
+fn ids_of_served_account(view: &IndexView, account: AccountId) -> Result<Vec<AccessKeyId>, AdminError> {
+    view.account_epoch(account)?.ok_or(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH })?;
+    Ok(custom_keys::list(view, account)?.into_iter().map(|key| key.access_key_id).collect())
+}
