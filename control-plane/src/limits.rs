@@ -17,6 +17,13 @@ pub const ACCOUNT_NAME_CHARS_MAX: usize = 64;
 pub const EMAIL_BYTES_MAX: usize = 254;
 /// The maximum number of access keys of one account, including keys that are being created or deleted.
 pub const ACCESS_KEYS_PER_ACCOUNT_MAX: usize = 16;
+/// The number of claimed key ids at which an account's unused claims are released. It is higher than the number of
+/// custom keys that a cell allows.
+pub const KEY_CLAIMS_PER_ACCOUNT_MAX: usize = 6_000;
+/// How many key ids are claimed or released concurrently for one account or cell.
+pub const CONCURRENT_KEY_CLAIMS: usize = 100;
+/// How long the list of an account's root keys waits for its cell, if the account has claimed no key ids.
+pub const UNCLAIMED_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of bucket names that one account may hold. It is higher than a cell allows, so that the cell's
 /// own limit applies first.
 pub const BUCKET_CLAIMS_PER_ACCOUNT_MAX: u64 = 2_000;

@@ -2,7 +2,10 @@
 
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, Timestamp,
-    api::control_plane::{AccountState, Quota, Reservation, ResourceKind},
+    api::{
+        control_plane::{AccountState, Quota, Reservation, ResourceKind},
+        custom_keys::SetKey,
+    },
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,6 +38,9 @@ pub struct CreateAccount {
     #[serde(default)]
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
+    /// A custom root key, which the account gets instead of a generated one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<SetKey>,
 }
 
 /// A new account with its first access key.
@@ -46,6 +52,7 @@ pub struct CreatedAccount {
     pub email: String,
     pub cell: CellId,
     pub access_key_id: AccessKeyId,
+    /// Empty if the request has chosen the secret.
     pub secret_access_key: String,
     /// The effective quota: the values that were set, and the cell's defaults for the others.
     #[serde(default)]
@@ -142,6 +149,13 @@ pub struct AccessKeyInfo {
     /// Whether requests signed with this key are rejected.
     #[serde(default)]
     pub disabled: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
+    /// Whether a policy of its own restricts the key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_policy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

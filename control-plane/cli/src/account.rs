@@ -3,7 +3,9 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    amount, moves,
+    amount,
+    custom_key::CredentialOptions,
+    moves,
     operation::{self, WaitOption},
     output::{format_time, key_value_lines, render_table},
     paused_actions,
@@ -53,6 +55,8 @@ pub enum Command {
         /// Name of an anti-affinity group: accounts of the same group are never placed in the same cell.
         #[arg(long, value_name = "GROUP")]
         apart: Option<String>,
+        #[command(flatten)]
+        credentials: Box<CredentialOptions>,
     },
     /// List all accounts.
     #[command(after_help = "Example: bulkhead account list")]
@@ -250,7 +254,7 @@ pub enum Command {
 impl Command {
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         match self {
-            Self::Create { name, email, limits, quota, reserve, regions, apart } => {
+            Self::Create { name, email, limits, quota, reserve, regions, apart, credentials } => {
                 let limits = limits.apply_to(AccountLimits::default());
                 let unlimited_resources = quota.unlimited_resources();
                 let quota = quota.apply_to(Quota::default());
@@ -264,6 +268,7 @@ impl Command {
                     unlimited: unlimited_resources,
                     regions,
                     anti_affinity_group: apart,
+                    key: credentials.into_request()?,
                 };
 
                 let new_account = api.call_with_body(accounts::CREATE, &request).await?;
@@ -452,7 +457,7 @@ async fn duplicate_name_warning(api: &Connection, new_account: &CreatedAccount) 
 }
 
 pub fn format_created_account(new_account: &CreatedAccount) -> String {
-    let summary = key_value_lines(&[
+    let mut lines = vec![
         ("account", account_label(&new_account.display_name, new_account.account_id)),
         ("email", new_account.email.clone()),
         ("cell", new_account.cell.to_string()),
@@ -460,10 +465,13 @@ pub fn format_created_account(new_account: &CreatedAccount) -> String {
         ("quota", account_limits::quota_text(&new_account.quota)),
         ("canonical id", new_account.canonical_id.clone()),
         ("access key id", new_account.access_key_id.to_string()),
-        ("secret access key", new_account.secret_access_key.clone()),
-    ]);
+    ];
+    if new_account.secret_access_key.is_empty() {
+        return key_value_lines(&lines);
+    }
 
-    format!("{summary}\nSave the secret access key now. It cannot be shown again.\n")
+    lines.push(("secret access key", new_account.secret_access_key.clone()));
+    format!("{}\nSave the secret access key now. It cannot be shown again.\n", key_value_lines(&lines))
 }
 
 fn endpoint_text(urls: &[String]) -> String {

@@ -3,6 +3,7 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
+    custom_key::{self, KeyOptions, RequestedKey, time_or_never, yes_or_no},
     output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
@@ -15,11 +16,14 @@ use clap::Subcommand;
 pub enum Command {
     /// Create an access key for an account.
     ///
-    /// The secret access key is shown only once.
+    /// A generated secret access key is shown only once. To give an existing key a new secret, specify --key-id, the
+    /// secret and --replace.
     #[command(after_help = "Example: bulkhead key create team-a")]
     Create {
         /// Account name, email address or id.
         account: AccountRef,
+        #[command(flatten)]
+        options: Box<KeyOptions>,
     },
     /// List an account's access keys.
     #[command(after_help = "Example: bulkhead key list team-a")]
@@ -85,7 +89,10 @@ pub enum Command {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
-            Self::Create { account } => {
+            Self::Create { account, options } => {
+                if let RequestedKey::Custom(request) = options.into_request(None)? {
+                    return custom_key::set(api, &account, &request).await;
+                }
                 let created_key = api.call(accounts::CREATE_KEY.with_ids(&account)).await?;
                 Ok(Output::new(format_created_key(api, &created_key).await, &created_key))
             }
@@ -162,7 +169,16 @@ async fn format_created_key(api: &Connection, created_key: &CreatedKey) -> Strin
 
 fn format_key_list(account: &AccountRef, keys: &[AccessKeyInfo]) -> String {
     let format_state = |key: &AccessKeyInfo| if key.disabled { "disabled" } else { "active" }.to_owned();
-    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), format_state(key), format_time(key.created_at)]);
+    let rows = keys.iter().map(|key| {
+        [
+            key.access_key_id.to_string(),
+            format_state(key),
+            format_time(key.created_at),
+            time_or_never(key.expires_at),
+            yes_or_no(key.has_policy),
+            key.name.clone().unwrap_or_else(|| "-".to_owned()),
+        ]
+    });
     let empty_message = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
-    render_table(["access key id", "state", "created"], rows, &empty_message)
+    render_table(["access key id", "state", "created", "expires", "policy", "name"], rows, &empty_message)
 }

@@ -20,6 +20,7 @@ mod cell_recovery;
 mod cell_storage;
 mod connection;
 mod control_plane;
+mod custom_key;
 mod damage;
 mod dedup;
 mod dev;

@@ -100,7 +100,7 @@ fn clap_definition_is_consistent() {
 #[test]
 fn invalid_id_error_lists_allowed_characters() {
     let error = Arguments::try_parse_from(["bulkhead", "key", "find", "12"]).expect_err("too short").to_string();
-    assert!(error.contains("exactly 20 characters from A-Z and 0-9"), "{error}");
+    assert!(error.contains("3 to 256 bytes"), "{error}");
     let error = Arguments::try_parse_from(["bulkhead", "cell", "stamp", "--name", "C_1"])
         .expect_err("the cell name is invalid")
         .to_string();

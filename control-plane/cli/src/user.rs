@@ -3,14 +3,15 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
+    custom_key::{self, CredentialOptions, KeyOptions, RequestedKey, time_or_never, yes_or_no},
     output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
 use crate::endpoints::accounts;
 use bulkhead_api::{CreateUser, CreateUserKey};
-use bulkhead_model::{
-    Timestamp,
-    api::cell::{CreatedUserKey, User, UserKey},
+use bulkhead_model::api::{
+    cell::{CreatedUserKey, User, UserKey},
+    custom_keys::SetKey,
 };
 use clap::Subcommand;
 
@@ -18,13 +19,16 @@ use clap::Subcommand;
 pub enum Command {
     /// Create a user in an account.
     ///
-    /// A new user has no permissions. Attach a policy or add the user to a group through the IAM API.
+    /// A new user has no permissions. Attach a policy or add the user to a group through the IAM API. The user
+    /// gets an access key only if you specify its id or secret.
     #[command(after_help = "Example: bulkhead user create team-a backup")]
     Create {
         /// Account name, email address or id.
         account: AccountRef,
         /// Name of the user.
         user: String,
+        #[command(flatten)]
+        credentials: CredentialOptions,
     },
     /// List an account's users with their groups and keys.
     #[command(after_help = "Example: bulkhead user list team-a")]
@@ -53,16 +57,16 @@ pub enum Command {
 pub enum KeyCommand {
     /// Create an access key for a user.
     ///
-    /// The secret access key is shown only once.
+    /// A generated secret access key is shown only once. A user can have two keys, and 100 more that are created with
+    /// any option besides --days.
     #[command(after_help = "Example: bulkhead user key create team-a backup --days 90")]
     Create {
         /// Account name, email address or id.
         account: AccountRef,
         /// Name of the user.
         user: String,
-        /// Days until the key expires, from 1 to 3650. By default, the key never expires.
-        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
-        days: Option<u32>,
+        #[command(flatten)]
+        options: Box<KeyOptions>,
     },
     /// List a user's access keys.
     #[command(after_help = "Example: bulkhead user key list team-a backup")]
@@ -91,10 +95,22 @@ pub enum KeyCommand {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
-            Self::Create { account, user } => {
+            Self::Create { account, user, credentials } => {
+                let key = credentials.into_request()?;
                 let created_user =
                     api.call_with_body(accounts::CREATE_USER.with_ids(&account), &CreateUser { name: user }).await?;
-                Ok(Output::new(format_created_user(&account, &created_user), &created_user))
+                let Some(key) = key else {
+                    return Ok(Output::new(format_created_user(&account, &created_user), &created_user));
+                };
+
+                let name = created_user.name;
+                let request = SetKey { user: Some(name.clone()), ..key };
+                custom_key::set(api, &account, &request).await.map_err(|error| {
+                    CliError::Failed(format!(
+                        "created user {name}, but not the key: {error}\nRetry with `bulkhead user key create {account} \
+                         {name}`"
+                    ))
+                })
             }
             Self::List { account } => {
                 let users = api.call(accounts::LIST_USERS.with_ids(&account)).await?;
@@ -113,8 +129,11 @@ impl Command {
 impl KeyCommand {
     async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
-            Self::Create { account, user, days } => {
-                let request = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
+            Self::Create { account, user, options } => {
+                let request = match options.into_request(Some(&user))? {
+                    RequestedKey::Generated { valid_seconds } => CreateUserKey { valid_seconds },
+                    RequestedKey::Custom(request) => return custom_key::set(api, &account, &request).await,
+                };
                 let created_key =
                     api.call_with_body(accounts::CREATE_USER_KEY.with_ids(&account, &user), &request).await?;
                 Ok(Output::formatted(format_created_key, &created_key))
@@ -167,15 +186,21 @@ fn format_key_list(account: &AccountRef, user: &str, keys: &[UserKey]) -> String
         .iter()
         .map(|key| {
             let [expires, last_used] = [key.expires_at, key.last_used_at].map(time_or_never);
-            [key.access_key_id.to_string(), format_state(key), format_time(key.created_at), expires, last_used]
+            let created = format_time(key.created_at);
+            let name = key.name.clone().unwrap_or_else(|| "-".to_owned());
+            [
+                key.access_key_id.to_string(),
+                format_state(key),
+                created,
+                expires,
+                last_used,
+                yes_or_no(key.has_policy),
+                name,
+            ]
         })
         .collect();
 
     let empty_message =
         format!("User {user} has no keys; create one with `bulkhead user key create {account} {user}`.");
-    render_table(["access key id", "state", "created", "expires", "last used"], rows, &empty_message)
-}
-
-fn time_or_never(timestamp: Option<Timestamp>) -> String {
-    timestamp.map_or_else(|| "never".to_owned(), format_time)
+    render_table(["access key id", "state", "created", "expires", "last used", "policy", "name"], rows, &empty_message)
 }

@@ -1,8 +1,8 @@
-//! The command that adds restrictions (records of withdrawn access) to the directory. Its stored format must not
-//! change.
+//! The commands that add restrictions (records of withdrawn access) and the ids of custom access keys to the directory.
+//! Their stored formats must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V13};
-use bulkhead_model::{AccountId, restrictions::Restrictions};
+use crate::directory::{command::DirectoryCommand, format::V13, record::key_claims::KeyClaim};
+use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
 /// Merges restrictions from a cell or a backup into those in the directory, and makes the directory's accounts, keys
@@ -26,5 +26,24 @@ impl DirectoryCommand for MergeRestrictions {
 
     fn name(&self) -> String {
         "MergeRestrictions".into()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CustomKeyCommand {
+    /// Reserves a key id for an account, or renews its claim. Rejected if another account has a claim.
+    ClaimKeyId { routing_id: AccessKeyId, claim: KeyClaim },
+    /// Removes a claim, unless it has changed.
+    ReleaseKeyId { routing_id: AccessKeyId, claim: KeyClaim },
+    /// Activates a new account whose first key is a custom key, and drops the key id that was generated for it.
+    #[serde(rename = "ActivateAccount")]
+    ActivateWithCustomKey { account: AccountId, unused_key: AccessKeyId },
+}
+
+impl DirectoryCommand for CustomKeyCommand {
+    const TAG: Option<u32> = Some(76);
+
+    fn min_format_version(&self) -> u8 {
+        V13
     }
 }

@@ -8,10 +8,11 @@ use bulkhead_api::{
     PlacementExplanation,
 };
 use bulkhead_model::{
-    AccountLimits,
+    AccessKeyId, AccountLimits,
     api::{
         cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserKey},
         control_plane::{Quota, Reservation},
+        custom_keys::{ClaimKeyId, CustomKey, SavedKey, SetKey},
         usage::BucketQuota,
     },
 };
@@ -72,6 +73,20 @@ pub const ENABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
 pub const ROTATE_KEY: Endpoint<(), CreatedKey, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.")
         .with_status(201);
+pub const SET_CUSTOM_KEY: Endpoint<SetKey, SavedKey, 1> = Endpoint::post(
+    "/v1/accounts/{account}/custom-keys",
+    "Create or change a key that has a chosen id or secret, an expiry time or a policy.",
+);
+pub const LIST_CUSTOM_KEYS: Endpoint<(), Vec<CustomKey>, 1> = Endpoint::get(
+    "/v1/accounts/{account}/custom-keys",
+    "List the custom keys of the account and its users, with their policies.",
+)
+.require_admin();
+pub const CLAIM_KEY_ID: Endpoint<ClaimKeyId, ()> =
+    Endpoint::post("/v1/key-claims", "Claim the id of a custom key for an account.")
+        .require_admin()
+        .allow_machine_token()
+        .with_status(204);
 pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/access",
     "Check whether a request would be allowed, and explain why.",
@@ -108,7 +123,7 @@ pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> =
         .with_status(204);
 pub const SHOW_WITHDRAWN: Endpoint<(), WithdrawnResources, 1> = Endpoint::get(
     "/v1/accounts/{account}/resources/withdrawn",
-    "List the account's withdrawn regions, and the recorded names of its users.",
+    "List the account's withdrawn regions, and the recorded names of its users and keys.",
 )
 .require_admin();
 pub const RECORD_USER_NAMES: Endpoint<Vec<String>, (), 1> = Endpoint::post(
@@ -117,13 +132,22 @@ pub const RECORD_USER_NAMES: Endpoint<Vec<String>, (), 1> = Endpoint::post(
 )
 .require_admin()
 .with_status(204);
+pub const RECORD_KEY_IDS: Endpoint<Vec<AccessKeyId>, (), 1> = Endpoint::post(
+    "/v1/accounts/{account}/resources/key-ids",
+    "Record the ids of these custom keys, so that they are still known after the keys are deleted.",
+)
+.require_admin()
+.with_status(204);
 
-/// The regions and users of an account that an outdated fleet file must not bring back.
+/// The regions, users and keys of an account that an outdated fleet file must not bring back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WithdrawnResources {
     pub regions: Vec<String>,
     /// The names of users that the account has or once had, in lower case.
     pub recorded_users: Vec<String>,
+    /// The ids of custom keys that the account has or once had.
+    #[serde(default)]
+    pub recorded_keys: Vec<String>,
 }
 
 /// The maximum number of buckets, and of users, in a [`ResourceSelection`].

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod cell_recovery;
+mod custom_keys;
 pub mod damage;
 mod directory_recovery;
 pub mod disks;

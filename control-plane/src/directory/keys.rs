@@ -118,6 +118,9 @@ pub const LOST_STANDBY_PREFIX: &str = "lost-standby/";
 pub const RESERVED_NAME_PREFIX: &str = "reserved-name/";
 pub const ACCOUNT_RESTRICTIONS_PREFIX: &str = "restrictions/";
 pub const WRITTEN_OFF_CELL_PREFIX: &str = "written-off-cell/";
+/// Prefixes of the keys of [`key_claim`] and [`key_claim_of_account`]. Since directory format 13.
+pub const KEY_CLAIM_PREFIX: &str = "key-claim/";
+const ACCOUNT_KEY_CLAIM_PREFIX: &str = "account-key-claim/";
 /// Prefixes of the keys of [`failover`] and [`unsent_writes`].
 pub const FAILOVER_PREFIX: &str = "failover/";
 pub const UNSENT_WRITES_PREFIX: &str = "unsent/";
@@ -202,6 +205,20 @@ pub fn expelled_node(cell: &CellId, node: bulkhead_model::NodeId) -> Vec<u8> {
 /// Key of an access key's record.
 pub fn access_key(access_key: &AccessKeyId) -> Vec<u8> {
     access_key.as_str().into()
+}
+
+/// Key in [`META`] of a [`super::record::key_claims::KeyClaim`].
+pub fn key_claim(routing_id: &AccessKeyId) -> Vec<u8> {
+    format!("{KEY_CLAIM_PREFIX}{routing_id}").into()
+}
+
+/// Key in [`META`] of the copy of a claim by which the claims of one account are listed.
+pub fn key_claim_of_account(account: AccountId, routing_id: &AccessKeyId) -> Vec<u8> {
+    format!("{}{routing_id}", account_key_claims_prefix(account)).into()
+}
+
+pub fn account_key_claims_prefix(account: AccountId) -> String {
+    format!("{ACCOUNT_KEY_CLAIM_PREFIX}{account}/")
 }
 
 /// Key of a cell's record.

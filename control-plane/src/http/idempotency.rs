@@ -52,7 +52,9 @@ async fn run_with_key(
     let (parts, body_bytes) = request.into_parts();
     let body_bytes = body::to_bytes(body_bytes, BODY_BYTES_MAX).await.map_err(HttpError::bad_request)?;
     let mut hash = Sha256::new();
-    for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), &body_bytes] {
+    let redacted_body = without_chosen_secret(&body_bytes);
+    let hashed_body = redacted_body.as_deref().unwrap_or(&body_bytes[..]);
+    for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), hashed_body] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
@@ -108,6 +110,16 @@ fn replay_response(response: StoredResponse) -> Result<Response, HttpError> {
     Ok(response)
 }
 
+/// If a request chooses a secret access key, returns its body without that secret. The stored digest of the request
+/// would otherwise let a weak secret be guessed.
+fn without_chosen_secret(body: &[u8]) -> Option<Vec<u8>> {
+    let mut value: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let path =
+        ["/secret_access_key", "/key/secret_access_key"].into_iter().find(|path| value.pointer(path).is_some())?;
+    *value.pointer_mut(path)? = serde_json::Value::Null;
+    Some(value.to_string().into_bytes())
+}
+
 /// Returns a response body with its secret fields blanked, for storage.
 fn without_secrets(body: &[u8]) -> String {
     let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(body) else { return String::new() };
@@ -131,5 +143,12 @@ mod tests {
         let stored = without_secrets(br#"{"access_key_id":"BK1","secret_access_key":"s3cret","token":"t0ken"}"#);
         assert!(!stored.contains("s3cret") && !stored.contains("t0ken") && stored.contains("BK1"), "{stored}");
         assert_eq!(without_secrets(b""), "");
+    }
+
+    #[test]
+    fn chosen_secret_is_not_hashed() {
+        let redacted = without_chosen_secret(br#"{"key":{"secret_access_key":"s3cret"}}"#);
+        assert_eq!(redacted.as_deref(), Some(br#"{"key":{"secret_access_key":null}}"#.as_slice()));
+        assert_eq!(without_chosen_secret(br#"{"name":"a"}"#), None);
     }
 }

@@ -1,7 +1,7 @@
 //! The fuzz target for records and commands of the directory.
 
 use crate::{
-    accounts::record::SoftDeletion,
+    accounts::{command::CustomKeyCommand, record::SoftDeletion},
     acme::{command::AcmeCommand, record::AcmeRecord},
     directory::{
         command::{
@@ -23,6 +23,7 @@ use crate::{
             generation::VersionGeneration,
             host_config::EncryptedHostConfig,
             hosts::{HostRecord, HostReplacement, RemovedHost, RemovedRoles},
+            key_claims::KeyClaim,
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             placement::{StoredAllocation, StoredCellPurpose},
             rollout::{BuildProofs, BuildRollout},
@@ -55,6 +56,7 @@ pub fn directory_records(input: &[u8]) {
         StoredAllocation, StoredCellPurpose, EncryptedHostConfig, HostReplacement, RemovedRoles, TargetChecks,
         CommandEnvelope<PlacementCommand>, CommandEnvelope<RequestCellForPurpose>, CommandEnvelope<ConfigureHosts>,
         CommandEnvelope<RegisterStandaloneServer>,
+        KeyClaim, CommandEnvelope<CustomKeyCommand>,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     accounts::{
         self,
         apply::{self, deletions, limits, reservations, settings},
-        command::MergeRestrictions,
+        command::{CustomKeyCommand, MergeRestrictions},
     },
     acme::{self, command::AcmeCommand},
     buckets,
@@ -89,6 +89,7 @@ impl StateMachine for DirectoryMachine {
         match command::command_tag(command) {
             RestoreConfiguration::TAG => decode_and_apply(format_version, view, command, configuration::restore),
             MergeRestrictions::TAG => decode_and_apply(format_version, view, command, apply::restrictions::merge),
+            CustomKeyCommand::TAG => decode_and_apply(format_version, view, command, apply::custom_keys::run),
             RecordFreshnessMarker::TAG => {
                 decode_and_apply(format_version, view, command, cell_recovery::apply::record_freshness_marker)
             }

@@ -89,6 +89,7 @@ async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
         unlimited: Vec::new(),
         regions: Vec::new(),
         anti_affinity_group: None,
+        key: None,
     };
 
     let created: CreatedAccount = api.call_json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT).await?;

@@ -164,6 +164,7 @@ async fn create_account(api: &FailoverClient, name: &str) -> anyhow::Result<Acco
         unlimited: Vec::new(),
         regions: Vec::new(),
         anti_affinity_group: None,
+        key: None,
     };
 
     let created: CreatedAccount = api

@@ -1,6 +1,7 @@
 //! Plans accounts with their quotas, limits, regions and standbys. An account is identified by its email address.
 
 use super::{
+    keys,
     plan::{AccountChange, AccountKey, Action, Plan},
     resources,
     schema::{self, FleetFile},
@@ -32,6 +33,7 @@ pub struct DeclaredAccount<'a> {
 /// Returns the file's accounts, after checking everything that does not depend on the fleet.
 pub fn parse<'a>(source: &'a Source, file: &'a FleetFile) -> Result<Vec<DeclaredAccount<'a>>, CliError> {
     let mut emails = BTreeSet::new();
+    let mut key_ids = BTreeSet::new();
     let mut accounts = Vec::new();
     for (label, table) in &file.accounts {
         let account = DeclaredAccount { source, label, table };
@@ -47,6 +49,7 @@ pub fn parse<'a>(source: &'a Source, file: &'a FleetFile) -> Result<Vec<Declared
         account.quota(Quota::default())?;
         account.limits(AccountLimits::default())?;
         resources::validate(&account)?;
+        keys::validate(&account, &mut key_ids)?;
         accounts.push(account);
     }
 
@@ -226,6 +229,7 @@ impl DeclaredAccount<'_> {
             unlimited: resources.into_iter().filter(|(name, _)| is_unlimited(name)).map(|(_, kind)| kind).collect(),
             regions: home_regions,
             anti_affinity_group: self.table.apart.clone(),
+            key: keys::first_root_key(self)?,
         };
         self.add_action(plan, &[], "create it, with an access key", Action::CreateAccount(Box::new(request)));
 

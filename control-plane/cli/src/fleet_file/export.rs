@@ -3,7 +3,7 @@
 use super::{
     export_hosts::{self, LOCAL_DIR},
     host_files::CurrentHosts,
-    resources,
+    keys, resources,
     schema::{self, Backups, Bucket, FleetFile, Reference, User},
     tables::format_document,
 };
@@ -161,6 +161,7 @@ fn export_account(account: &Account, label: &str, all_standbys: &[Standby]) -> s
         limits,
         buckets: BTreeMap::new(),
         users: BTreeMap::new(),
+        keys: BTreeMap::new(),
     }
 }
 
@@ -175,11 +176,14 @@ async fn add_resources(api: &Connection, account: &Account, table: &mut schema::
 
     let user_names: Vec<String> = users.iter().map(|user| user.name.clone()).collect();
     let mut current = resources::fetch(api, id, bucket_names, user_names).await?;
+    let custom_keys = api.call_optional(accounts::LIST_CUSTOM_KEYS.with_ids(&id)).await?.unwrap_or_default();
+    table.keys = keys::export(&custom_keys, None);
     for user in users {
+        let user_keys = keys::export(&custom_keys, Some(&user.name));
         let mut policies = current.user_policies.remove(&user.name).unwrap_or_default();
         policies.retain(|name, _| !name.eq_ignore_ascii_case(resources::RESTRICTIONS_POLICY_NAME));
         let policies: Table = policies.into_iter().map(|(name, policy)| (name, Value::String(policy))).collect();
-        table.users.insert(user.name, User { key: user.keys.is_empty().then_some(false), policies });
+        table.users.insert(user.name, User { key: user.keys.is_empty().then_some(false), policies, keys: user_keys });
     }
 
     for (name, settings) in current.buckets {

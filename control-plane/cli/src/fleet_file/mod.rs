@@ -12,6 +12,7 @@ mod export_hosts;
 mod host_files;
 mod host_wait;
 mod hosts;
+mod keys;
 mod overrides;
 mod plan;
 mod resources;
@@ -25,7 +26,8 @@ mod tests;
 pub use export::Export;
 
 use crate::{
-    CliError, Connection, GlobalOptions, Output, account::format_created_account, endpoints, user::format_created_key,
+    CliError, Connection, GlobalOptions, Output, account::format_created_account, custom_key::format_saved_key,
+    endpoints, user::format_created_key,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::text::format_count;
@@ -262,6 +264,9 @@ fn format_report(report: &Report) -> String {
     }
     for new_key in &report.user_keys {
         text.push_str(&format!("\nIn account {}:\n{}", new_key.account_id, format_created_key(&new_key.key)));
+    }
+    for saved in &report.custom_keys {
+        text.push_str(&format!("\nIn account {}:\n{}", saved.key.account_id, format_saved_key(saved)));
     }
     text + &format_warnings(&report.warnings)
 }

@@ -18,8 +18,12 @@ use bulkhead_api::{
     SetSetting, Setting,
 };
 use bulkhead_model::{
-    AccountId, AccountLimits,
-    api::{cell::CreatedUserKey, control_plane::Quota},
+    AccessKeyId, AccountId, AccountLimits,
+    api::{
+        cell::CreatedUserKey,
+        control_plane::Quota,
+        custom_keys::{SavedKey, SetKey},
+    },
 };
 use serde::Serialize;
 
@@ -75,6 +79,8 @@ pub enum AccountChange {
     AddStandby(String),
     CreateUser { name: String, with_key: bool },
     RecordUserNames(Vec<String>),
+    SetKey(Box<SetKey>),
+    RecordKeyIds(Vec<AccessKeyId>),
     Resource(ResourceChange),
     StartBackups,
 }
@@ -87,6 +93,9 @@ pub struct Report {
     pub changes: Vec<String>,
     pub accounts: Vec<CreatedAccount>,
     pub user_keys: Vec<NewUserKey>,
+    /// The declared keys whose secrets were generated.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub custom_keys: Vec<SavedKey>,
     pub warnings: Vec<String>,
     /// The reason that the remaining changes were not made.
     pub error: Option<String>,
@@ -185,6 +194,15 @@ impl AccountChange {
             }
             Self::RecordUserNames(names) => {
                 api.call_with_body(accounts::RECORD_USER_NAMES.with_ids(&id), &names).await?;
+            }
+            Self::SetKey(mut request) => {
+                request.policy =
+                    request.policy.take().map(|policy| policy.replace(ACCOUNT_PLACEHOLDER, &id.to_string()));
+                let saved = api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&id), &*request).await?;
+                report.custom_keys.extend(saved.secret_access_key.is_some().then_some(saved));
+            }
+            Self::RecordKeyIds(ids) => {
+                api.call_with_body(accounts::RECORD_KEY_IDS.with_ids(&id), &ids).await?;
             }
             Self::Resource(mut change) => {
                 if let ResourceChange::SetBucketPolicy { policy, .. } | ResourceChange::SetUserPolicy { policy, .. } =

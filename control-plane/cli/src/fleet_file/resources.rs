@@ -94,7 +94,7 @@ fn bucket_quota(
     Ok(quota)
 }
 
-fn read_policy(account: &DeclaredAccount<'_>, keys: &[&str], value: &Value) -> Result<String, CliError> {
+pub fn read_policy(account: &DeclaredAccount<'_>, keys: &[&str], value: &Value) -> Result<String, CliError> {
     let text = match (value.as_str(), Reference::from_value(value)) {
         (Some(text), _) => text.to_owned(),
         (None, Some(reference)) => account.source.content(&child(&["accounts", account.label], keys), &reference)?,
@@ -215,7 +215,8 @@ pub async fn plan(
     }
 
     // Users come first, because a bucket policy may refer to them.
-    plan_users(account, key, &users, &recorded_users, &current, plan)?;
+    let skipped_users = plan_users(account, key, &users, &recorded_users, &current, plan)?;
+    super::keys::plan(api, account, key, &skipped_users, plan).await?;
     for (name, bucket) in &account.table.buckets {
         let settings = current.buckets.get(name);
         if settings.is_none()
@@ -238,6 +239,7 @@ fn find_user<'a>(users: &'a [User], name: &str) -> Option<&'a User> {
     users.iter().find(|user| user.name.eq_ignore_ascii_case(name))
 }
 
+/// Returns the names of the declared users that were skipped because they have been deleted.
 fn plan_users(
     account: &DeclaredAccount<'_>,
     key: &AccountKey,
@@ -245,9 +247,10 @@ fn plan_users(
     recorded_users: &[String],
     current: &AccountResources,
     plan: &mut Plan,
-) -> Result<(), CliError> {
+) -> Result<Vec<String>, CliError> {
+    let mut skipped_users = Vec::new();
     for (name, user) in &account.table.users {
-        let with_key = user.key.unwrap_or(true);
+        let with_key = user.key.unwrap_or(user.keys.is_empty());
         match find_user(users, name) {
             None if recorded_users.contains(&name.to_ascii_lowercase()) => {
                 plan.warnings.push(format!(
@@ -255,6 +258,7 @@ fn plan_users(
                      `bulkhead user create {} {name}` and apply the file again.",
                     account.table.email
                 ));
+                skipped_users.push(name.clone());
                 continue;
             }
             None => {
@@ -288,7 +292,7 @@ fn plan_users(
         plan.add_unlisted(position, Action::ChangeAccount(key.clone(), change));
     }
 
-    Ok(())
+    Ok(skipped_users)
 }
 
 fn bucket_changes(

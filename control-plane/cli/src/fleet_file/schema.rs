@@ -178,6 +178,9 @@ pub struct Account {
     pub buckets: BTreeMap<String, Bucket>,
     #[serde(default)]
     pub users: BTreeMap<String, User>,
+    /// Keys of the root user.
+    #[serde(default)]
+    pub keys: BTreeMap<String, Key>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -195,9 +198,26 @@ pub struct Bucket {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
-    /// Whether a new user gets an access key. The default is true.
+    /// Whether a new user gets a generated access key. The default is true, unless `keys` lists one.
     pub key: Option<bool>,
     /// Inline policies by name, each as JSON text or a [`Reference`].
     #[serde(default)]
     pub policies: Table,
+    #[serde(default)]
+    pub keys: BTreeMap<String, Key>,
+}
+
+/// A custom access key.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Key {
+    /// The access key id, if it differs from the name of the table.
+    pub id: Option<String>,
+    pub secret: Option<Reference>,
+    /// A date or time, or `never`.
+    pub expires: Option<Value>,
+    /// JSON text, or a [`Reference`].
+    pub policy: Option<Value>,
+    pub name: Option<String>,
+    pub description: Option<String>,
 }

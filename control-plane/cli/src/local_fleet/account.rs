@@ -65,6 +65,7 @@ async fn create(api: &Connection) -> Result<Credentials, CliError> {
         unlimited: vec![ResourceKind::Bytes, ResourceKind::Objects],
         regions: Vec::new(),
         anti_affinity_group: None,
+        key: None,
     };
 
     let created_account = api.call_with_body(accounts::CREATE, &request).await?;

@@ -208,6 +208,8 @@ mod tests {
                 disabled: false,
                 expires_at: None,
                 last_used_at: None,
+                has_policy: false,
+                name: None,
             }],
         };
 

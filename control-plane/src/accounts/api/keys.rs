@@ -1,6 +1,9 @@
 //! `/v1/accounts/{account}/keys`: manages an account's root access keys. A new key is reserved, written into the cell,
 //! and then activated. The secret appears only in the response that creates the key.
+//!
+//! A key that the directory does not record may be a custom key, so calls for it are passed to the account's cell.
 
+use super::custom_keys;
 use crate::{
     accounts::plan::account_sync,
     context::Context,
@@ -43,6 +46,11 @@ pub async fn rotate(
     let account: AccountId = extract::parse_id(&account)?;
     let key: AccessKeyId = extract::parse_id(&key)?;
     let record = read::access_key(&cx.directory.linearizable_view().await?, &key)?;
+    if record.is_none() && (key.is_reserved() || !key.has_standard_form()) {
+        return Err(HttpError::bad_request(format!(
+            "only generated root keys can be rotated; give key {key} a new secret with `bulkhead key create --replace`"
+        )));
+    }
     if record.is_none_or(|record| record.account != account || record.state != KeyState::Active) {
         return Err(Rejection::NoSuchKey { account, key }.into());
     }
@@ -62,23 +70,30 @@ pub async fn rotate(
 }
 
 /// Finds the owner of a key. A root key is looked up in the directory (the control plane's database). A user's key id
-/// embeds its account id, so that account's cell is queried.
+/// embeds its account id, and a custom key's id is claimed by its account, so that account's cell is queried.
 pub async fn find(State(cx): State<Context>, PathId(id): PathId<AccessKeyId>) -> ApiResult<KeyOwner> {
     let not_found = || HttpError::not_found(format!("access key {id} not found"));
     let view = cx.directory.linearizable_view().await?;
     let record = read::access_key(&view, &id)?;
-    let account_id =
-        record.as_ref().map(|record| record.account).or_else(|| id.embedded_account_id()).ok_or_else(not_found)?;
+    let claimant = read::key_claims::claim(&view, &id.routing_id())?.map(|claim| claim.account);
+    let account_id = record.as_ref().map(|record| record.account).or(claimant).or_else(|| id.embedded_account_id());
+    let account_id = account_id.ok_or_else(not_found)?;
     let embedded_account_id = read::account(&view, account_id)?.ok_or_else(not_found)?;
     drop(view);
 
     let (user, disabled) = match record {
         Some(record) => (None, record.disabled),
         None => {
-            let users = cx.cell_admin.users(&embedded_account_id.cell, account_id).await?;
-            let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
-            let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
-            (Some(user.name.clone()), key.disabled)
+            let cell = &embedded_account_id.cell;
+            let listed_keys = cx.cell_admin.custom_keys(cell, account_id).await?;
+            if let Some(key) = listed_keys.into_iter().find(|key| key.access_key_id == id || key.stored_id == id) {
+                (key.user, key.disabled)
+            } else {
+                let users = cx.cell_admin.users(cell, account_id).await?;
+                let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
+                let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
+                (Some(user.name.clone()), key.disabled)
+            }
         }
     };
 
@@ -102,9 +117,17 @@ async fn set_disabled(
 ) -> ApiResult<Vec<AccessKeyInfo>> {
     let account: AccountId = extract::parse_id(&account_id)?;
     let key: AccessKeyId = extract::parse_id(&key)?;
-    cx.directory.propose(Command::SetKeyDisabled { account, key, disabled }).await?;
-    super::send_account_to_cell(&cx, account).await?;
+    if is_generated_root_key(&cx, &key).await? {
+        cx.directory.propose(Command::SetKeyDisabled { account, key, disabled }).await?;
+        super::send_account_to_cell(&cx, account).await?;
+    } else {
+        custom_keys::set_disabled_or_delete(&cx, account, key, Some(disabled)).await?;
+    }
     list(State(cx), PathId(account)).await
+}
+
+async fn is_generated_root_key(cx: &Context, key: &AccessKeyId) -> Result<bool, HttpError> {
+    Ok(read::access_key(&cx.directory.linearizable_view().await?, key)?.is_some())
 }
 
 async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, HttpError> {
@@ -133,8 +156,29 @@ pub async fn list(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> A
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
             let created_at = record.created_at;
             let disabled = record.disabled;
-            keys.push(AccessKeyInfo { access_key_id, account_id: id, created_at, disabled });
+            keys.push(AccessKeyInfo {
+                access_key_id,
+                account_id: id,
+                created_at,
+                disabled,
+                expires_at: None,
+                has_policy: false,
+                name: None,
+            });
         }
+    }
+    drop(view);
+
+    for key in custom_keys::root_keys(&cx, id, &account.cell).await? {
+        keys.push(AccessKeyInfo {
+            access_key_id: key.access_key_id,
+            account_id: id,
+            created_at: key.created_at,
+            disabled: key.disabled,
+            expires_at: key.expires_at,
+            has_policy: key.policy.is_some(),
+            name: key.name,
+        });
     }
 
     Ok(Json(keys))
@@ -146,6 +190,10 @@ pub async fn delete(
 ) -> Result<StatusCode, HttpError> {
     let account: AccountId = extract::parse_id(&account)?;
     let key: AccessKeyId = extract::parse_id(&key)?;
+    if !is_generated_root_key(&cx, &key).await? {
+        return custom_keys::set_disabled_or_delete(&cx, account, key, None).await.map(|()| StatusCode::NO_CONTENT);
+    }
+
     cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     match account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),

@@ -5,6 +5,7 @@
 //! (`Active`). [`super::controller`] undoes an interrupted creation, which is safe because no client has received the
 //! key's secret.
 
+pub mod custom_keys;
 pub mod deletions;
 pub mod identities;
 pub mod keys;
@@ -16,6 +17,7 @@ mod root_session;
 mod withdrawn;
 
 use super::{
+    command::CustomKeyCommand,
     endpoints,
     plan::{self, account_sync, urls},
 };
@@ -23,7 +25,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        command::{Command, Rejection},
+        command::{Command, Proposal, Rejection},
         format, read, record,
         rules::account,
     },
@@ -38,10 +40,11 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, PlacementExplanation};
 use bulkhead_model::{
-    AccountId, AccountLimits,
+    AccountId, AccountLimits, CellId,
     api::{
         cell::{NewKey, PlaintextSecretKey},
         control_plane::{AccountState, Quota},
+        custom_keys::{SavedKey, SetKey},
     },
 };
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -70,6 +73,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DISABLE_KEY, keys::disable)
         .add(endpoints::ENABLE_KEY, keys::enable)
         .add(endpoints::ROTATE_KEY, keys::rotate)
+        .add(endpoints::SET_CUSTOM_KEY, custom_keys::set)
+        .add(endpoints::LIST_CUSTOM_KEYS, custom_keys::list)
+        .add(endpoints::CLAIM_KEY_ID, custom_keys::claim)
         .add(endpoints::EXPLAIN_ACCESS, identities::explain_access)
         .add(endpoints::LIST_USERS, identities::list_users)
         .add(endpoints::CREATE_USER, identities::create_user)
@@ -81,6 +87,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::CHANGE_RESOURCE, resources::change)
         .add(endpoints::SHOW_WITHDRAWN, withdrawn::show)
         .add(endpoints::RECORD_USER_NAMES, withdrawn::record_user_names)
+        .add(endpoints::RECORD_KEY_IDS, withdrawn::record_key_ids)
 }
 
 pub async fn create(
@@ -93,18 +100,39 @@ pub async fn create(
     request.quota.validate().map_err(HttpError::bad_request)?;
     request.reserve.validate(&request.quota).map_err(HttpError::bad_request)?;
     placement::plan::validate_request(&request)?;
+    if let Some(key) = &request.key {
+        if key.user.is_some() || key.dry_run {
+            return Err(HttpError::bad_request("the key of a new account can have neither `user` nor `dry_run`"));
+        }
+        custom_keys::check_request(&cx, key).await?;
+    }
     cx.require_directory_not_on_hold().await?;
 
     let ReservedAccount { account, key, cell, quota } = placement::plan::reserve_account(&cx, &request).await?;
     let secret = secrets::generate_secret(&cx.env.rng);
     let first_key = NewKey { id: key.clone(), secret: PlaintextSecretKey { secret_access_key: secret.clone() } };
-    let delivery = account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(first_key));
+    let delivery = account_sync::deliver_account_state(
+        &cx.directory,
+        &cx.cell_admin,
+        account,
+        request.key.is_none().then_some(first_key),
+    );
     let (delivery_result, endpoints) = tokio::join!(delivery, urls::for_account(&cx, account, &cell));
     if let Err(error) = delivery_result {
         return Err(abort_creation(&cx, account, error).await);
     }
 
-    if let Err(error) = cx.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
+    let (activation, key, secret) = match request.key {
+        None => (Proposal::from(Command::ActivateAccount { account, key: key.clone() }), key, secret),
+        Some(custom_key) => {
+            let saved = set_first_key(&cx, account, &cell, custom_key).await?;
+            let activation = CustomKeyCommand::ActivateWithCustomKey { account, unused_key: key };
+            let secret = saved.secret_access_key.map(|secret| secret.0).unwrap_or_default();
+            (Proposal::from(activation), saved.key.access_key_id, secret)
+        }
+    };
+
+    if let Err(error) = cx.directory.propose(activation).await {
         let advice = format!(
             "if `bulkhead account show {account}` reports the account as active, create a key with `bulkhead key \
              create {account}`"
@@ -128,6 +156,22 @@ pub async fn create(
     };
 
     Ok((StatusCode::CREATED, Json(created_account)))
+}
+
+/// Gives a new account its custom root key. If that fails, removes the account at once, so that the request can be
+/// repeated with the same email address.
+async fn set_first_key(cx: &Context, account: AccountId, cell: &CellId, key: SetKey) -> Result<SavedKey, HttpError> {
+    let result = custom_keys::set_in_cell(cx, account, cell, key).await;
+    if result.is_err() {
+        let removal = async {
+            cx.directory.propose(Command::BeginDeleteAccount { account }).await?;
+            account_sync::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await
+        };
+        if let Err(error) = removal.await {
+            tracing::warn!(%account, %error, "the incomplete account will be removed in the background");
+        }
+    }
+    result
 }
 
 /// Undoes a creation immediately if the cell has certainly not applied it. If a write may still reach the cell, the

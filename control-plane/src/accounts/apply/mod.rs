@@ -1,6 +1,7 @@
 //! Applies account commands. An account is placed in a cell, activated once the cell has stored it, and removed once
 //! the cell has deleted it.
 
+pub mod custom_keys;
 pub mod deletions;
 #[cfg(test)]
 mod deletions_tests;
@@ -83,6 +84,10 @@ fn least_loaded_candidate(
 
 /// Activates an account and its first key, and publishes both to routers. Idempotent.
 pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {
+    activate_account(changes, id, key, true)
+}
+
+fn activate_account(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, is_key_used: bool) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Active {
         return Ok(CommandResult::Ok);
@@ -96,14 +101,22 @@ pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) ->
     // The cell received the limits and settings together with the account and the key, so they count as confirmed.
     record.confirmed_limits_version = record.limits_version;
     record.confirmed_settings_version = record.settings_version;
-    changes.put_access_key(&key, &AccessKeyRecord { state: KeyState::Active, ..first_key })?;
+    if is_key_used {
+        changes.put_access_key(&key, &AccessKeyRecord { state: KeyState::Active, ..first_key })?;
+    } else {
+        changes.delete_access_key(&key)?;
+        record.keys.retain(|other| *other != key);
+    }
+
     changes.put_account(id, &record)?;
     changes.clear_pending(&PendingItem::Account(id));
     changes.publish_routing_change(&RoutingChange::Account {
         account: id,
         route: AccountRoute { cell: record.cell, epoch: record.epoch },
     });
-    changes.publish_routing_change(&RoutingChange::Key { key, account: id });
+    if is_key_used {
+        changes.publish_routing_change(&RoutingChange::Key { key, account: id });
+    }
     Ok(CommandResult::Ok)
 }
 
@@ -200,6 +213,7 @@ pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record
         changes.delete_access_key(key)?;
         changes.clear_pending(&PendingItem::AccessKey(key.clone()));
     }
+    custom_keys::release_all(changes, id)?;
 
     if let Some(group) = &record.anti_affinity_group {
         changes.delete_anti_affinity(group, &record.cell);

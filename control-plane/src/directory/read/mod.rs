@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod host_config;
 pub mod hosts;
+pub mod key_claims;
 pub mod moves;
 pub mod placement;
 pub mod tombstones;

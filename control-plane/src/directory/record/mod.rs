@@ -22,6 +22,7 @@ pub mod fleet;
 pub mod generation;
 pub mod host_config;
 pub mod hosts;
+pub mod key_claims;
 pub mod lost_node;
 pub mod moves;
 pub mod placement;

@@ -3,7 +3,7 @@
 
 use super::{GoldenLines, sample_account_id, sample_cell_id, v2::certifying_cell};
 use crate::{
-    accounts::command::MergeRestrictions,
+    accounts::command::{CustomKeyCommand, MergeRestrictions},
     cell_recovery::command::{RecordExpelledWrites, RecordFreshnessMarker},
     directory::record::{
         CertificateStatus,
@@ -12,11 +12,12 @@ use crate::{
             LastFreshnessMarker, ReservedBucketName, StoredRestrictions, UnsentWritesState, WrittenOffCell,
         },
         expelled::{ExpelledNode, ExpelledWriteRecovery},
+        key_claims::KeyClaim,
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
 use bulkhead_model::{
-    ClaimId, Epoch, Timestamp,
+    AccessKeyId, ClaimId, Epoch, Timestamp,
     restrictions::{Restriction, Restrictions},
 };
 
@@ -90,4 +91,18 @@ fn directory_format_13_encodings_match_release() {
     let node = bulkhead_model::NodeId(3);
     lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: sample_cell_id(), node, record });
     lines.assert_matches(include_str!("v13.txt"));
+}
+
+#[test]
+fn key_claim_encodings_match_release() {
+    let account = sample_account_id();
+    let key: AccessKeyId = "BK0AAAAAAAAAAAAAAAAA".parse().expect("a key id");
+    let claim = KeyClaim { account, nonce: 7 };
+
+    let mut lines = GoldenLines::default();
+    lines.add("KeyClaim", &claim);
+    lines.add_command("ClaimKeyId", CustomKeyCommand::ClaimKeyId { routing_id: key.clone(), claim });
+    lines.add_command("ReleaseKeyId", CustomKeyCommand::ReleaseKeyId { routing_id: key.clone(), claim });
+    lines.add_command("ActivateWithCustomKey", CustomKeyCommand::ActivateWithCustomKey { account, unused_key: key });
+    lines.assert_matches(include_str!("v13_keys.txt"));
 }

@@ -18,6 +18,7 @@ use super::{
     snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
+    accounts::plan::key_claims::KeyClaims,
     cell_client::{CellAdminClient, CellError},
     certification::CertificateVerifier,
     context::{Context, directory_verification::DirectoryVerification},
@@ -184,6 +185,10 @@ impl DirectoryReconciler {
         if cell_discovery.has_changed_directory || comparison.has_changed {
             return Ok(false);
         }
+
+        let key_claims = KeyClaims { directory: &self.directory, cell_admin: &self.cell_admin, rng: &self.env.rng };
+        let compared_cells: Vec<CellId> = comparison.reports.keys().cloned().collect();
+        comparison.conflicts.extend(Box::pin(key_claims.restore_for_cells(compared_cells)).await?);
 
         if read::is_on_hold(&*view_before_cell_queries)? {
             let unreachable_cells = unreachable_cells(&view_before_cell_queries, &comparison, cell_discovery)?;

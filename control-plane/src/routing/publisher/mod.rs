@@ -259,7 +259,9 @@ fn build_table(view: &dyn StateReader) -> Result<RoutingTable, StoreError> {
 
     // Collect all access keys at once, because each single insertion would rewrite a part of the table.
     let keys = super::read::active_keys(view)?.into_iter();
-    table.keys = keys.filter(|(_, account)| table.accounts.contains_key(account)).collect();
+    let keys = keys.filter(|(_, account)| table.accounts.contains_key(account));
+    let claims = read::key_claims::all(view)?.into_iter().map(|(routing_id, claim)| (routing_id, claim.account));
+    table.keys = keys.chain(claims).collect();
 
     let restrictions = read::restrictions(view, None)?;
     for (id, cell) in read::cells(view)? {

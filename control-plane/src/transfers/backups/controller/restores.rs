@@ -6,7 +6,7 @@
 
 use super::jobs::{self, cell_access, to_unavailable_error};
 use crate::{
-    accounts::plan::{account_sync::deliver_account_state, restrictions},
+    accounts::plan::{account_sync::deliver_account_state, key_claims::KeyClaims, restrictions},
     context::Context,
     directory::{
         command::{
@@ -537,6 +537,7 @@ async fn activate(
     let mut keys_to_delete = Vec::new();
     for key in inventory.account.keys {
         if read::access_key(&view, &key)?.is_some()
+            || read::key_claims::claim(&view, &key.routing_id())?.is_some()
             || read::tombstones::is_key_deleted(&view, cell_client.account, &key)?
         {
             keys_to_delete.push(key);
@@ -595,6 +596,9 @@ async fn add_to_directory(
     regions.extend(cell_region.filter(|cell_region| !regions.contains(cell_region)));
     standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
     deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await?;
+    for problem in KeyClaims::new(cx).restore_for_account(&cell_client.cell, account).boxed().await? {
+        record_skipped(outcome, problem);
+    }
 
     let view = cx.directory.linearizable_view().await?;
     let status = cell_client.status().await?;

@@ -5,7 +5,7 @@
 //! are added to the directory.
 
 use crate::{
-    accounts::plan::lost_changes,
+    accounts::plan::{key_claims::KeyClaims, lost_changes},
     cell_client::CellError,
     context::Context,
     directory::{
@@ -154,6 +154,7 @@ fn plan_import(
 
 /// Removes from the directory the bucket names and access keys that the cell `target` does not have. `cutoff` is the
 /// last claim id and the time at the start of the failover. Buckets and keys that were created after it are kept.
+/// Also claims the ids of the custom keys that `target` has, if the directory lacks them.
 pub async fn release_missing_names_and_keys(
     cx: &Context,
     target: &CellClient,
@@ -176,6 +177,9 @@ pub async fn release_missing_names_and_keys(
         }
     }
 
+    for conflict in KeyClaims::new(cx).restore_for_account(&target.cell, account).boxed().await? {
+        cx.directory_verification.add_conflict(conflict);
+    }
     Ok(())
 }
 
