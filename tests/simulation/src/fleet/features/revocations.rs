@@ -1,14 +1,16 @@
-//! Revocations in the fleet simulation: tenants revoke keys, policies and share links. None may work again while any
-//! record of the revocation survives.
+//! Revocations in the fleet simulation: tenants revoke keys, policies and share links, and the operator replaces and
+//! deletes keys with chosen ids. None may work again while any record of the revocation survives.
 
 use super::{Action, Actor, Feature, Invariant, objects};
 use crate::fleet::{
     oracle,
+    programs::write_file,
     run::Fleet,
     steps::Step,
     tenant::{Reply, Request, xml_elements},
 };
 use async_trait::async_trait;
+use bulkhead_model::api::custom_keys::SavedKey;
 use std::cell::RefCell;
 
 const REVOKE: &str = "revoke";
@@ -16,6 +18,9 @@ const CHECKED_AFTER_ROLLBACK_COUNTER: &str = "revocations checked after a failov
 /// The account that grants and revokes access. It grants all access during the set-up, so every copy and backup
 /// includes the grants.
 const ACCOUNT: usize = 0;
+/// The chosen key ids, each with whether it is rotated instead of deleted.
+const CHOSEN_KEYS: [(&str, bool); 2] = [("rotated/key", true), ("deleted@key", false)];
+const FIRST_SECRET: &str = "the first secret";
 const REVOCATION_KINDS: [RevocationKind; 5] = [
     RevocationKind::DeletedKey,
     RevocationKind::DisabledKey,
@@ -38,9 +43,17 @@ struct GrantedAccess {
     name: String,
     /// A request that tests the access. It reads an object that does not exist, and so gets 404 only if it is allowed.
     access_test_request: Request,
-    revoke_request: Request,
-    /// Text that the control plane's directory contains only if it has a record of the revocation.
+    revocation: Revocation,
+    /// Text that a cell's records contain only if they include the revocation.
     search_text: String,
+    /// The same for the disks of the control plane.
+    directory_text: String,
+}
+
+#[derive(Clone)]
+enum Revocation {
+    Request(Box<Request>),
+    Command(String),
 }
 
 #[derive(Default)]
@@ -88,7 +101,35 @@ async fn grant(fleet: &Fleet, kind: RevocationKind) -> GrantedAccess {
         RevocationKind::AddedDenial => (put_policy("Deny"), name.clone()),
         RevocationKind::ShareLink => (Request::query_action("sts", "RevokeSession", &[("AccessKeyId", &key)]), key),
     };
-    GrantedAccess { name, access_test_request, revoke_request, search_text }
+    let revocation = Revocation::Request(Box::new(revoke_request));
+    GrantedAccess { name, access_test_request, revocation, directory_text: search_text.clone(), search_text }
+}
+
+/// Gives the account a root key with a chosen id, which is later given a new secret or deleted.
+async fn grant_chosen_key(fleet: &Fleet, id: &str, is_rotated: bool) -> GrantedAccess {
+    let account = fleet.account_id(ACCOUNT);
+    write_file("secrets/first", FIRST_SECRET);
+    write_file("secrets/second", "the second secret");
+    let create = format!("key create {account} --key-id {id} --secret-file");
+    let saved: SavedKey = fleet.query_cli_with_retries(&format!("{create} secrets/first")).await;
+
+    let mut access_test_request = Request::new("GET", format!("{}/missing", objects::versioned_bucket(ACCOUNT)));
+    access_test_request.credentials = Some((id.to_owned(), FIRST_SECRET.to_owned()));
+    let command = if is_rotated {
+        format!("{create} secrets/second --replace")
+    } else {
+        format!("key delete {account} {id} --yes")
+    };
+
+    // The audit log contains the stored id from the start, so search for the encoding of `Restriction::DeletedKey`.
+    let stored_id = saved.key.stored_id.to_string();
+    GrantedAccess {
+        name: command.clone(),
+        access_test_request,
+        revocation: Revocation::Command(command),
+        directory_text: format!("\u{3}\u{14}{stored_id}"),
+        search_text: stored_id,
+    }
 }
 
 #[async_trait(?Send)]
@@ -98,7 +139,7 @@ impl Feature for Revocations {
     }
 
     fn extra_actions(&self, _: u64) -> Vec<&'static str> {
-        vec![REVOKE; REVOCATION_KINDS.len()]
+        vec![REVOKE; REVOCATION_KINDS.len() + CHOSEN_KEYS.len()]
     }
 
     fn required_coverage_counters(&self) -> &'static [&'static str] {
@@ -110,11 +151,18 @@ impl Feature for Revocations {
             let access = grant(fleet, kind).await;
             self.0.borrow_mut().push(access);
         }
+        for (id, is_rotated) in CHOSEN_KEYS {
+            let access = grant_chosen_key(fleet, id, is_rotated).await;
+            self.0.borrow_mut().push(access);
+        }
     }
 
     async fn perform_action(&self, fleet: &Fleet, step: Step) {
-        let GrantedAccess { name, revoke_request, .. } = step.pick("access", &self.0.borrow());
-        fleet.send_and_record(REVOKE, ACCOUNT, name, revoke_request).await;
+        let GrantedAccess { name, revocation, .. } = step.pick("access", &self.0.borrow());
+        match revocation {
+            Revocation::Request(request) => drop(fleet.send_and_record(REVOKE, ACCOUNT, name, *request).await),
+            Revocation::Command(command) => drop(fleet.run_cli_and_record(REVOKE, ACCOUNT, command).await),
+        }
     }
 
     async fn check_invariants(&self, fleet: &Fleet) {
@@ -123,7 +171,7 @@ impl Feature for Revocations {
         }
 
         let grants = self.0.borrow().clone();
-        for GrantedAccess { name, access_test_request, search_text, .. } in grants {
+        for GrantedAccess { name, access_test_request, search_text, directory_text, .. } in grants {
             let revocation_attempts = Vec::from_iter(
                 fleet.history().events_of_kinds(ACCOUNT, &[REVOKE]).filter(|event| event.subject == name).cloned(),
             );
@@ -133,12 +181,12 @@ impl Feature for Revocations {
                     format!("{name} was not revoked: {reply}")
                 });
             } else if let Some(revocation_event) = revocation_attempts.iter().find(|event| event.is_success())
-                && !oracle::is_tenant_revocation_lost(fleet, revocation_event, &search_text).await
+                && !oracle::is_revocation_lost(fleet, revocation_event, &directory_text, &search_text).await
             {
                 let is_rejected = !reply.text().contains("NoSuchKey");
                 fleet.require(is_rejected, Invariant::RevokedStaysRevoked, || format!("{name} works again: {reply}"));
                 oracle::check_revocation_recorded_twice(fleet, revocation_event, async || {
-                    oracle::is_in_directory(fleet, &search_text).await
+                    oracle::is_in_directory(fleet, &directory_text).await
                 })
                 .await;
 

@@ -48,7 +48,12 @@ fn was_last_copy_lost(history: &History, change: &Event, substrings: &[&str]) ->
 /// Returns whether every record of a tenant's revocation was destroyed, so that rule 2 of this module allows it to be
 /// undone. The account's cell records such a revocation first. Only records of the revocation contain `search_text`.
 pub async fn is_tenant_revocation_lost(fleet: &Fleet, revocation: &Event, search_text: &str) -> bool {
-    !is_in_directory(fleet, search_text).await && was_last_copy_lost(&fleet.history(), revocation, &[search_text])
+    is_revocation_lost(fleet, revocation, search_text, search_text).await
+}
+
+/// Like [`is_tenant_revocation_lost`], with separate texts for the directory's disks and for the cells' records.
+pub async fn is_revocation_lost(fleet: &Fleet, revocation: &Event, directory_text: &str, cell_text: &str) -> bool {
+    !is_in_directory(fleet, directory_text).await && was_last_copy_lost(&fleet.history(), revocation, &[cell_text])
 }
 
 pub async fn is_in_directory(fleet: &Fleet, search_text: &str) -> bool {
