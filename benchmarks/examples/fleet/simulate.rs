@@ -104,7 +104,7 @@ impl SimulatedFleet<'_> {
         let Capacity { accounts, bytes, .. } = self.parameters.capacity;
         let resources = |accounts, bytes| ResourceAmounts { accounts, bytes, ..ResourceAmounts::default() };
         let used = resources(cell.accounts, cell.bytes as u64);
-        CapacityUsage { used, capacity: resources(accounts, bytes), soft_limits: SOFT_LIMITS }
+        CapacityUsage { used, capacity: resources(accounts, bytes), soft_limits: Some(SOFT_LIMITS) }
     }
 
     fn is_open(&self, cell: &Cell) -> bool {

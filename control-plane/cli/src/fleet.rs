@@ -65,7 +65,9 @@ fn format_fleet(fleet: &FleetOverview) -> String {
     if !rows.is_empty() {
         text.push('\n');
         text.push_str(&render_table(["cell", "resource", "usage", "", "amount"], rows, ""));
-        text.push_str("A cell stops accepting new accounts when its usage reaches the | mark.\n");
+        if fleet.cells.iter().any(|cell| cell.certificate != CellCertificate::Standalone) {
+            text.push_str("A cell stops accepting new accounts when its usage reaches the | mark.\n");
+        }
     }
 
     // With one region and one blueprint, this table would repeat the summary line.

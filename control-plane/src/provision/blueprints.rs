@@ -2,7 +2,11 @@
 //! its original blueprint even if the file changes later.
 
 use super::{ProvisionError, local::files::blueprint_file};
-use crate::directory::{read, record::Cell, rules::cell};
+use crate::directory::{
+    read,
+    record::Cell,
+    rules::{cell, standalone},
+};
 use bulkhead_api::CellState;
 use bulkhead_hosting::files::{create_private_dir, to_toml, write_atomically};
 use bulkhead_model::{Blueprint, CellId};
@@ -46,6 +50,10 @@ impl BlueprintStore {
     /// # Errors
     /// Fails if neither has the requested hash.
     pub fn for_cell(&self, cell: &CellId, name: &str, hash: &str) -> Result<Blueprint, ProvisionError> {
+        if standalone::is_blueprint_hash(hash) {
+            return Ok(Blueprint::standalone());
+        }
+
         let cell_copy = blueprint_file(&self.cells_dir, cell);
         // Check the hash, because the copy may belong to an earlier cell of the same name.
         if cell_copy.exists()
@@ -69,8 +77,8 @@ impl BlueprintStore {
         })
     }
 
-    /// Returns the blueprint of the newest cell that uses this blueprint name, or `None` if no cell does. All cells
-    /// with the same blueprint name must be identical, so a changed blueprint needs a new name.
+    /// Returns the blueprint of the newest ordinary cell that uses this blueprint name, or `None` if there is none. All
+    /// cells with the same blueprint name must be identical, so a changed blueprint needs a new name.
     ///
     /// # Errors
     /// Fails like [`BlueprintStore::for_cell`] if the control plane's directory, read through `view`, does not have the
@@ -86,7 +94,8 @@ impl BlueprintStore {
             state => cell::is_being_stamped(state),
         };
 
-        let matching_cells = cells.iter().filter(|(_, cell)| cell.blueprint == name && is_live(cell));
+        let matching_cells =
+            cells.iter().filter(|(_, cell)| cell.blueprint == name && is_live(cell) && !cell.is_standalone());
         let Some((id, cell)) = matching_cells.max_by_key(|(_, cell)| cell.created) else { return Ok(None) };
         let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
             Some(record) => Blueprint::parse(&record.text)?,
@@ -100,7 +109,7 @@ impl BlueprintStore {
     pub fn find_by_hash(&self, cell: &CellId, hash: &str) -> Option<Blueprint> {
         let cell_copy = parse(&blueprint_file(&self.cells_dir, cell)).ok();
         let files = self.names().into_iter().filter_map(|name| self.load_current(&name).ok());
-        cell_copy.into_iter().chain(files).find(|blueprint| blueprint.hash() == hash)
+        cell_copy.into_iter().chain([Blueprint::standalone()]).chain(files).find(|blueprint| blueprint.hash() == hash)
     }
 
     /// Returns the current version of the blueprint with this name, regardless of the copies that existing cells keep.

@@ -9,7 +9,10 @@ mod last_certification;
 pub mod lifecycle_rules;
 pub mod quarantine;
 
-use super::endpoints::{self, ProvisionerInfo};
+use super::{
+    apply::lifecycle::never_certified_rejection,
+    endpoints::{self, ProvisionerInfo},
+};
 use crate::{
     cell_client::{CellError, disks::compare_disk_latencies},
     context::Context,
@@ -171,7 +174,10 @@ pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str)
 
 /// Returns the signed certificate document, byte for byte.
 pub async fn certificate(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<Response, HttpError> {
-    read_cell_record(&cx, &id).await?;
+    if read_cell_record(&cx, &id).await?.is_standalone() {
+        return Err(never_certified_rejection(&id).into());
+    }
+
     let certificate = read::certificate(&cx.directory.linearizable_view().await?, &id)?;
     let certificate = certificate.ok_or_else(|| {
         HttpError::not_found(format!(
@@ -198,6 +204,9 @@ pub async fn put_certificate(
     }
 
     let record = read_cell_record(&cx, &id).await?;
+    if record.is_standalone() {
+        return Err(never_certified_rejection(&id).into());
+    }
     if cell::is_being_stamped(&record.state) {
         let state = cell::state_name(&record.state);
         return Err(HttpError::conflict(format!(

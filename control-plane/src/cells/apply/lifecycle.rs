@@ -17,7 +17,7 @@ use crate::{
             Cell, CertificateStatus, CertificateSummary,
             placement::{CellPurpose, StoredCellPurpose},
         },
-        rules::cell,
+        rules::{cell, standalone},
     },
     limits::CELLS_MAX,
     rollouts,
@@ -36,6 +36,11 @@ pub fn request_cell(
     region: String,
     capacity: ResourceAmounts,
 ) -> ApplyResult {
+    if standalone::is_blueprint_hash(&blueprint_hash) {
+        let reason = format!("cell {id} cannot be stamped, because only `bulkhead server` creates a standalone cell");
+        return Err(Rejection::Conflict { reason }.into());
+    }
+
     if let Some(existing) = read::cell(changes.view, &id)? {
         if existing.blueprint_hash != blueprint_hash || existing.region != region {
             let blueprint = existing.blueprint;
@@ -172,6 +177,9 @@ pub fn certify(
     document: String,
 ) -> ApplyResult {
     let mut record = changes.require_cell(&id)?;
+    if record.is_standalone() {
+        return Err(never_certified_rejection(&id).into());
+    }
     if !cell::may_be_certified(&record.state) {
         return reject_wrong_state(id, &record, "certifying, active or closed");
     }
@@ -186,6 +194,11 @@ pub fn certify(
 
     changes.put_certificate(&id, document);
     open_if_allowed(changes, &id, record, format!("certified: {digest}"))
+}
+
+/// Returns the rejection of a request that concerns the certificate of a standalone cell.
+pub fn never_certified_rejection(id: &CellId) -> Rejection {
+    Rejection::Conflict { reason: format!("cell {id} is standalone, so it needs no certificate and cannot have one") }
 }
 
 /// Opens a cell to new accounts without a certificate, because the configuration requires none.

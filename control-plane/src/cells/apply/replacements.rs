@@ -17,6 +17,14 @@ use bulkhead_model::{CellId, NodeId};
 /// Starts replacing `node` with a new node that has the next unused id.
 pub fn start(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let cell = changes.require_cell(&id)?;
+    if cell.is_standalone() {
+        let reason = format!(
+            "cell {id} is standalone, so its node cannot be replaced; move its accounts with `bulkhead cell replace \
+             {id}`, or restore their backups on a new server"
+        );
+        return Err(Rejection::Conflict { reason }.into());
+    }
+
     match &cell.replacement {
         Some(current) if current.old == node => return Ok(CommandResult::Ok),
         Some(NodeReplacement { old, new, .. }) => {

@@ -296,7 +296,8 @@ impl Cell {
 
     /// Used and declared capacity, for placement.
     pub fn capacity_usage(&self, measured: ResourceAmounts) -> CapacityUsage {
-        CapacityUsage { used: self.used_capacity(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
+        let soft_limits = (!self.is_standalone()).then_some(SOFT_LIMITS);
+        CapacityUsage { used: self.used_capacity(measured), capacity: self.capacity(), soft_limits }
     }
 
     /// Returns the reason why the cell accepts no new accounts at `now`, or `None` if it accepts them. Remaining

@@ -16,7 +16,7 @@ pub struct SoftLimits {
     pub throughput_percent: u64,
 }
 
-/// The soft limits of every cell.
+/// The soft limits of every ordinary cell.
 pub const SOFT_LIMITS: SoftLimits =
     SoftLimits { storage_percent: SOFT_LIMIT_PERCENT, throughput_percent: SOFT_LIMIT_THROUGHPUT_PERCENT };
 
@@ -25,16 +25,17 @@ pub const SOFT_LIMITS: SoftLimits =
 pub struct CapacityUsage {
     pub used: ResourceAmounts,
     pub capacity: ResourceAmounts,
-    pub soft_limits: SoftLimits,
+    /// `None` for the standalone cell. Even a single account may use all of it.
+    pub soft_limits: Option<SoftLimits>,
 }
 
 impl CapacityUsage {
     /// Returns the soft limit of a dimension, or 0 if the cell declares no capacity in it.
     pub fn soft_limit(&self, dimension: ResourceKind) -> u64 {
-        let percent = match dimension {
-            ResourceKind::Requests => self.soft_limits.throughput_percent,
-            ResourceKind::Accounts | ResourceKind::Bytes | ResourceKind::Objects => self.soft_limits.storage_percent,
-        };
+        let percent = self.soft_limits.map_or(100, |soft_limits| match dimension {
+            ResourceKind::Requests => soft_limits.throughput_percent,
+            ResourceKind::Accounts | ResourceKind::Bytes | ResourceKind::Objects => soft_limits.storage_percent,
+        });
         let exact = u128::from(self.capacity.get(dimension)) * u128::from(percent) / 100;
         u64::try_from(exact).unwrap_or(u64::MAX)
     }
@@ -66,7 +67,7 @@ impl CapacityUsage {
             let dimension = remaining.dimension;
             let requested_amount = requested.get(remaining.dimension);
             // An exhausted dimension rejects every account, even one that requests none of it.
-            if remaining.free == 0 {
+            if remaining.free == 0 && self.soft_limits.is_some() {
                 let used = self.used.get(dimension);
                 return Some(format!(
                     "it has reached its soft limit ({} used, limit {})",
@@ -104,8 +105,12 @@ impl CapacityUsage {
 
     /// Returns the maximum that one account may reserve, regardless of other accounts.
     pub fn max_per_account(&self, dimension: ResourceKind) -> u64 {
-        let exact = u128::from(self.capacity.get(dimension)) * u128::from(ACCOUNT_SHARE_PERCENT_MAX) / 100;
+        let exact = u128::from(self.capacity.get(dimension)) * u128::from(self.account_share_percent()) / 100;
         u64::try_from(exact).unwrap_or(u64::MAX)
+    }
+
+    fn account_share_percent(&self) -> u64 {
+        if self.soft_limits.is_some() { ACCOUNT_SHARE_PERCENT_MAX } else { 100 }
     }
 
     /// Returns the reason why `requested` is too much for one account, or `None` if it is not.
@@ -121,9 +126,10 @@ impl CapacityUsage {
             let requested_amount = requested.get(dimension);
             let max_amount = self.max_per_account(dimension);
             format!(
-                "{} requested, but one account can reserve at most {} ({ACCOUNT_SHARE_PERCENT_MAX}% of a cell)",
+                "{} requested, but one account can reserve at most {} ({}% of a cell)",
                 format_amount(dimension, requested_amount),
-                format_amount(dimension, max_amount)
+                format_amount(dimension, max_amount),
+                self.account_share_percent()
             )
         })
     }

@@ -3,3 +3,4 @@
 pub mod account;
 pub mod cell;
 pub mod load;
+pub mod standalone;

@@ -170,7 +170,7 @@ mod tests {
 
     fn usage(bytes: u64) -> CapacityUsage {
         let used = ResourceAmounts { objects: 1, ..amounts(bytes) };
-        CapacityUsage { used, capacity: amounts(1_000 * GIB), soft_limits: SOFT_LIMITS }
+        CapacityUsage { used, capacity: amounts(1_000 * GIB), soft_limits: Some(SOFT_LIMITS) }
     }
 
     fn hour(number: u64) -> Timestamp {

@@ -37,7 +37,8 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
             (percent, region_headroom.map(|entry| entry.next_action.clone()).unwrap_or_default())
         });
 
-    let (headroom_percent, next_action) = least_headroom_and_action.unwrap_or_default();
+    let (headroom_percent, next_action) =
+        least_headroom_and_action.or_else(|| standalone_headroom(&cx, &cell_records)).unwrap_or_default();
     let floor_percent = Some(cx.headroom_config.floor_percent).filter(|floor| *floor > 0);
     let drains = read::moves::drains(&view)?;
     let is_draining = |id: &CellId| drains.iter().any(|(draining_cell, _)| draining_cell == id);
@@ -55,6 +56,13 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
     }
 
     Ok(Json(FleetOverview { cells, headroom_percent, headroom_floor_percent: floor_percent, next_action, headroom }))
+}
+
+/// Returns the free share of the standalone cell, and the next action of a fleet that has no other cell.
+fn standalone_headroom(cx: &Context, cell_records: &[(CellId, record::Cell)]) -> Option<(u64, String)> {
+    let (id, record) = cell_records.iter().find(|(_, record)| record.is_standalone())?;
+    let usage = record.capacity_usage(cx.cell_monitor.used_capacity(id, record));
+    Some((usage.scarcest_dimension().free_permille() / 10, "nothing: a standalone server stamps no cells".into()))
 }
 
 fn to_fleet_cell(cx: &Context, is_draining: bool, id: CellId, record: record::Cell) -> FleetCell {
@@ -98,6 +106,7 @@ fn describe_next_action(record: &record::Cell, rejection_reason: Option<String>)
     match (&record.state, rejection_reason) {
         (CellState::Failed { reason }, _) => format!("nothing until it is resumed or torn down: {reason}"),
         (CellState::Active, None) => "accept new accounts".into(),
+        (CellState::Active, Some(reason)) if record.is_standalone() => format!("accept no new accounts: {reason}"),
         (CellState::Active, Some(reason)) => format!("close to new accounts: {reason}"),
         (CellState::Closed { by: ClosedBy::Operator }, _) => "nothing: an operator closed it".into(),
         (CellState::Closed { by: ClosedBy::SoftLimit { .. } }, Some(reason)) => {

@@ -196,9 +196,9 @@ impl HeadroomController {
     }
 
     /// Returns the new state of a cell and the reason, or `None` if the state does not change. An invalid certificate
-    /// takes precedence over a soft limit.
+    /// takes precedence over a soft limit. A standalone cell has neither.
     fn next_state(&self, id: &CellId, cell: &Cell) -> Result<Option<(CellState, String)>, DirectoryError> {
-        if !cell::is_routed(&cell.state) {
+        if !cell::is_routed(&cell.state) || cell.is_standalone() {
             return Ok(None);
         }
 

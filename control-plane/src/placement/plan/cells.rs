@@ -2,7 +2,10 @@
 
 use crate::{
     context::Context,
-    directory::{read, record, rules::cell},
+    directory::{
+        read, record,
+        rules::{cell, standalone},
+    },
 };
 use bulkhead_api::{CellCertificate, CellState, ClosedBy};
 use bulkhead_model::{CellId, api::control_plane::ResourceAmounts};
@@ -29,6 +32,19 @@ pub fn temporary_reason(view: &dyn StateReader, id: &CellId) -> Result<Option<St
     Ok(is_temporary.then(|| "it is a temporary cell for a drill or a rollout".into()))
 }
 
+/// Returns a reason if the cell is standalone and the fleet has an ordinary cell, which takes the accounts instead.
+pub fn standalone_reason(cx: &Context, record: &record::Cell) -> Option<String> {
+    if !record.is_standalone() {
+        return None;
+    }
+
+    match cx.directory.local_cells() {
+        Ok(cells) if standalone::is_only_cell(cells.values()) => None,
+        Ok(_) => Some("it is standalone, and the fleet has an ordinary cell".into()),
+        Err(error) => Some(format!("the other cells cannot be read: {error}")),
+    }
+}
+
 /// Returns why a cell that should be serving requests is down, with a hint on how to start it. Returns `None` if it is
 /// not down.
 pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
@@ -42,6 +58,7 @@ pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<S
 pub fn new_account_rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one_account = ResourceAmounts { accounts: 1, ..ResourceAmounts::default() };
     closed_reason(cx, id, record)
+        .or_else(|| standalone_reason(cx, record))
         .or_else(|| record.capacity_usage(cx.cell_monitor.used_capacity(id, record)).rejection_reason(one_account))
 }
 

@@ -5,7 +5,7 @@ use crate::{
     directory::{
         read,
         record::{self, Cell},
-        rules::cell,
+        rules::{cell, standalone},
     },
     limits::{OPERATIONS_KEPT, PROLONGED_OUTAGE_AFTER},
     placement::rules::{
@@ -96,14 +96,14 @@ pub fn blueprint_to_stamp<'a>(
         return &config.blueprint;
     }
 
-    let records = cells.iter().map(|(_, record)| record);
+    let records = cells.iter().map(|(_, record)| record).filter(|record| !record.is_standalone());
     let in_service =
         records.filter(|record| cell::is_routed(&record.state) && !temporary::is_generated_name(&record.blueprint));
     in_service.max_by_key(|record| record.created).map_or(&config.blueprint, |record| &record.blueprint)
 }
 
 /// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the
-/// configuration.
+/// configuration. A standalone server has no regions here, because only an operator makes it grow.
 pub fn headroom_by_region(
     view: &dyn StateReader,
     cells: &[(CellId, Cell)],
@@ -112,13 +112,17 @@ pub fn headroom_by_region(
     default_region: &str,
     blueprint: &str,
 ) -> Result<Vec<RegionHeadroom>, StoreError> {
+    if standalone::is_only_cell(cells.iter().map(|(_, cell)| cell)) {
+        return Ok(Vec::new());
+    }
+
     let successors = read::placement::open_successors(view, cells, now)?;
     let mut region_cells = Vec::new();
     for (id, cell) in
         cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && cell.state != CellState::Draining)
     {
-        // Neither a temporary cell nor one that has been replaced will take accounts.
-        if successors.contains_key(id) || read::placement::is_temporary_cell(view, id)? {
+        // A standalone cell, a temporary cell and one that has been replaced will take no accounts.
+        if cell.is_standalone() || successors.contains_key(id) || read::placement::is_temporary_cell(view, id)? {
             continue;
         }
 
@@ -152,7 +156,7 @@ pub fn headroom_by_region(
 
 /// Number of cells that count towards the configured maximum.
 pub fn count_cells_towards_limit(cells: &[(CellId, Cell)]) -> u64 {
-    cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state)).count() as u64
+    cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && !cell.is_standalone()).count() as u64
 }
 
 fn is_decommissioned(state: &CellState) -> bool {

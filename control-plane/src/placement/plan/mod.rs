@@ -11,7 +11,7 @@ use crate::{
         DirectoryError,
         command::{self, CandidateCell, Command, CommandResult, Rejection},
         format, read, record,
-        rules::{account, cell},
+        rules::{account, cell, standalone},
     },
     http::error::HttpError,
     limits::{EXCLUSION_REASONS_LISTED_MAX, LABEL_CHARS_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
@@ -45,7 +45,7 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
     for _ in 0..PLACEMENT_ATTEMPTS {
         let account = account::random_id(&cx.env.rng);
         let key = secrets::generate_access_key_id(&cx.env.rng);
-        let Candidates { candidate_cells, default_quotas, excluded_cells, regions } =
+        let Candidates { candidate_cells, default_quotas, excluded_cells, regions, reserved } =
             find_candidates(cx, account, request).await?;
         let placement = command::PlaceAccount {
             account,
@@ -60,7 +60,7 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
             excluded_cells,
         };
 
-        match propose_placement(cx, request, placement, regions, default_quotas.clone()).await {
+        match propose_placement(cx, request, placement, regions, default_quotas.clone(), reserved).await {
             Ok((CommandResult::AccountPlaced { cell, .. }, has_default_quotas)) => {
                 let position =
                     candidate_cells.iter().position(|candidate| candidate.cell == cell).filter(|_| has_default_quotas);
@@ -94,9 +94,11 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
 
 /// Returns the capacity to reserve for a new account: the requested reservation, or otherwise its quota of bytes and
 /// objects. This guarantees that the account can store as much as its quota allows.
-fn reservation(request: &CreateAccount) -> ResourceAmounts {
+///
+/// A standalone cell cannot guarantee that, because other programs may fill its disk. There, a quota reserves nothing.
+fn reservation(request: &CreateAccount, is_standalone: bool) -> ResourceAmounts {
     let reserve = request.reserve;
-    let quota = request.quota;
+    let quota = if is_standalone { Quota::default() } else { request.quota };
     let bytes = reserve.bytes.or(quota.bytes);
     let objects = reserve.objects.or(quota.objects);
     Reservation { bytes, objects, ..reserve }.into()
@@ -113,10 +115,10 @@ async fn propose_placement(
     placement: command::PlaceAccount,
     regions: Vec<String>,
     default_quotas: Vec<Quota>,
+    reserved: ResourceAmounts,
 ) -> Result<(CommandResult, bool), DirectoryError> {
     if !request.reserve.is_default() || cx.directory.wait_until_format_supported(format::V7).await {
         let placement = command::PlaceAccount { regions, ..placement };
-        let reserved = reservation(request);
         let command = Command::PlaceAccountWithReservation { placement, default_quotas, reserved };
         return Ok((cx.directory.propose(command).await?, true));
     }
@@ -140,6 +142,8 @@ struct Candidates {
     excluded_cells: Vec<(CellId, String)>,
     /// The regions in which the account may be placed.
     regions: Vec<String>,
+    /// The capacity to reserve for the account.
+    reserved: ResourceAmounts,
 }
 
 /// Finds the candidates: the first eligible cells that follow the account's id on the hash ring. Their certificates,
@@ -147,8 +151,9 @@ struct Candidates {
 /// is still valid.
 async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccount) -> Result<Candidates, HttpError> {
     let view = cx.directory.linearizable_view().await?;
-    let required = ResourceAmounts { accounts: 1, ..reservation(request) };
     let cell_records = read::cells(&view)?;
+    let reserved = reservation(request, standalone::is_only_cell(cell_records.iter().map(|(_, cell)| cell)));
+    let required = ResourceAmounts { accounts: 1, ..reserved };
     let regions = allowed_regions(cx, request, &cell_records)?;
     reject_oversized_reservation(&cell_records, required)?;
 
@@ -168,6 +173,7 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
             };
 
             let reason = cells::closed_reason(cx, id, cell)
+                .or_else(|| cells::standalone_reason(cx, cell))
                 .or_else(|| successors.get(id).map(|successor| format!("cell {successor} replaces it")))
                 .or_else(|| region_mismatch(cell.region_or(cx.provisioner.default_region()), &regions, request))
                 .or(group_conflict)
@@ -218,7 +224,7 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
         candidates.push(CandidateCell { usage: cx.cell_monitor.used_capacity(&id, cell), cell: id });
     }
 
-    Ok(Candidates { candidate_cells: candidates, default_quotas, excluded_cells, regions })
+    Ok(Candidates { candidate_cells: candidates, default_quotas, excluded_cells, regions, reserved })
 }
 
 /// Rejects a reservation that exceeds, in every cell, the share of the cell's capacity that one account may reserve.
@@ -266,7 +272,8 @@ fn region_mismatch(region: &str, regions: &[String], request: &CreateAccount) ->
     (!regions.iter().any(|allowed| allowed == region)).then(|| format!("it is in {region}{}", hint()))
 }
 
-/// Returns the default quota of a new account in a cell. It is at least as large as the reservation.
+/// Returns the default quota of a new account in a cell. It is at least as large as the reservation. A standalone cell
+/// has none.
 fn default_quota(
     cx: &Context,
     view: &View,
@@ -274,6 +281,10 @@ fn default_quota(
     cell: &record::Cell,
     request: &CreateAccount,
 ) -> Result<Quota, HttpError> {
+    if cell.is_standalone() {
+        return Ok(Quota::default());
+    }
+
     let stored_blueprint = read::blueprint(view, &cell.blueprint_hash)?
         .and_then(|stored_blueprint| Blueprint::parse(&stored_blueprint.text).ok());
     let blueprint = stored_blueprint.or_else(|| cx.provisioner.blueprint(id, cell).ok());
@@ -285,7 +296,7 @@ fn default_quota(
 
     let default_unless_unlimited = |dimension, default: Option<u64>| {
         let default = default.filter(|_| !request.unlimited.contains(&dimension));
-        default.map(|default| default.max(reservation(request).get(dimension)))
+        default.map(|default| default.max(reservation(request, false).get(dimension)))
     };
 
     Ok(Quota {

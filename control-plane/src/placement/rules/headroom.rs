@@ -153,7 +153,7 @@ mod tests {
         CapacityUsage {
             used: ResourceAmounts { accounts, bytes, ..ResourceAmounts::default() },
             capacity,
-            soft_limits: SOFT_LIMITS,
+            soft_limits: Some(SOFT_LIMITS),
         }
     }
 
@@ -217,12 +217,12 @@ mod tests {
     fn throughput_has_own_limit_and_undeclared_dimensions_have_none() {
         let capacity = ResourceAmounts { accounts: 100, requests: 1_000, ..ResourceAmounts::default() };
         let used = ResourceAmounts { requests: 600, bytes: u64::MAX, ..ResourceAmounts::default() };
-        let capacity_usage = CapacityUsage { used, capacity, soft_limits: SOFT_LIMITS };
+        let capacity_usage = CapacityUsage { used, capacity, soft_limits: Some(SOFT_LIMITS) };
         assert_eq!(
             (capacity_usage.scarcest_dimension().dimension, capacity_usage.scarcest_dimension().free),
             (ResourceKind::Requests, 0)
         );
-        let undeclared = CapacityUsage { used, capacity: ResourceAmounts::default(), soft_limits: SOFT_LIMITS };
+        let undeclared = CapacityUsage { used, capacity: ResourceAmounts::default(), soft_limits: Some(SOFT_LIMITS) };
         assert_eq!(undeclared.rejection_reason(ONE_ACCOUNT).as_deref(), Some("it declares no capacity"));
     }
 

@@ -29,7 +29,7 @@ use crate::{
             fleet::{FleetRecord, RecoveryState},
             placement::{CellPurpose, StoredCellPurpose},
         },
-        rules::{account, cell},
+        rules::{account, cell, standalone},
     },
     provision::temporary,
     transfers::moves,
@@ -180,16 +180,26 @@ fn put_imported_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> App
     let new_record = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
     let previous = existing.as_ref().unwrap_or(&new_record);
 
+    let (certificate, declared_bytes) = match &previous.certificate {
+        // The capacity of a standalone cell is not in its blueprint. The server reports the size of its disk again.
+        _ if standalone::is_blueprint_hash(&new_record.blueprint_hash) => {
+            (CertificateStatus::Standalone, previous.declared_capacity.bytes)
+        }
+        _ if is_certificate_waived => (CertificateStatus::Waived, capacity.bytes),
+        CertificateStatus::Standalone => (CertificateStatus::Missing, capacity.bytes),
+        previous_certificate => (previous_certificate.clone(), capacity.bytes),
+    };
+
     let mut record = Cell {
         account_count: previous.account_count,
         last_node_id: previous.last_node_id.max(last_node_id),
         created: previous.created,
         reserved: previous.reserved,
-        certificate: if is_certificate_waived { CertificateStatus::Waived } else { previous.certificate.clone() },
+        certificate,
         nodes,
         state_entered_at: changes.command_time(),
         region,
-        declared_capacity: capacity,
+        declared_capacity: ResourceAmounts { bytes: declared_bytes, ..capacity },
         ..new_record.clone()
     };
 

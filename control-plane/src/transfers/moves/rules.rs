@@ -53,7 +53,7 @@ pub fn is_drain_target(successor_state: &CellState) -> bool {
 /// Returns why an empty cell with this `capacity` cannot accept `required`, or `None` if it can. Moves stop at a cell's
 /// soft limits, so everything must fit below them.
 pub fn successor_too_small_reason(capacity: ResourceAmounts, required: ResourceAmounts) -> Option<String> {
-    let usage = CapacityUsage { used: ResourceAmounts::default(), capacity, soft_limits: SOFT_LIMITS };
+    let usage = CapacityUsage { used: ResourceAmounts::default(), capacity, soft_limits: Some(SOFT_LIMITS) };
     let exceeded = usage.remaining().find(|remaining| required.get(remaining.dimension) >= remaining.limit)?;
 
     let dimension = exceeded.dimension;
@@ -169,7 +169,7 @@ mod tests {
     fn only_oversized_account_is_proposed_and_never_moved_back() {
         let bytes = |bytes| ResourceAmounts { bytes, ..ResourceAmounts::default() };
         let cell_with_usage =
-            |used| CapacityUsage { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
+            |used| CapacityUsage { used: bytes(used), capacity: bytes(1_000), soft_limits: Some(SOFT_LIMITS) };
         let fair_share = ACCOUNT_SHARE_PERCENT_MAX * 10;
         let oversized = ACCOUNT_SHARE_PERCENT_MAX * 10 + 1;
         assert_eq!(rebalance_reason(bytes(fair_share), &cell_with_usage(fair_share + 100), &cell_with_usage(0)), None);

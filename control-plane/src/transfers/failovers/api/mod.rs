@@ -88,6 +88,11 @@ async fn fail_over(
     let mut most_recent_copy = None;
     let mut no_standby_reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
     for cell in candidate_cells {
+        if let Some(reason) = copies::unrequested_standalone_reason(&cx, &request, &cell)? {
+            no_standby_reason = reason;
+            continue;
+        }
+
         match moves::plan::fetch_account_status(&cx, &cell, id).await {
             // If the standby's cell reports the account as fenced, that cell has been recovered to a time before it
             // handed the account over and became the standby.

@@ -20,7 +20,7 @@ use crate::{
             Account, Cell,
             moves::{CopyState, MoveRecord, StandbyPhase},
         },
-        rules::{cell, load::CapacityUsage},
+        rules::{cell, load::CapacityUsage, standalone},
     },
     http::error::HttpError,
     limits::EXCLUSION_REASONS_LISTED_MAX,
@@ -145,6 +145,9 @@ pub async fn plan_move_in_regions(
     }) {
         match target_rejection_reason(cx, &view, (id, &account, required), (cell, record))? {
             Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
+            None if to.is_none() && record.is_standalone() => {
+                rejection_reasons.push(format!("cell {cell}: {}", standalone::NOT_REQUESTED_REASON));
+            }
             None => candidates.push((cell.clone(), record.capacity_usage(cx.cell_monitor.used_capacity(cell, record)))),
         }
     }
@@ -333,7 +336,8 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
             }
 
             let excluded_regions = standby_regions(cx, &view, id)?;
-            for target in all_cells.iter().filter(|(_, cell_record)| {
+            let ordinary_cells = all_cells.iter().filter(|(_, cell_record)| !cell_record.is_standalone());
+            for target in ordinary_cells.filter(|(_, cell_record)| {
                 !excluded_regions.iter().any(|region| region == cell_record.region_or(cx.provisioner.default_region()))
             }) {
                 if let Some(reason) = rules::rebalance_reason(stored_usage, &usage_of(source), &usage_of(target))

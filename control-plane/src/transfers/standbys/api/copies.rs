@@ -25,6 +25,17 @@ pub(crate) fn failover_rejection(account: AccountId, reason: impl ToString) -> H
     Rejection::StandbyConflict { account, reason: reason.to_string() }.into()
 }
 
+/// Returns a reason if `cell` is standalone and the failover does not specify it.
+pub(crate) fn unrequested_standalone_reason(
+    cx: &Context,
+    request: &FailoverRequest,
+    cell: &CellId,
+) -> Result<Option<String>, HttpError> {
+    let is_standalone = cx.directory.local_cell(cell)?.is_some_and(|record| record.is_standalone());
+    Ok((is_standalone && request.to.is_none())
+        .then(|| format!("cell {cell} is standalone and keeps only one copy; to fail over to it, use --to {cell}")))
+}
+
 /// A complete copy whose cell is responding.
 pub(crate) struct UsableCopy {
     pub cell_client: CellClient,
@@ -57,6 +68,11 @@ pub(crate) async fn choose_failover_copy(
     candidates.sort();
 
     for (is_stale, cell) in candidates {
+        if let Some(standalone_reason) = unrequested_standalone_reason(cx, request, &cell)? {
+            reason = standalone_reason;
+            continue;
+        }
+
         let Some(cell_client) = cx.cell_admin.transfer_client(&cell, id).await? else { continue };
         let is_usable = match running_move
             .as_ref()

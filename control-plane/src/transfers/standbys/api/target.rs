@@ -49,14 +49,14 @@ pub(super) async fn plan_copy(
     Err(last_error)
 }
 
-/// Returns the cells in `region` that serve accounts and are not among `shared_cells`.
+/// Returns the ordinary cells in `region` that serve accounts and are not among `shared_cells`.
 fn separate_cells(cx: &Context, region: &str, shared_cells: &BTreeSet<CellId>) -> Result<Vec<CellId>, StoreError> {
     let view = cx.directory.local_view();
     let mut cells = Vec::new();
     for (id, record) in read::cells(&view)? {
         let is_temporary = read::placement::cell_purpose(&view, &id)?.is_some_and(|purpose| purpose.is_temporary());
         let is_candidate = cell::is_routed(&record.state) && !is_temporary && !shared_cells.contains(&id);
-        if is_candidate && region_of(cx, &view, &id)? == region {
+        if is_candidate && !record.is_standalone() && region_of(cx, &view, &id)? == region {
             cells.push(id);
         }
     }
