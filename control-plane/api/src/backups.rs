@@ -170,7 +170,8 @@ pub enum RestoreKind {
         #[serde(rename = "into")]
         destination_bucket: String,
     },
-    /// Restores a temporary copy, verifies and reads it, and then deletes it.
+    /// Restores a temporary copy, verifies and reads it, and then deletes it. In a response, a missing cell means that
+    /// the backup is only read back and verified, because a standalone server has no other cell.
     Drill { to: Option<CellId> },
 }
 

@@ -90,7 +90,8 @@ pub enum Command {
     /// Test that an account's latest backup can be restored.
     ///
     /// Restores the backup into another cell, verifies its checksums, reads it and then deletes the test copy. On
-    /// hosts, a temporary cell is used if no other cell has room. Requires an admin token.
+    /// hosts, a temporary cell is used if no other cell has room. A standalone server only reads the backup back and
+    /// verifies it. Requires an admin token.
     #[command(after_help = "Example: bulkhead backup drill team-a")]
     Drill {
         /// Account name, email address or id.

@@ -129,6 +129,7 @@ pub fn describe_restore(restore: &BackupRestore, names: &AccountNames) -> String
         RestoreKind::Objects { destination_bucket: bucket, .. } => {
             ("restore", "Restored", format!(" into bucket {bucket}"))
         }
+        RestoreKind::Drill { to: None } => ("drill", "Drill passed without a restore: read back", String::new()),
         RestoreKind::Drill { to } => ("restore drill", "Drill passed: restored", format_destination(to)),
     };
 
@@ -139,7 +140,9 @@ pub fn describe_restore(restore: &BackupRestore, names: &AccountNames) -> String
         (Some(finished_at), None, _) => {
             let elapsed = format_duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0)));
             let backup_time = format_time(backup_point.at);
-            let verb = if outcome.skipped_count == 0 { success_verb } else { "Restored only" };
+            let partial_verb =
+                if *restore_kind == (RestoreKind::Drill { to: None }) { "Read back" } else { "Restored only" };
+            let verb = if outcome.skipped_count == 0 { success_verb } else { partial_verb };
             format!(
                 "{verb} {amount} of account {account}{destination} in {elapsed}, from the backup of {backup_time}.\n"
             )

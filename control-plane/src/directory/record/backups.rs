@@ -37,7 +37,7 @@ pub struct BackupConfig {
 pub struct RestoreRecord {
     pub restore: BackupRestore,
     /// The cell into which the whole account is restored, and the epoch of the restored copy. `None` if only objects
-    /// are restored.
+    /// are restored, or if a drill only reads the backup back.
     #[serde(rename = "copy")]
     pub destination: Option<(CellId, Epoch)>,
     /// Whether objects are restored with their retention and legal holds.

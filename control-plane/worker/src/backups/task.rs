@@ -129,6 +129,24 @@ impl Task for VerifyChain {
     }
 }
 
+/// Like [`VerifyChain`], but also reads the chunks of a chain that was verified before.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ReadBackChain(pub ChainHandle);
+
+impl Task for ReadBackChain {
+    const KIND: &'static str = "read-back-backup";
+    const RUNS_WITHOUT_LEADER: bool = false;
+    type Report = Report<()>;
+
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<()> {
+        Box::pin(async move {
+            let (repository, chain) = self.0.open(&task_context.env).await.map_err(to_declined_error)?;
+            let result = chain.verify_completely(&repository).await;
+            Ok(Report { state: (), result, missing_files: repository.missing_files() })
+        })
+    }
+}
+
 /// Restores a backup chain into the account's copy that started at `copy_epoch`. Stops before a page (batch of
 /// metadata) with damaged blobs, because the control plane must first record which objects are skipped.
 #[derive(Clone, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use bulkhead_worker::{
         repository::{
             BackupError, BackupRepository, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo,
         },
-        task::{VerifyChain, WriteBackup},
+        task::{Report, WriteBackup},
     },
     task::Task,
 };
@@ -77,17 +77,19 @@ pub(super) async fn write_backup(
     }
 }
 
-pub(super) async fn verify_chain(
+/// Runs a task that reads a chain back from the target.
+pub(super) async fn verify_chain<T: Task<Report = Report<()>>>(
     cx: &Context,
     (repository, chain): (&BackupRepository, ChainHandle),
     cell_client: &CellClient,
+    build_task: impl FnOnce(ChainHandle) -> T,
 ) -> Result<(), BackupError> {
     // The task makes no calls to a cell. `access` is passed only so that the job runs in the account's region.
     let access =
         cell_access(cell_client, TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
     let report = cx
         .transfer_dispatcher
-        .create_job(cell_client.account, vec![access], VerifyChain { chain })
+        .create_job(cell_client.account, vec![access], build_task(chain))
         .run_to_completion()
         .await
         .map_err(to_unavailable_error)?;

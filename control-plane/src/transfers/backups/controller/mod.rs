@@ -24,7 +24,10 @@ use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
-    backups::repository::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
+    backups::{
+        repository::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
+        task::VerifyChain,
+    },
     limits::backups::{BACKUP_RETRY_PAUSE_MAX, DUE_CHECK_INTERVAL},
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -277,7 +280,7 @@ async fn run_backup(
 
     match repository
         .prune(account, &backup_point.chain, |chain| {
-            jobs::verify_chain(cx, (&repository, chain), &source.cell_client).boxed()
+            jobs::verify_chain(cx, (&repository, chain), &source.cell_client, |chain| VerifyChain { chain }).boxed()
         })
         .await
     {

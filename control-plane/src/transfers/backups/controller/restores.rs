@@ -52,7 +52,7 @@ use bulkhead_worker::{
             BackupError, BackupRepository, Chain, IndexFileSummary,
             reader::{DamagedBlobs, ObjectSelection, record_skipped},
         },
-        task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
+        task::{ReadBackChain, Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
     },
     limits::backups::RESTORE_RETRY_PAUSE,
     task::Task,
@@ -216,7 +216,8 @@ async fn open_repository(cx: &Context) -> Result<BackupRepository, BackupError> 
 }
 
 /// Restores the selected objects, or imports the whole account into a copy and compares that with the backup. Returns
-/// the backup chain (a full backup and its incrementals), and the buckets whose names now belong to other accounts.
+/// the backup chain (a full backup and its incrementals), and the buckets whose names now belong to other accounts. A
+/// drill without a destination cell only reads the chain back.
 ///
 /// If damage is found or a drill fails, the chain is marked as damaged, so that no further backup depends on it.
 async fn restore_from_backup(
@@ -254,6 +255,10 @@ async fn restore_from_backup(
                 .restore_objects(cell_client, task, *preserves_object_locks, outcome)
                 .await
                 .map(|()| Vec::new());
+        }
+
+        if is_drill && destination_copy.is_none() {
+            return read_back(cx, (&repository, &chain), cell_client, restore, outcome).await.map(|()| Vec::new());
         }
 
         let &(_, copy_epoch) = destination_copy
@@ -300,6 +305,28 @@ async fn restore_from_backup(
     }
 
     Ok((chain, result?))
+}
+
+/// Reads and decrypts every page and chunk of a backup, without restoring it.
+async fn read_back(
+    cx: &Context,
+    (repository, chain): (&BackupRepository, &Chain),
+    cell_client: &CellClient,
+    restore: &BackupRestore,
+    outcome: &mut RestoreOutcome,
+) -> Result<(), BackupError> {
+    jobs::verify_chain(cx, (repository, repository.chain_handle(chain)), cell_client, ReadBackChain).await?;
+    outcome.objects = restore.backup_point.objects;
+    outcome.bytes = restore.backup_point.bytes;
+
+    // Only a restore could tell whether an object still needs these chunks, so they do not fail the drill.
+    if !chain.skipped_chunks().is_empty() {
+        record_skipped(
+            outcome,
+            "chunks that were damaged when they were backed up; see `bulkhead cell damaged`".into(),
+        );
+    }
+    Ok(())
 }
 
 /// Runs the worker jobs of one attempt at a restore.

@@ -44,6 +44,7 @@ pub fn accounts_without_room(cx: &Context, view: &dyn StateReader) -> Result<Vec
         if !record.is_stopped
             && let Some(point) = record.backup.last_backup
             && let Some(account) = read::account(view, id)?
+            && !cells.get(&account.cell).is_some_and(Cell::is_standalone)
             && !fits_in_other_cell(cx, view, &cells, (id, &account), &point)?
         {
             backups_by_cell.entry(account.cell).or_default().push((id, point));
@@ -85,6 +86,7 @@ fn fits_in_other_cell(
         let is_allowed = account.allowed_regions.iter().any(|allowed| allowed == region)
             || account.allowed_regions.is_empty() && own_region == Some(region);
         if is_allowed
+            && !record.is_standalone()
             && record.closed_reason(cx.env.clock.wall_time()).is_none()
             && record.capacity_usage(cx.cell_monitor.used_capacity(other, record)).rejection_reason(required).is_none()
             && read::moves::account_copy(view, id, other)?.is_none()

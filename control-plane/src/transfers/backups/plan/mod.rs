@@ -17,7 +17,10 @@ use crate::{
         command::Rejection,
         read,
         record::{Account, backups::RestoreRecord},
-        rules::cell,
+        rules::{
+            cell,
+            standalone::{self, ROOT_ACCOUNT_NAME},
+        },
     },
     http::error::HttpError,
     limits::{
@@ -105,6 +108,7 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             let regions = match &account {
                 Some(account) => account.allowed_regions.clone(),
                 None => {
+                    check_root_account_absent(cx, last_index_file_summary.account_name.as_deref())?;
                     Box::pin(target::reimpose_restrictions_after_test_restore(cx, &mut repository, id)).await?;
                     restrictions::merge_into_directory(&cx.directory, id, None, &saved_restrictions)
                         .await?
@@ -112,26 +116,18 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
                 }
             };
 
-            let Destination { cell, last_epoch, new_cell } =
+            let destination =
                 Box::pin(choose_destination(cx, (id, &backup_point), requested_cell, &regions, account.as_ref()))
                     .await?;
-            temporary_cell = new_cell;
-            *to = Some(cell.clone());
-            // A purged account must be restored at a higher epoch than that of its tombstone.
-            let view = cx.directory.linearizable_view().await?;
-            let tombstone = read::tombstones::account(&view, id)?;
-            let last_epoch = tombstone.map_or(last_epoch, |tombstone| last_epoch.max(tombstone.epoch));
-            let last_epoch = last_epoch.max(read::moves::highest_copy_start_epoch(&view, id)?);
-
-            // A drill uses the account's current epoch, so that the cell can still accept a later move of the account.
-            // A real restore skips ahead to an epoch that no earlier copy can have.
-            Some((
-                cell,
-                account.map_or(
-                    Epoch(last_index_file_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE),
-                    |account| account.epoch,
-                ),
-            ))
+            match destination {
+                Some(Destination { cell, last_epoch, new_cell }) => {
+                    temporary_cell = new_cell;
+                    *to = Some(cell.clone());
+                    let last_epoch = last_epoch.max(last_index_file_summary.epoch);
+                    Some((cell, choose_copy_epoch(cx, id, account.as_ref(), last_epoch).await?))
+                }
+                None => None,
+            }
         }
     };
 
@@ -151,6 +147,45 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     Ok(propose(cx, command).await?)
 }
 
+/// Fails if the backup is of a root account, and this standalone server has created its own. That account has the same
+/// email address and usually the same access key, which the restore would notice only after copying all data.
+fn check_root_account_absent(cx: &Context, restored_name: Option<&str>) -> Result<(), HttpError> {
+    if restored_name != Some(ROOT_ACCOUNT_NAME) || !standalone::is_only_cell(cx.directory.local_cells()?.values()) {
+        return Ok(());
+    }
+
+    let mut has_root_account = false;
+    read::for_each_account(&cx.directory.local_view(), |_, account| {
+        has_root_account |= account.display_name == ROOT_ACCOUNT_NAME;
+    })?;
+
+    if has_root_account {
+        return Err(HttpError::conflict(format!(
+            "this server has its own root account; if it has no data that you need, run `bulkhead account delete \
+             {ROOT_ACCOUNT_NAME} --purge --now`, and then restore again"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the epoch of a restored copy. `last_epoch` is the highest epoch in the backup and in the destination cell.
+async fn choose_copy_epoch(
+    cx: &Context,
+    id: AccountId,
+    account: Option<&Account>,
+    last_epoch: Epoch,
+) -> Result<Epoch, HttpError> {
+    // A purged account must be restored at a higher epoch than that of its tombstone.
+    let view = cx.directory.linearizable_view().await?;
+    let tombstone = read::tombstones::account(&view, id)?;
+    let last_epoch = tombstone.map_or(last_epoch, |tombstone| last_epoch.max(tombstone.epoch));
+    let last_epoch = last_epoch.max(read::moves::highest_copy_start_epoch(&view, id)?);
+
+    // A drill uses the account's current epoch, so that the cell can still accept a later move of the account. A real
+    // restore skips ahead to an epoch that no earlier copy can have.
+    Ok(account.map_or(Epoch(last_epoch.0 + EPOCHS_SKIPPED_ON_RESTORE), |account| account.epoch))
+}
+
 /// The cell that receives a restored copy.
 struct Destination {
     cell: CellId,
@@ -161,21 +196,24 @@ struct Destination {
 }
 
 /// Selects the cell for a restored copy. For a drill, `account` is the account's record, and a temporary cell is the
-/// last resort.
+/// last resort. A standalone server cannot stamp one, so `None` is returned, and the drill only reads the backup back.
 async fn choose_destination(
     cx: &Context,
     (id, backup_point): (AccountId, &BackupPoint),
     requested_cell: Option<CellId>,
     regions: &[String],
     account: Option<&Account>,
-) -> Result<Destination, HttpError> {
+) -> Result<Option<Destination>, HttpError> {
+    let current_cell = account.map(|account| cx.directory.local_cell(&account.cell)).transpose()?.flatten();
+    let may_only_read_back = requested_cell.is_none() && current_cell.is_some_and(|record| record.is_standalone());
     let hosts = cx.provisioner.host_provisioner().filter(|hosts| hosts.can_share_hosts() && requested_cell.is_none());
     let existing_cell = choose_cell(cx, (id, backup_point), requested_cell, regions).await?;
     match (existing_cell, hosts.zip(account)) {
-        (Ok((cell, last_epoch)), _) => Ok(Destination { cell, last_epoch, new_cell: None }),
+        (Ok((cell, last_epoch)), _) => Ok(Some(Destination { cell, last_epoch, new_cell: None })),
+        (Err(_), _) if may_only_read_back => Ok(None),
         (Err(_), Some((hosts, account))) => {
             let new_cell = DrillCell::plan(cx, hosts, account, backup_point).await?;
-            Ok(Destination { cell: new_cell.id.clone(), last_epoch: Epoch(0), new_cell: Some(new_cell) })
+            Ok(Some(Destination { cell: new_cell.id.clone(), last_epoch: Epoch(0), new_cell: Some(new_cell) }))
         }
         (Err(reasons), None) => Err(HttpError::conflict(format!("no cell can accept the restored account: {reasons}"))),
     }
@@ -286,7 +324,9 @@ async fn choose_cell(
         let is_account_region = regions.iter().any(|allowed_region| allowed_region == region)
             || regions.is_empty() && original_region.is_none_or(|original_region| original_region == region);
         let is_allowed = is_account_region || requested_cell.is_some() && current_cell.is_none();
+        let standalone_reason = cells::standalone_reason(cx, record).filter(|_| requested_cell.is_none());
         let reason = match () {
+            () if standalone_reason.is_some() => standalone_reason,
             () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::state_name(&record.state))),
             () if current_cell.as_ref() == Some(cell) || read::moves::account_copy(&view, id, cell)?.is_some() => {
                 Some("it already has the account or a copy of it".into())

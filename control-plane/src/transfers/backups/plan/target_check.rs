@@ -6,6 +6,7 @@ use crate::{
         format::V13,
         read,
         record::backups::{TargetCheck, TargetChecker},
+        rules::standalone,
     },
     dispatch::connections::WorkerConnection,
     limits::{
@@ -22,7 +23,7 @@ use bulkhead_model::{AccountId, HostName, NodeId, api::control_plane::FleetProce
 use bulkhead_raft_store::StoreError;
 use bulkhead_worker::backups::repository::{BackupError, BackupRepository, CheckTarget};
 use http::Uri;
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, path::Path};
 
 /// The `statfs` types of file systems whose data is on the machine that mounts them: ext2 to ext4, XFS, Btrfs, ZFS,
 /// F2FS, bcachefs, overlayfs, tmpfs, ramfs, FAT, exFAT and NTFS.
@@ -114,7 +115,14 @@ async fn find_fleet_host(cx: &Context, location: &str) -> Result<Option<HostName
     let Some(own_host) = own_host(cx)? else { return Ok(None) };
     if !location.contains("://") {
         let path = location.to_owned();
-        let is_local = cx.env.tasks.run_blocking_work(move || is_on_local_file_system(&path)).await;
+        // Another disk is enough for a standalone server, whose known risk is the loss of its own disk.
+        let is_standalone = standalone::is_only_cell(cx.directory.local_cells()?.values());
+        let server_dir =
+            cx.provisioner.host_provisioner().filter(|_| is_standalone).map(|hosts| hosts.config.dir.clone());
+        let check = move || {
+            is_on_local_file_system(&path) && !server_dir.is_some_and(|dir| are_on_different_devices(&dir, &path))
+        };
+        let is_local = cx.env.tasks.run_blocking_work(check).await;
         return Ok(is_local.unwrap_or(false).then_some(own_host));
     }
 
@@ -130,6 +138,11 @@ async fn find_fleet_host(cx: &Context, location: &str) -> Result<Option<HostName
 fn is_on_local_file_system(path: &str) -> bool {
     let file_system_type = rustix::fs::statfs(path).ok().and_then(|status| u32::try_from(status.f_type).ok());
     file_system_type.is_some_and(|file_system_type| LOCAL_FILE_SYSTEMS.contains(&file_system_type))
+}
+
+fn are_on_different_devices(dir: &Path, path: &str) -> bool {
+    let statuses = rustix::fs::stat(dir).ok().zip(rustix::fs::stat(path).ok());
+    statuses.is_some_and(|(first, second)| first.st_dev != second.st_dev)
 }
 
 /// Returns the addresses of a URL's host. A name may be known only to a proxy, so a failure is not an error.

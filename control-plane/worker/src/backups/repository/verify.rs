@@ -50,6 +50,15 @@ impl Chain {
         if self.has_marker(ChainMarker::Verified) { Ok(()) } else { self.verify_chunks(repository).await }
     }
 
+    /// Like [`Chain::verify`], but always reads the chunks.
+    ///
+    /// # Errors
+    /// Returns [`BackupError::Damaged`] if a page or chunk cannot be read.
+    pub async fn verify_completely(&self, repository: &BackupRepository) -> Result<(), BackupError> {
+        self.verify_pages_and_pack_file_lengths(repository).await?;
+        self.verify_chunks(repository).await
+    }
+
     /// Decrypts and thereby checks every page of every index file, and checks that no pack file is missing or too
     /// short. Does not read the chunks.
     pub(super) async fn verify_pages_and_pack_file_lengths(
