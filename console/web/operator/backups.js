@@ -23,6 +23,7 @@ import { detailed, message } from "./parts/text.js";
 const PROGRESS_REQUESTS_MAX = 8;
 /** A backup that was just requested must count as due even if the clocks differ. */
 const CLOCK_MARGIN = 60_000;
+const READ_BACK_NOTE = " (read back and verified, but not restored)";
 
 /** @param {import("../lib/navigation.js").Route} route */
 export default function backups({ signal }) {
@@ -43,7 +44,7 @@ export default function backups({ signal }) {
       Frequency: `Every ${count(target.every_hours, "hour")}, in full every ${count(target.full_days, "day")}`,
       Retention: `At least ${count(target.keep_days, "day")}`,
       "New accounts": included.length > 0 ? `Included in ${included.join(", ")}` : "Not included",
-      "Last successful drill": drill ? timeAgo(drill.began) : "None",
+      "Last successful drill": drill ? [timeAgo(drill.began), !drill.what.drill.to && READ_BACK_NOTE] : "None",
     });
     const heading = { title: "Accounts", description: "Accounts that are not listed have no scheduled backups." };
     return [card({ title: "Schedule" }, schedule), card(heading, pager.show(rows, backupTable))];

@@ -33,6 +33,7 @@ const UNIT_SUFFIX = new RegExp(`(${Object.keys(UNITS).join("|")})$`);
 const REASONS = {
   none: "A cell is certified with a load test while it is stamped.",
   waived: "This test fleet waives certification, so the cell's capacity has not been measured.",
+  standalone: "A standalone cell has one node and one copy of its data. It is never certified.",
 };
 
 /** @param {import("../lib/navigation.js").Route} route */

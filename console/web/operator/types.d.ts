@@ -21,6 +21,7 @@ export interface Health {
   asked: string;
   problems: Problem[];
   backups: string;
+  notices?: string[];
 }
 
 export interface Fleet {
@@ -34,7 +35,7 @@ interface CellSummary {
   blueprint: string;
   state: Variant;
   down?: string | null;
-  certificate: "none" | "waived" | { held: { expires_at: number } };
+  certificate: "none" | "waived" | "standalone" | { held: { expires_at: number } };
 }
 
 export interface FleetCell extends CellSummary {
@@ -247,7 +248,7 @@ export interface Backups {
   target: { to: string; every_hours: number; full_days: number; keep_days: number } | null;
   scopes: ("all" | { cell: string })[];
   accounts: AccountBackup[];
-  last_good_drill: { began: number } | null;
+  last_good_drill: { began: number; what: { drill: { to: string | null } } } | null;
 }
 
 export interface Standby {

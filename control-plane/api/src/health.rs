@@ -22,6 +22,9 @@ pub struct HealthReport {
     /// When each cell will be full. Empty if the control plane runs an older build.
     #[serde(default)]
     pub forecasts: Vec<CellForecast>,
+    /// Lasting limitations that are not problems, such as the single copy of a standalone cell.
+    #[serde(default)]
+    pub notices: Vec<String>,
 }
 
 /// An estimate of when a cell will be full, from its recent growth.

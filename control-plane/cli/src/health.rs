@@ -29,6 +29,7 @@ fn format_health(health: &HealthReport) -> String {
         summary = format!("{summary}Backups: {}.\n", health.backup_summary);
     }
     summary.push_str(&format_forecasts(health));
+    summary.extend(health.notices.iter().map(|notice| format!("Notice: {notice}.\n")));
     if health.problems.is_empty() {
         return format!("No problems found. {summary}");
     }

@@ -57,6 +57,7 @@ export function stateBadge(cell) {
 export function certificateBadge({ certificate, state }) {
   if (certificate === "none") return badge("Not certified");
   if (certificate === "waived") return badge("Certification waived", "warn");
+  if (certificate === "standalone") return badge("Standalone");
   if (certificate.held.expires_at <= now()) return badge("Certificate expired", "warn");
   const closedBy = typeof state === "object" && state.closed?.by;
   const isRejected = closedBy && variant(closedBy).name === "certificate";
@@ -74,7 +75,7 @@ export function gauges(cell) {
     const { used, capacity, soft_limit: softLimit } = figures;
     if (!isReporting(cell)) return h("div", {}, h("span", {}, label), unknown(), h("div", { class: "meter" }));
     const bar = meter(label, used / capacity, used >= capacity ? "bad" : used >= softLimit ? "warn" : "info");
-    bar.appendChild(h("b")).style.left = `${(100 * softLimit) / capacity}%`;
+    if (softLimit < capacity) bar.appendChild(h("b")).style.left = `${(100 * softLimit) / capacity}%`;
     const amount = h("span", {}, h("strong", {}, format(used)), ` of ${format(capacity)}`);
     return h("div", {}, h("span", {}, label), amount, bar);
   });

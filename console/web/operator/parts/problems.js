@@ -20,10 +20,13 @@ import { capitalise, message } from "./text.js";
 export function healthReport(signal) {
   const pager = new Pager(4);
   /** @param {Health} health */
-  function report({ problems, asked, at, backups }) {
+  function report({ problems, asked, at, backups, notices = [] }) {
     const description = `Checked ${asked} on ${dateTime(at)}. ${backups && `Backups: ${backups}.`}`;
-    if (problems.length === 0) return notice("good", h("strong", {}, "No problems found. "), description);
-    return card({ title: count(problems.length, "problem"), description }, pager.show(problems, problemList));
+    const summary =
+      problems.length === 0
+        ? notice("good", h("strong", {}, "No problems found. "), description)
+        : card({ title: count(problems.length, "problem"), description }, pager.show(problems, problemList));
+    return [summary, notices.map((text) => notice("info", `${capitalise(text)}.`))];
   }
   /** @param {Error} error */
   function failure(error) {

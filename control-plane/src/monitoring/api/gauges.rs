@@ -33,6 +33,7 @@ fn update_gauges(cx: &Context) -> Result<(), StoreError> {
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);
         gauge!("bulkhead_cell_nodes_ready", &labels).set(ready_nodes as f64);
         gauge!("bulkhead_cell_down", &labels).set(u8::from(is_down));
+        gauge!("bulkhead_cell_standalone", &labels).set(u8::from(record.is_standalone()));
 
         for (outcome, budget) in [("failed", cell_slo.availability), ("slow", cell_slo.latency)] {
             let labels = [cell_label.clone(), ("outcome", outcome.to_owned())];

@@ -39,6 +39,7 @@ impl Job for HealthCheckJob {
                 problems: with_start_times(vec![problem], None, now),
                 backup_summary: String::new(),
                 forecasts: Vec::new(),
+                notices: Vec::new(),
             });
         })?;
 

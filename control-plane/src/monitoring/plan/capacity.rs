@@ -15,7 +15,7 @@ use crate::{
         rules::blueprint_proposal::{FitOptions, propose_blueprint},
     },
     limits::health::{SUCCESSOR_ADVICE_AGE_MAX, TRANSITION_REPORT_AFTER},
-    monitoring::rules::{self, DetectedProblem, capacity},
+    monitoring::rules::{self, DetectedProblem, capacity, standalone},
     placement::plan::headroom,
     transfers::moves,
 };
@@ -89,8 +89,17 @@ impl CapacityCheck<'_> {
     ) -> Result<(), StoreError> {
         let Some(used) = self.cx.cell_monitor.last_usage(id) else { return Ok(()) };
         // Reservations do not cause a cell to refuse uploads, so count only the stored data.
-        let usage = CapacityUsage { used, ..record.capacity_usage(used) };
-        let counts = cells::current_report(self.cx, id, record).map(|report| cells::request_counts(&report));
+        let mut usage = CapacityUsage { used, ..record.capacity_usage(used) };
+        let cell_report = cells::current_report(self.cx, id, record);
+
+        // A standalone cell may share its disk with other programs, so its capacity depends on the free space.
+        let standalone_report = cell_report.as_deref().filter(|_| record.is_standalone());
+        let standalone_disk =
+            standalone_report.and_then(|cell| Some(&cell.nodes.first()?.storage.as_ref()?.disk_totals));
+        let usable_bytes = standalone_disk.and_then(standalone::usable_bytes);
+        usage.capacity.bytes = usable_bytes.map_or(usage.capacity.bytes, |usable| used.bytes.saturating_add(usable));
+
+        let counts = cell_report.as_deref().map(cells::request_counts);
         let is_refusing = rules::is_refusing_uploads(&counts.unwrap_or_default());
         let now = self.cx.env.clock.wall_time();
 
@@ -99,15 +108,25 @@ impl CapacityCheck<'_> {
         let soon_full = capacity::soon_full_dimension(&forecast, now);
         report.forecasts.push(forecast);
 
+        if let Some(disk) = standalone_disk {
+            let time_left = soon_full.filter(|(dimension, _)| *dimension == ResourceKind::Bytes).map(|(_, time)| time);
+            report.full_cells.extend((usable_bytes == Some(0)).then(|| id.clone()));
+            report.problems.extend(standalone::disk_space_problem(id, used.bytes, disk, time_left));
+        }
+
         let successor = self.purposes.successors.get(id);
         let (dimension, time_left) = match (capacity::full_dimension(history, &usage, is_refusing), soon_full) {
             (Some(dimension), _) => (dimension, None),
             (None, Some((dimension, time_left))) if successor.is_none() => (dimension, Some(time_left)),
             (None, _) => return Ok(()),
         };
+        if dimension == ResourceKind::Bytes && usable_bytes.is_some() {
+            return Ok(());
+        }
 
         let remediation = match successor {
             Some(_) => capacity::replace_with_fitted_command(id, None),
+            None if record.is_standalone() => standalone::GROW_ADVICE.to_owned(),
             None => self.replacement_advice((id, record), &usage, dimension, history)?,
         };
         report.full_cells.extend(time_left.is_none().then(|| id.clone()));
@@ -178,7 +197,7 @@ impl CapacityCheck<'_> {
         let mut largest_by_region: BTreeMap<_, _> =
             headrooms.iter().map(|entry| (entry.region.as_str(), entry)).collect();
         let default_region = self.cx.provisioner.default_region();
-        for (_, record) in self.cells.iter().filter(|(id, _)| full_cells.contains(id)) {
+        for (_, record) in self.cells.iter().filter(|(id, record)| full_cells.contains(id) && !record.is_standalone()) {
             largest_by_region.remove(record.region_or(default_region));
         }
 

@@ -11,6 +11,7 @@ use crate::{
     directory::{read, record::Cell, rules::cell},
     monitoring::rules::{self, DetectedProblem, NodeReports},
 };
+use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{CellId, api::cell::RequestCounts};
 use futures::future::join;
 use std::sync::Arc;
@@ -51,6 +52,13 @@ pub fn current_report(cx: &Context, id: &CellId, record: &Cell) -> Option<Arc<Ce
         .filter(|report| report.nodes.iter().map(|node| node.node).eq(record.nodes.iter().map(|node| node.node)))
 }
 
+/// Returns whether a health check must query a cell. The node of a standalone cell starts together with the control
+/// plane, so a report in which it is not ready may be from before the server became ready.
+pub fn needs_new_report(cx: &Context, id: &CellId, record: &Cell) -> bool {
+    let Some(report) = current_report(cx, id, record) else { return true };
+    record.is_standalone() && !report.nodes.iter().all(|node| node.status.as_ref().is_ok_and(|status| status.ready))
+}
+
 /// Returns the request counts of the ready nodes. Routers retry the requests that the other nodes reject.
 pub fn request_counts(report: &CellReport) -> Vec<RequestCounts> {
     let ready_nodes =
@@ -67,6 +75,22 @@ fn request_failure_problem(id: &CellId, report: &CellReport, is_full: bool) -> O
 }
 
 pub fn cell_problems(
+    cx: &Context,
+    id: &CellId,
+    record: &Cell,
+    is_any_router_up: bool,
+    is_full: bool,
+) -> Vec<DetectedProblem> {
+    let mut problems = detect_problems(cx, id, record, is_any_router_up, is_full);
+    if record.is_standalone() {
+        // The capacity check reports the disk space of a standalone cell.
+        problems.retain(|problem| problem.kind != ProblemKind::DiskFull);
+        problems.iter_mut().for_each(rules::standalone::adapt);
+    }
+    problems
+}
+
+fn detect_problems(
     cx: &Context,
     id: &CellId,
     record: &Cell,

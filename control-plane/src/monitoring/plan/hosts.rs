@@ -6,7 +6,7 @@ use crate::{
         Context,
         health::{CopyIndex, HealthHistory},
     },
-    directory::read,
+    directory::{read, record::Cell},
     hosts::plan::hosts_with_problems,
     limits::{HEALTH_PROBLEMS_MAX, health::TRANSITION_REPORT_AFTER, hosts::HOST_UNREACHABLE_AFTER},
     monitoring::rules::{self, DetectedProblem, action_needed, host_differences},
@@ -54,6 +54,8 @@ pub fn add_host_problems(
 
     let hosts = all_hosts(cx, history)?;
     add_unavailable_hosts(cx, provisioner, &hosts, history, problems)?;
+    let all_cells = cx.directory.local_cells()?;
+    adapt_standalone_host_problems(&hosts, &all_cells, problems);
 
     let now = cx.env.clock.now();
     let changed_at = read::host_config::changed_at(view)?;
@@ -66,6 +68,19 @@ pub fn add_host_problems(
     problems.extend(host_differences::override_problem(&hosts, changed_at));
     problems.extend(host_differences::old_agent_problem(&hosts).filter(|_| provisioner.can_share_hosts()));
     Ok(())
+}
+
+/// Corrects the impact and the remedy of the problems of the host that runs a standalone cell.
+fn adapt_standalone_host_problems(
+    hosts: &[ObservedHost],
+    cells: &BTreeMap<CellId, Cell>,
+    problems: &mut [DetectedProblem],
+) {
+    let is_standalone = |id: &CellId| cells.get(id).is_some_and(Cell::is_standalone);
+    for host in hosts.iter().filter(|host| host.record.nodes_desired_to_run().any(|node| is_standalone(&node.cell))) {
+        let subject = format!("host {}", host.name);
+        problems.iter_mut().filter(|problem| problem.subject == subject).for_each(rules::standalone::adapt);
+    }
 }
 
 fn add_unavailable_hosts(

@@ -13,6 +13,7 @@ use crate::{
     directory::{
         DirectoryError, read,
         record::{Cell, disaster_recovery::UnsentWritesState},
+        rules::cell::is_routed,
     },
     limits::{
         DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK,
@@ -31,15 +32,15 @@ use std::{
     time::Duration,
 };
 
-/// Returns the current problems. Queries only the cells that are new or have new nodes, and waits only briefly for
-/// them.
+/// Returns the current problems. Queries only the cells whose last report is missing or likely to be outdated, and
+/// waits only briefly for them.
 pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let all_cells = cx.directory.local_cells()?;
     let mut pending_polls = Vec::new();
     for (id, record) in all_cells.iter() {
         if pending_polls.len() < UNOBSERVED_CELLS_QUERIED_MAX
             && cells::should_observe(record)
-            && cells::current_report(cx, id, record).is_none()
+            && cells::needs_new_report(cx, id, record)
         {
             pending_polls.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
         }
@@ -153,10 +154,16 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         problems: with_start_times(detected_problems, latest.as_ref(), now),
         backup_summary,
         forecasts: capacity.forecasts,
+        notices: notices(&all_cells),
     };
 
     *latest = Some(health.clone());
     Ok(health)
+}
+
+fn notices(cells: &[(CellId, Cell)]) -> Vec<String> {
+    let standalone_cells = cells.iter().filter(|(_, record)| record.is_standalone() && is_routed(&record.state));
+    standalone_cells.map(|(id, _)| rules::standalone::one_copy_notice(id)).collect()
 }
 
 fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<DetectedProblem>, StoreError> {
@@ -307,6 +314,7 @@ mod tests {
             problems,
             backup_summary: String::new(),
             forecasts: Vec::new(),
+            notices: Vec::new(),
         };
         let current_problems = vec![
             problem(Severity::Warning, ProblemKind::CopiesMissing, "5 copies are missing"),

@@ -18,6 +18,7 @@ mod processes;
 mod queues;
 mod requests;
 pub mod slo;
+pub mod standalone;
 mod workers;
 
 pub use cell_endpoints::check_endpoint;

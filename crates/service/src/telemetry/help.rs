@@ -25,6 +25,7 @@ const HELP: &[(&str, &str)] = &[
     ("cell_queue_messages", "Messages in all queues of the cell."),
     ("cell_queue_quota_bytes", "Bytes of messages at which the cell refuses senders."),
     ("cell_saved_bytes", "Logical bytes minus stored bytes: the saving from deduplication and copies by reference."),
+    ("cell_standalone", "1 if the cell is standalone, and so keeps only one copy of its data."),
     ("cell_undo_log_bytes", "Bytes of overwritten and deleted objects that undo logs keep."),
     (
         "cell_undo_log_shortenings_total",
