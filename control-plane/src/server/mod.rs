@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod common_behaviour_tests;
 #[cfg(test)]
+mod standalone_tests;
+#[cfg(test)]
 mod tests;
 
 use crate::{

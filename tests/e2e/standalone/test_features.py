@@ -1,0 +1,139 @@
+"""The features of a fleet on a standalone server, and what it says about its single copy."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import ClientError
+from support.console_client import Console, bearer
+from support.fleet import compliance, moment, read, wait
+from support.standalone import Server
+
+ONE_COPY = "does not survive the loss of its disk"
+# An offset within the first object of an extent or of a backup's pack file.
+CHUNK_OFFSET = 200_000
+
+
+def problems(server):
+    return json.loads(server.run("health", "--json", check=False).stdout)["problems"]
+
+
+def test_server_is_healthy_and_shown_as_standalone(server):
+    wait("a healthy server", lambda: not problems(server))
+    assert ONE_COPY in server.run("health").stdout
+    assert [ONE_COPY in notice for notice in server.json("health")["notices"]] == [True]
+
+    [cell] = server.json("cell", "list")
+    assert (cell["cell"], cell["certificate"], len(cell["nodes"])) == ("standalone", "standalone", 1)
+    for command in (["cell", "list"], ["cell", "show", "standalone"], ["fleet"]):
+        assert "standalone (one copy)" in server.run(*command).stdout
+
+    assert "needs no certificate" in server.fails("cell", "certificate", "standalone")
+    assert "is standalone" in server.fails("node", "replace", "standalone-1", "--yes")
+    server.fails("cell", "stamp", "--name", "c1", "--blueprint", "standalone")
+
+    # The quota is larger than the disk.
+    account = server.account("team", "--bytes", 1 << 50)
+    assert account.cell() == "standalone"
+    assert not any(server.json("account", "show", "root")["quota"].values())
+
+    console = Console(server.port + 1)
+    assert console.get("/").status == 200
+    admin = bearer(Path(server.data, "admin.token").read_text().strip())
+    session = bearer(console.request("POST", "/api/operator/v1/sessions", "{}", admin).json["token"])
+    assert ONE_COPY in console.get("/api/operator/v1/health", session).json["notices"][0]
+
+
+def test_versions_locks_events_rewinds_and_settings(server):
+    root = server.root()
+    s3, sqs = root.s3, root.client("sqs")
+    root.bucket("locked", lock=True)
+    locked = s3.put_object(Bucket="locked", Key="k", Body=b"first", **compliance())["VersionId"]
+    s3.put_object(Bucket="locked", Key="k", Body=b"second")
+    assert (read(s3, "locked", "k", VersionId=locked), read(s3, "locked", "k")) == (b"first", b"second")
+    with pytest.raises(ClientError, match="AccessDenied"):
+        s3.delete_object(Bucket="locked", Key="k", VersionId=locked)
+
+    url = sqs.create_queue(QueueName="events")["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    grant = {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [grant | {"Resource": arn}]})
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": policy})
+    rules = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
+    s3.put_bucket_notification_configuration(Bucket="locked", NotificationConfiguration=rules)
+    s3.put_object(Bucket="locked", Key="announced")
+    wait("the event", lambda: "announced" in str(sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)))
+
+    wait("the undo log", lambda: server.json("account", "undo-log", "root")["days"] == 7)
+    root.bucket("plain")
+    bodies, then = root.fill("plain", 2), moment()
+    root.fill("plain", 3)
+    server.run("account", "rewind", "root", "--at", then, "--bucket", "plain", "--yes")
+    root.assert_holds("plain", bodies)
+    assert read(s3, "plain", "k2") == "NoSuchKey"
+
+    server.run("setting", "set", "cell.undo-days", 3, "--expected-version", 1, "--bake-seconds", 0)
+    wait("the setting", lambda: server.json("account", "undo-log", "root")["days"] == 3)
+
+
+def has_chunk(file):
+    with file.open("rb") as opened:
+        return any(os.pread(opened.fileno(), 64, CHUNK_OFFSET))
+
+
+def overwrite(file):
+    with file.open("r+b") as opened:
+        os.pwrite(opened.fileno(), b"damage" * 8, CHUNK_OFFSET)
+
+
+def test_backups_repair_damage_and_restore_onto_a_new_server(server):
+    root = server.root()
+    root.bucket("data")
+    bodies = root.fill("data", 1) | root.fill("data", 1, size=100, prefix="small")
+    server.backup_target()
+    server.run("backup", "start", "--all")
+    assert "Drill passed without a restore" in server.run("backup", "drill", "root").stdout
+
+    # The target is on the server's own disk.
+    wait("the warning", lambda: [problem["kind"] for problem in problems(server)] == ["backup-target-on-fleet-host"])
+
+    root.s3.delete_object(Bucket="data", Key="small0")
+    server.run("backup", "restore", "root", "--bucket", "data", "--key", "small0", "--yes")
+    root.assert_holds("data", bodies)
+
+    server.stop()
+    [extent] = filter(has_chunk, Path(server.data).rglob("*.extent"))
+    overwrite(extent)
+    server.start()
+    wait("the repair from the backup", lambda: read(root.s3, "data", "k0") == bodies["k0"])
+    server.stop()
+
+    new = Server(server.programs)
+    server.others.append(new)
+    new.start()
+    new.run("backup", "target", server.backups, "--key-file", server.backup_key, "--drill-days", 0)
+    assert "bulkhead account delete root" in new.fails("backup", "restore", "--all")
+    new.run("account", "delete", "root", "--purge", "--now", "--yes")
+    wait("the purge", lambda: not new.json("account", "list"))
+    new.run("backup", "restore", "--all")
+    root.on(new).assert_holds("data", bodies)
+
+    new.stop()
+    new.start()
+    assert new.root().id == root.id
+    root.on(new).assert_holds("data", bodies)
+
+
+def test_drill_finds_damage_in_the_backup(server):
+    root = server.root()
+    root.bucket("data")
+    root.fill("data", 1)
+    server.backup_target()
+    server.run("backup", "start", "root")
+
+    files = (file for file in Path(server.backups).rglob("*") if file.is_file())
+    pack = max(files, key=lambda file: file.stat().st_size)
+    pack.chmod(0o600)
+    overwrite(pack)
+    assert "damaged" in server.fails("backup", "drill", "root")
