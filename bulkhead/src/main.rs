@@ -8,6 +8,7 @@ mod pages;
 
 use bulkhead_console::{Asset, Console};
 use bulkhead_hosting::builds::BuildInfo;
+use bulkhead_router::console::ConsoleFactory;
 use clap::CommandFactory as _;
 use std::{
     convert::Infallible,
@@ -22,6 +23,9 @@ use std::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 static CONSOLE_ASSETS: &[Asset] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
+
+const CONSOLE_FACTORY: ConsoleFactory =
+    |env, config, backends| Ok(Console::new(env, config, CONSOLE_ASSETS, backends)?.into_handler());
 
 fn main() -> ExitCode {
     let invoked_name = std::env::args_os().next().map(|path| Path::new(&path).file_name().map(OsString::from));
@@ -43,9 +47,7 @@ fn main() -> ExitCode {
 }
 
 fn run_router() -> ExitCode {
-    bulkhead_router::command::run(|env, config, backends| {
-        Ok(Console::new(env, config, CONSOLE_ASSETS, backends)?.into_handler())
-    })
+    bulkhead_router::command::run(CONSOLE_FACTORY)
 }
 
 fn run_cli() -> ExitCode {
@@ -63,7 +65,7 @@ fn run_cli() -> ExitCode {
             println!("{}", BuildInfo::current(bulkhead_cell_index::format::NEWEST_FORMAT, directory_format));
             ExitCode::SUCCESS
         }
-        _ => bulkhead_cli::main(),
+        _ => bulkhead_cli::main(|options, logs_json| bulkhead_server::main(options, logs_json, CONSOLE_FACTORY)),
     }
 }
 

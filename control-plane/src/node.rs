@@ -98,6 +98,7 @@ pub struct SimulatedDependencies {
 pub struct Node {
     env: Env,
     replica: Replica,
+    metrics: Metrics,
     /// The HTTP servers, in the order in which they are shut down.
     servers: Vec<ServerHandle>,
 }
@@ -216,13 +217,29 @@ impl Node {
 
         let readiness_check = readiness_check(replica.clone());
         let notify_systemd_when_ready = health::notify_systemd(Arc::clone(&readiness_check));
-        let routes = server::build_api_router(cx.clone(), publisher, tokens)
-            .merge(health::routes(with_fleet_gauges(metrics, cx), readiness_check));
+        let metrics = with_fleet_gauges(metrics, cx.clone());
+        let routes =
+            server::build_api_router(cx, publisher, tokens).merge(health::routes(metrics.clone(), readiness_check));
         let api_server =
             http::serve(&env, config.api, api_listener_options().with_transport_security(&transport), routes);
         let api_server = api_server.await.map_err(listen_error(config.api))?;
         env.tasks.spawn("tell systemd", notify_systemd_when_ready);
-        Ok(Self { env, replica, servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect() })
+        Ok(Self {
+            env,
+            replica,
+            metrics,
+            servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect(),
+        })
+    }
+
+    /// Returns the metrics of the process, including the fleet's gauges.
+    pub fn metrics(&self) -> Metrics {
+        self.metrics.clone()
+    }
+
+    /// Waits until the node can no longer run, and returns the reason.
+    pub async fn wait_for_failure(&self) -> String {
+        self.replica.wait_for_fatal_error().await
     }
 
     /// Serves until the process is asked to stop or the directory fails, then shuts down gracefully.

@@ -42,7 +42,7 @@ use phases::{response::ResponseBody, verified_connections::VerifiedConnections, 
 use routing::{FleetMembership, FleetMembershipError, SavedTableError, SharedRoutingTable, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
-use upstream::Upstreams;
+use upstream::{Upstreams, local_node::LocalNode};
 
 /// The base domains whose subdomains are bucket names.
 #[derive(Debug, Clone, Default)]
@@ -198,8 +198,19 @@ pub fn start<'a>(
     metrics: Metrics,
     console_factory: ConsoleFactory,
 ) -> BoxFuture<'a, Result<RunningRouter, StartError>> {
+    start_with_local_node(env, config, metrics, console_factory, None)
+}
+
+/// Like [`start`]. If `local_node` is set, that node is called in-process instead of at its S3 address.
+pub fn start_with_local_node<'a>(
+    env: Env,
+    config: &'a Config,
+    metrics: Metrics,
+    console_factory: ConsoleFactory,
+    local_node: Option<(LocalNode, SocketAddr)>,
+) -> BoxFuture<'a, Result<RunningRouter, StartError>> {
     // Boxing compiles the future once here, and not in every program that polls it.
-    start_inner(env, config, metrics, console_factory).boxed()
+    start_inner(env, config, metrics, console_factory, local_node).boxed()
 }
 
 async fn start_inner(
@@ -207,13 +218,14 @@ async fn start_inner(
     config: &Config,
     metrics: Metrics,
     console_factory: ConsoleFactory,
+    local_node: Option<(LocalNode, SocketAddr)>,
 ) -> Result<RunningRouter, StartError> {
     let transport = TransportSecurity::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), transport.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client, &config.control_plane);
-    let upstreams = Upstreams::new(env.clone(), transport.client_config());
+    let upstreams = Upstreams::new(env.clone(), transport.client_config()).with_local_node(local_node);
     let settings = LiveSettings::open(&config.data, None);
     let poll_settings = settings.clone().poll_until_stopped(control_plane.clone(), env.clone());
     env.tasks

@@ -19,11 +19,13 @@ use bulkhead_service::{
 use futures::future::join_all;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
-use std::{
-    collections::BTreeMap,
-    io::Write as _,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeMap, io::Write as _, net::SocketAddr};
+
+/// Returns when the host's TLS certificate expires, or `None` if it cannot be read.
+pub fn certificate_expires_at(host_dir: &HostDir) -> Option<Timestamp> {
+    let text = host_dir::read_text(&host_dir.mutual_tls_files().certificate).ok()??;
+    Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
+}
 
 pub struct ControlPlaneClient {
     pub host_dir: HostDir,
@@ -35,17 +37,15 @@ impl ControlPlaneClient {
     /// Sends a report, as described for [`report::send_to_all`].
     pub async fn send_report(
         &self,
-        addresses: &[IpAddr],
+        nodes: &[SocketAddr],
         report: &HostReport,
         is_outdated: impl Fn() -> bool,
         on_response: impl FnOnce(ReportResponse),
     ) -> Option<Result<(), String>> {
-        let nodes: Vec<_> =
-            addresses.iter().map(|address| SocketAddr::new(*address, ports::CONTROL_PLANE_API)).collect();
         let call = |address| {
             self.client.call_json(Method::POST, address, "/v1/host/report", Some(report), report::LONG_POLL_TIMEOUT)
         };
-        let result = report::send_to_all(&nodes, call, is_outdated, on_response).await?;
+        let result = report::send_to_all(nodes, call, is_outdated, on_response).await?;
         Some(result.map_err(|error| match error {
             ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. } => {
                 "the control plane does not know this host; if its directory was lost, invite the host again".into()
@@ -72,11 +72,6 @@ impl ControlPlaneClient {
         } else {
             self.host_dir.save_desired_state(&response.desired_state)
         }
-    }
-
-    pub fn certificate_expires_at(&self) -> Option<Timestamp> {
-        let text = host_dir::read_text(&self.host_dir.mutual_tls_files().certificate).ok()??;
-        Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
     }
 
     /// Returns the names of the processes that report that they are ready.

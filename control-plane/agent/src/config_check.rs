@@ -59,7 +59,7 @@ pub async fn check_host_config(
     let generator =
         ConfigGenerator { host_dir, identity: &identity, desired_state: &desired_state, overrides: &overrides };
     let node = desired_state.nodes.iter().find_map(|desired_node| match &desired_node.action {
-        NodeAction::Run(setup) => Some(generator.node(&desired_node.node, setup)),
+        NodeAction::Run(setup) => Some(generator.node(&desired_node.node, &setup.region)),
         NodeAction::Stop | NodeAction::Remove => None,
     });
     let processes = [

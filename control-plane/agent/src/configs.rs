@@ -14,8 +14,8 @@ use bulkhead_hosting::{
     process::{ProcessSpec, listener_addresses, path_to_string},
     process_record::ProcessRole,
     protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, NodeRef, NodeSetup, ROUTER_PROCESS, WORKER_PROCESS,
-        WorkerSetup, ports,
+        CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, NodeRef, ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
+        ports,
     },
 };
 use bulkhead_model::NodeId;
@@ -171,7 +171,7 @@ impl ConfigGenerator<'_> {
         self.build_desired_process("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
     }
 
-    pub fn node(&self, node_ref: &NodeRef, setup: &NodeSetup) -> Result<DesiredProcess, HostError> {
+    pub fn node(&self, node_ref: &NodeRef, region: &str) -> Result<DesiredProcess, HostError> {
         let dir = self.host_dir.node_dir(node_ref);
         let node = &node_ref.node;
         let config = Table::try_from(NodeConfig {
@@ -189,7 +189,7 @@ impl ConfigGenerator<'_> {
             cell_key_file: dir.join("cell.key"),
             control_plane: &self.control_plane_api_addresses(),
             control_plane_token_file: &self.host_dir.secret_file(FleetSecret::MachineToken),
-            region: &setup.region,
+            region,
             domains: &self.identity.domains,
             plain_http: false,
             telemetry: Telemetry { otlp_endpoint: None },

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path}
 use toml::{Table, Value};
 
 /// Reports each of the host's file systems once, starting with the one that contains the host's data directory.
-pub(super) fn report(host_dir: &HostDir) -> Result<Vec<DiskReport>, HostError> {
+pub fn report(host_dir: &HostDir) -> Result<Vec<DiskReport>, HostError> {
     let mut devices = BTreeSet::new();
     let mut disks = Vec::new();
     for dir in [host_dir.dir.clone()].into_iter().chain(host_dir.mounted_disks()?) {

@@ -9,20 +9,22 @@
 //! that.
 
 pub mod check;
-mod client;
+pub mod client;
 pub mod config_check;
 pub mod configs;
-mod disks;
+pub mod disks;
 mod endpoint;
 pub mod limits;
 pub mod machine;
-mod node_files;
+pub mod node_files;
 mod node_limits;
 pub mod overrides;
 pub mod program;
-mod report;
+pub mod report;
 mod roles;
 pub mod runner;
 #[cfg(test)]
 mod runner_tests;
 pub mod supervisor;
+
+pub use endpoint::router_serves_only_plain_http;

@@ -107,7 +107,7 @@ pub(super) fn allocations(host_dir: &HostDir, nodes: &[NodeRef]) -> Result<Alloc
 }
 
 /// Deletes all data of a node that has stopped.
-pub(super) fn remove(host_dir: &HostDir, node: &NodeRef) -> Result<(), HostError> {
+pub fn remove(host_dir: &HostDir, node: &NodeRef) -> Result<(), HostError> {
     // Remove the node's own directory last. The removal is retried only as long as that directory exists, so an
     // interruption leaves no data behind.
     let node_dir = host_dir.node_dir(node);

@@ -3,7 +3,7 @@
 
 use bulkhead_hosting::{
     error::{HostError, io_error_at},
-    files::{create_private_dir, to_toml, write_atomically},
+    files::{create_private_dir, to_toml, write_if_changed},
     host_config::{DIR_NAME, DistributedConfig, HostConfig, OVERRIDE_FILES, with_local_paths},
     host_dir::{self, HostDir},
 };
@@ -72,10 +72,7 @@ impl Overrides {
         let files = config.files.iter().map(|(name, file)| (name, file.content.0.clone()));
         let overrides = config.overrides.iter().map(|(name, text)| (name, with_local_paths(text, &self.fleet_dir)));
         for (name, content) in files.chain(overrides) {
-            let file = self.fleet_dir.join(name);
-            if fs::read(&file).ok().as_deref() != Some(content.as_bytes()) {
-                write_atomically(&file, &content)?;
-            }
+            write_if_changed(&self.fleet_dir.join(name), &content)?;
         }
 
         let unused_overrides = OVERRIDE_FILES.into_iter().filter(|name| !config.overrides.contains_key(*name));

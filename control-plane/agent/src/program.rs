@@ -7,7 +7,8 @@ use bulkhead_hosting::{
     files::create_private_dir,
     host_dir::{self, HostDir},
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
-    protocol::{HasMeasurements as _, HostDesiredState, HostReport, ReportResponse},
+    protocol::{HasMeasurements as _, HostDesiredState, HostReport, ReportResponse, ports},
+    server_state::ServerState,
 };
 use bulkhead_service::{
     Env,
@@ -66,6 +67,11 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         return supervisor::run(host_dir, config, env).await;
     }
 
+    anyhow::ensure!(
+        !ServerState::exists_at(&host_dir.dir),
+        "{} belongs to a standalone server; run it with `bulkhead server`",
+        host_dir.dir.display()
+    );
     let identity = host_dir.load_identity()?.with_context(|| {
         format!(
             "{} is not a host's data directory. Check that its disk is mounted. To set up a new machine, run `bulkhead \
@@ -143,7 +149,7 @@ async fn report_loop(
         };
 
         let outgoing_report = HostReport {
-            certificate_expires_at: control_plane_client.certificate_expires_at(),
+            certificate_expires_at: super::client::certificate_expires_at(&control_plane_client.host_dir),
             last_desired_state_etag: desired_state_etag.clone(),
             ..report.clone()
         };
@@ -162,8 +168,8 @@ async fn report_loop(
         let addresses = current_desired_state
             .as_ref()
             .map_or(initial_control_plane_addresses, |desired_state| &desired_state.control_plane_addresses);
-        let Some(result) =
-            control_plane_client.send_report(addresses, &outgoing_report, is_outdated, on_response).await
+        let nodes: Vec<_> = addresses.iter().map(|address| (*address, ports::CONTROL_PLANE_API).into()).collect();
+        let Some(result) = control_plane_client.send_report(&nodes, &outgoing_report, is_outdated, on_response).await
         else {
             continue;
         };

@@ -172,8 +172,10 @@ impl Agent {
             let node = &desired_node.node;
             let result = match &desired_node.action {
                 NodeAction::Run(setup) => {
-                    desired_processes
-                        .push((node.name(), self.prepare_node(node, setup).and_then(|()| generator.node(node, setup))));
+                    desired_processes.push((
+                        node.name(),
+                        self.prepare_node(node, setup).and_then(|()| generator.node(node, &setup.region)),
+                    ));
                     continue;
                 }
                 NodeAction::Stop => self.stop_node(node, false).await,

@@ -21,6 +21,7 @@ use bulkhead_hosting::{
     process::ProcessManager,
     process_record::ProcessRole,
     protocol::ports,
+    server_state::ServerState,
 };
 use bulkhead_model::{
     AccountId,
@@ -90,6 +91,19 @@ pub struct GlobalOptions {
 }
 
 impl GlobalOptions {
+    /// Returns the options that select the fleet in a data directory, whatever the environment says.
+    pub fn for_data_dir(data: PathBuf) -> Self {
+        Self {
+            data,
+            endpoint: None,
+            token_file: None,
+            tls_ca: None,
+            tls_cert: None,
+            tls_key: None,
+            idempotency_key: None,
+        }
+    }
+
     /// Replaces the default data directory with the host agent's directory if this machine has joined a fleet as a
     /// host, or is about to join one (`becomes_host`).
     pub fn with_host_data_dir_default(self, becomes_host: bool) -> Self {
@@ -180,6 +194,13 @@ impl GlobalOptions {
     /// addresses that the host has recorded.
     fn local_api_addresses(&self) -> Result<Vec<SocketAddr>, CliError> {
         let host_dir = HostDir::new(&self.data)?;
+        if let Some(server) = ServerState::load(&host_dir)? {
+            let has_other_hosts =
+                host_dir.load_desired_state()?.is_some_and(|state| state.control_plane_addresses.len() > 1);
+            if !has_other_hosts {
+                return Ok(vec![server.addresses.api]);
+            }
+        }
         if let Some(identity) = host_dir.load_identity()? {
             return Ok(host_dir
                 .control_plane_addresses(&identity)?

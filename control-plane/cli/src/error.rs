@@ -13,8 +13,8 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     #[error(
-        "the control plane at {addresses} cannot be reached ({reason}).\nStart a local fleet with `bulkhead dev up`, \
-         or specify --endpoint."
+        "the control plane at {addresses} cannot be reached ({reason}).\nStart the server or the local fleet \
+         (`bulkhead dev up`), or specify --endpoint."
     )]
     Unreachable { addresses: String, reason: String },
     #[error("cannot establish a trusted connection to the control plane at {addresses}: {reason}")]
@@ -34,7 +34,10 @@ pub enum CliError {
     ConsoleUnreachable { console: String, reason: String },
     #[error("{0}")]
     Failed(String),
-    #[error("cannot load the API token: {0}.\nStart a local fleet with `bulkhead dev up`, or specify --token-file.")]
+    #[error(
+        "cannot load the API token: {0}.\nSpecify the directory of a server with --data, start a local fleet with \
+        `bulkhead dev up`, or specify --token-file."
+    )]
     NoToken(ConfigError),
     #[error(
         "--endpoint {endpoint:?} is invalid, or its host name could not be resolved.\nSpecify a host and port, such as \

@@ -6,19 +6,36 @@
 use clap::{Arg, ArgAction, Command};
 
 /// The top-level commands by task, in the order in which `bulkhead --help` lists them.
-pub const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     (
         "Set up and upgrade a fleet",
-        &["dev", "init", "apply", "export", "host", "blueprint", "tls", "dns", "setting", "rollout"],
+        &["server", "dev", "init", "apply", "export", "host", "blueprint", "tls", "dns", "setting", "rollout"],
     ),
-    ("Monitor the fleet", &["health", "status", "fleet", "slo", "usage", "audit", "operation"]),
-    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane", "token", "recovery-file"]),
+    (
+        "Monitor and maintain the fleet",
+        &[
+            "health",
+            "status",
+            "fleet",
+            "slo",
+            "usage",
+            "audit",
+            "operation",
+            "cell",
+            "node",
+            "disk",
+            "worker",
+            "control-plane",
+            "token",
+            "recovery-file",
+        ],
+    ),
     ("Manage tenants", &["account", "key", "user", "access", "backup"]),
     ("Sign in, and work with buckets", &["login", "logout", "archive", "dedup"]),
 ];
 
 const OVERVIEW_FOOTER: &str =
-    "To try Bulkhead, run `bulkhead dev up`. For details, add --help to a command. --version shows the build.";
+    "To try Bulkhead, run `bulkhead server DIR`. For details, add --help to a command. --version shows the build.";
 const COMMAND_FOOTER: &str = "For global options such as --json and --endpoint, see `bulkhead --help`.";
 const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 

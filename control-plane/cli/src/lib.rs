@@ -30,6 +30,7 @@ mod endpoints;
 mod error;
 mod fleet;
 mod fleet_file;
+pub mod fleet_secrets;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
@@ -55,6 +56,7 @@ mod restore_report;
 pub mod rewind;
 pub(crate) mod rollout;
 mod s3_command;
+pub mod server;
 mod setting;
 mod slo;
 mod standby;
@@ -73,6 +75,7 @@ mod tests;
 pub use connection::{Connection, GlobalOptions};
 pub use error::CliError;
 pub use fleet::format_certificate;
+pub use fleet_file::apply_at_server_start;
 pub use operation::{WaitOption, watch};
 pub use output::Output;
 
@@ -89,10 +92,10 @@ const USAGE_EXIT_STATUS: u8 = 2;
 /// Manage Bulkhead, an S3-compatible object store made of independent cells.
 ///
 /// Examples:
-///   bulkhead dev up    Start a fleet on this machine
-///   bulkhead init      Set up a fleet on your own servers
-///   bulkhead fleet     Show the cells and how full they are
-///   bulkhead health    Check for problems
+///   bulkhead server DIR    Run a standalone server
+///   bulkhead init          Set up a fleet on your own servers
+///   bulkhead fleet         Show the cells and how full they are
+///   bulkhead health        Check for problems
 ///   bulkhead account create --name team-a --email team-a@example.org
 #[derive(Debug, Parser)]
 #[command(name = "bulkhead", version, verbatim_doc_comment, max_term_width = 120)]
@@ -136,6 +139,14 @@ enum Command {
     /// Create, inspect, close and remove cells.
     #[command(subcommand, after_help = "Example: bulkhead cell list")]
     Cell(cell::Command),
+    /// Run a standalone server, which keeps one copy of its data.
+    ///
+    /// The root credentials are taken from BULKHEAD_ROOT_USER and BULKHEAD_ROOT_PASSWORD, or from the files in
+    /// BULKHEAD_ROOT_USER_FILE and BULKHEAD_ROOT_PASSWORD_FILE. Otherwise they are generated, and saved in DIR/root.env.
+    /// BULKHEAD_DEFAULT_BUCKETS lists buckets to create, such as `logs,photos:download`. These variables can also begin
+    /// with MINIO_.
+    #[command(after_help = "Example: bulkhead server /srv/bulkhead --address :9000")]
+    Server(Box<server::ServerOptions>),
     /// Set up a fleet on your own servers.
     ///
     /// Run this command on the first host. It shows a plan, then sets up the control plane, the routers and a certified
@@ -271,8 +282,7 @@ enum Command {
 }
 
 /// Parses the process's arguments, runs the command and prints the result.
-#[tokio::main]
-pub async fn main() -> ExitCode {
+pub fn main(run_server: server::RunServer) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let version: &'static str = format_version(build::current_build()).leak();
     let matches = help::with_compact_help(Arguments::command()).version(version).try_get_matches_from(&args);
@@ -285,6 +295,14 @@ pub async fn main() -> ExitCode {
         }
     };
 
+    match arguments.command {
+        Command::Server(options) => run_server(*options, arguments.json),
+        _ => run_and_print(arguments),
+    }
+}
+
+#[tokio::main]
+async fn run_and_print(arguments: Arguments) -> ExitCode {
     let json = arguments.json;
     let failure_status = arguments.failure_exit_status();
     let options = arguments.settings.clone();
@@ -353,6 +371,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
     };
 
     match arguments.command {
+        Command::Server(_) => Err(CliError::Failed("a server can only be started by the `bulkhead` program".into())),
         Command::Init(init) => init.run(options).await,
         Command::Apply(apply) => apply.run(options).boxed().await,
         Command::Export(export) => export.run(options).boxed().await,

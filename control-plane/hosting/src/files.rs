@@ -64,6 +64,18 @@ pub fn write_if_missing(file: &Path, content: impl FnOnce() -> String) -> Result
     if file.try_exists().map_err(io_error_at(file))? { Ok(()) } else { write_atomically(file, &content()) }
 }
 
+/// Like [`write_atomically`], but writes nothing if the file already has this content.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_if_changed(file: &Path, content: &str) -> Result<(), HostError> {
+    if fs::read(file).is_ok_and(|current| current == content.as_bytes()) {
+        Ok(())
+    } else {
+        write_atomically(file, content)
+    }
+}
+
 /// Atomically and durably writes or replaces a file that only its owner may read.
 ///
 /// # Errors

@@ -96,21 +96,6 @@ impl HostConfig {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn file_cannot_be_outside_its_folder_or_replace_an_override() {
-        let is_valid = |name: &str| {
-            let file = HostFile { content: Secret(String::new()), recipients: Recipients::AllHosts };
-            HostConfig { files: [(name.to_owned(), file)].into(), ..HostConfig::default() }.validate().is_ok()
-        };
-        assert!(is_valid("s3-1.key"));
-        assert!(!["../fleet.key", "a/b", "", ".version", "router.toml"].into_iter().any(is_valid));
-    }
-}
-
 /// Changes a path in another machine's data directory to that of this machine's copy of the file, and returns whether
 /// it did. `files_dir` is this machine's [`DIR_NAME`]. A path that exists here is never changed.
 ///
@@ -153,8 +138,18 @@ pub fn with_local_paths(text: &str, files_dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{DIR_NAME, with_local_paths};
+    use super::*;
     use std::fs;
+
+    #[test]
+    fn file_cannot_be_outside_its_folder_or_replace_an_override() {
+        let is_valid = |name: &str| {
+            let file = HostFile { content: Secret(String::new()), recipients: Recipients::AllHosts };
+            HostConfig { files: [(name.to_owned(), file)].into(), ..HostConfig::default() }.validate().is_ok()
+        };
+        assert!(is_valid("s3-1.key"));
+        assert!(!["../fleet.key", "a/b", "", ".version", "router.toml"].into_iter().any(is_valid));
+    }
 
     #[test]
     fn only_missing_files_of_another_data_directory_get_local_paths() {

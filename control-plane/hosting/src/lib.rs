@@ -19,3 +19,4 @@ pub mod process_record;
 pub mod protocol;
 pub mod readiness;
 pub mod restart_backoff;
+pub mod server_state;

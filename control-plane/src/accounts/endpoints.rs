@@ -219,6 +219,9 @@ pub enum ResourceChange {
         bucket: String,
         quota: BucketQuota,
     },
+    DeleteBucketPolicy {
+        bucket: String,
+    },
     SetBucketPolicy {
         bucket: String,
         policy: String,

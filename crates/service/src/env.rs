@@ -18,10 +18,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{
-    task::JoinError,
-    time::{Instant, Sleep, sleep_until},
-};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -249,6 +246,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
     drain: CancellationToken,
+    panic: CancellationToken,
     blocking_mode: BlockingMode,
 }
 
@@ -258,17 +256,30 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.spawn_boxed(name, work.boxed());
+        self.spawn_boxed(name, work.boxed(), Some(self.panic.clone()));
+    }
+
+    /// Like [`Tasks::spawn`], for work whose panic affects only one client. [`Tasks::wait_for_panic`] ignores it.
+    pub fn spawn_for_client(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, work.boxed(), None);
+    }
+
+    /// Waits until a background task has panicked.
+    pub async fn wait_for_panic(&self) {
+        self.panic.cancelled().await;
     }
 
     /// Spawns a boxed task. Like [`Tasks::run_boxed_blocking_work`], it is not generic, so that tokio's task code is
     /// compiled only once.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
-    fn spawn_boxed(&self, name: &'static str, work: BoxFuture<'static, ()>) {
+    fn spawn_boxed(&self, name: &'static str, work: BoxFuture<'static, ()>, panic: Option<CancellationToken>) {
         let task = tokio::spawn(work);
         self.tracker.spawn(async move {
-            if let Err(error) = task.await {
-                log_panic(name, &error);
+            if let Err(error) = task.await
+                && error.is_panic()
+            {
+                tracing::error!(task = name, %error, "a background task panicked");
+                panic.iter().for_each(CancellationToken::cancel);
             }
         });
     }
@@ -341,12 +352,6 @@ impl Tasks {
         self.stop.cancel();
         self.tracker.close();
         tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()
-    }
-}
-
-fn log_panic(name: &'static str, error: &JoinError) {
-    if error.is_panic() {
-        tracing::error!(task = name, %error, "a background task panicked");
     }
 }
 
@@ -446,6 +451,7 @@ mod tests {
     async fn panicking_task_does_not_hang_the_shutdown() {
         let tasks = Tasks::default();
         tasks.spawn("panics", async { panic!("on purpose") });
+        tasks.wait_for_panic().await;
         assert!(tasks.shutdown(Duration::from_secs(5)).await);
     }
 }

@@ -75,8 +75,8 @@ impl Endpoint {
     {
         let HostingNode { env, cell, node, domains, settings, transport, machine_token: token, local_accounts } =
             hosting_node;
-        let upstreams =
-            Upstreams::new(env.clone(), transport.client_config()).with_local_node(LocalNode::new(node.node, s3));
+        let upstreams = Upstreams::new(env.clone(), transport.client_config())
+            .with_local_node(Some((LocalNode::new(node.node, s3), node.s3_address)));
         let local_cell =
             Arc::new(LocalCell { cell, node, local_accounts, routers: RelayRouters::new(&env, &transport, &token) });
 

@@ -20,6 +20,7 @@ use bulkhead_service::{Env, buffers::BufferSizePolicy, client};
 use http::{Request, Response};
 use std::{
     collections::{BTreeMap, HashMap},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -30,8 +31,9 @@ use tokio::time::Instant;
 pub struct Upstreams {
     pub(super) cells: ArcSwap<HashMap<CellId, Arc<UpstreamCell>>>,
     connections: client::Pool<AttemptBody>,
-    /// The node in this process. Set only in a cell endpoint, which runs inside a node.
-    local_node: Option<LocalNode>,
+    /// The node in this process. Set in a cell endpoint and in a standalone server. Node ids are unique only within
+    /// a cell, so it is paired with its S3 address.
+    local_node: Option<(LocalNode, SocketAddr)>,
     pub scheme: http::uri::Scheme,
     pub(super) env: Env,
     started_at: Instant,
@@ -57,16 +59,16 @@ impl Upstreams {
         Self { cells: ArcSwap::default(), connections, local_node: None, scheme, env, started_at, readiness }
     }
 
-    /// Sets a node that is called in-process instead of over the network. Node ids are unique only within a cell, so
-    /// the pool must hold a single cell (see [`Self::set_only_cell`]).
+    /// Sets a node that is called in-process instead of over the network.
     #[must_use]
-    pub(crate) fn with_local_node(self, local: LocalNode) -> Self {
-        Self { local_node: Some(local), ..self }
+    pub(crate) fn with_local_node(self, local_node: Option<(LocalNode, SocketAddr)>) -> Self {
+        Self { local_node, ..self }
     }
 
     /// Returns the node in this process if it is the same node as `node`.
     pub(super) fn as_local_node(&self, node: &UpstreamNode) -> Option<&LocalNode> {
-        self.local_node.as_ref().filter(|local| local.id == node.route.node)
+        let (local, s3_address) = self.local_node.as_ref()?;
+        (local.id == node.route.node && *s3_address == node.route.s3_address).then_some(local)
     }
 
     /// Replaces all cells with a single one. Used in a cell endpoint.
@@ -133,8 +135,8 @@ impl Upstreams {
     /// Chooses the node in this process, if it is healthy, has not been tried, and is in the account's shuffle shard
     /// (the subset of nodes that serves the account).
     fn choose_local_node(&self, cell: &UpstreamCell, account: AccountId, tried: &[NodeId]) -> Option<InFlightAttempt> {
-        let id = self.local_node.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
-        let node = cell.nodes.iter().find(|node| node.route.node == id)?;
+        let id = self.local_node.as_ref().map(|(local, _)| local.id).filter(|id| !tried.contains(id))?;
+        let node = cell.nodes.iter().find(|node| self.as_local_node(node).is_some())?;
         let is_in_shuffle_shard =
             cell.shuffle_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
         let now = self.env.clock.now();

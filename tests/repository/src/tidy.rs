@@ -15,7 +15,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 34] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 35] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -49,12 +49,14 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 34] = [
     ("control-plane/worker", &["api model service raft-store transfer s3-client"]),
     ("control-plane", &["api fuzzing model service raft-store transfer s3-client oidc hosting worker agent"]),
     ("control-plane/cli", &["api fuzzing model service raft-store transfer control-plane hosting agent archive oidc"]),
+    // It only wires the servers together in one process.
+    ("server", &["api model service raft-store cell-limits cell router control-plane hosting agent cli"]),
     ("loadtest", &["api model"]),
     ("loadtest/drills", &["api model loadtest"]),
     // The executable only dispatches to one of these programs.
     (
         "bulkhead",
-        &["service console router dns cell cell-index control-plane hosting agent worker cli loadtest drills"],
+        &["service console router dns cell cell-index control-plane hosting agent worker cli server loadtest drills"],
     ),
     // Only this test crate may combine the router, the cell and the load test's consistency checker.
     (
@@ -111,9 +113,19 @@ fn workspace_root() -> PathBuf {
 fn sources() -> Vec<SourceFile> {
     let workspace_root = workspace_root();
     let mut sources = Vec::new();
-    for dir in
-        ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "benchmarks", "tests"]
-    {
+    for dir in [
+        "crates",
+        "router",
+        "dns",
+        "console",
+        "server",
+        "cell",
+        "control-plane",
+        "loadtest",
+        "bulkhead",
+        "benchmarks",
+        "tests",
+    ] {
         collect_sources(&workspace_root, &workspace_root.join(dir), "rs", &mut sources);
     }
 

@@ -486,7 +486,7 @@ impl BootConfig {
         Ok((replica, ChunkStore::new(local_store.map_err(|error| error.to_string())?, peer_client, env.clone())))
     }
 
-    async fn boot(self, env: Env) -> Result<NodeHandles, String> {
+    fn layout_blueprint(&self) -> Blueprint {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = self.layout.inline_bytes_cap;
         if self.layout.is_standalone {
@@ -495,7 +495,11 @@ impl BootConfig {
         if let Some(erasure) = self.layout.erasure {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
+        blueprint
+    }
 
+    async fn boot(self, env: Env) -> Result<NodeHandles, String> {
+        let mut blueprint = self.layout_blueprint();
         let raw_space_budget = if self.layout.has_tiny_capacity {
             raw_space::shrink_capacity(&mut blueprint)
         } else {

@@ -30,6 +30,7 @@ use crate::{
     endpoints, user::format_created_key,
 };
 use bulkhead_api::BackupTarget;
+use bulkhead_hosting::{files::write_atomically, host_dir};
 use bulkhead_model::text::format_count;
 use clap::Args;
 use host_files::{CurrentHosts, HostFiles};
@@ -94,6 +95,37 @@ pub async fn apply_to_new_fleet(
 ) -> Result<Output, CliError> {
     let (api, plan) = read_and_plan(options, file, false).await?;
     carry_out(&api, plan, before_accounts).await
+}
+
+/// Applies the file for `bulkhead server`, and returns the lines to log. Keys that were generated are added to
+/// `keys_file`, because the log must not contain secrets.
+///
+/// # Errors
+/// Fails if the file is invalid, or if a change fails.
+pub async fn apply_at_server_start(
+    options: &GlobalOptions,
+    file: &Path,
+    keys_file: &Path,
+) -> Result<Vec<String>, CliError> {
+    let (api, plan) = read_and_plan(options, file, false).await?;
+    let reminder = plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned());
+    let mut report = Report { warnings: plan.warnings, ..Report::default() };
+    let mut lines = Vec::new();
+
+    for change in plan.changes {
+        let result = Box::pin(make_changes(&api, vec![change], &mut report)).await;
+        let keys = format_keys(&report);
+        if !keys.is_empty() {
+            write_atomically(keys_file, &(host_dir::read_text(keys_file)?.unwrap_or_default() + &keys))?;
+            lines.push(format!("A new access key is in {}.", keys_file.display()));
+        }
+        report = Report { changes: report.changes, warnings: report.warnings, ..Report::default() };
+        result?;
+    }
+
+    lines.extend(report.changes.iter().map(|change| format!("{}: {change}", file.display())));
+    lines.extend(report.warnings.iter().chain(&reminder).map(|warning| format!("Warning: {warning}")));
+    Ok(lines)
 }
 
 async fn read_and_plan(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<(Connection, Plan), CliError> {
@@ -250,7 +282,7 @@ fn format_warnings(warnings: &[String]) -> String {
 }
 
 fn format_report(report: &Report) -> String {
-    let mut text = if report.changes.is_empty() && report.error.is_none() {
+    let summary = if report.changes.is_empty() && report.error.is_none() {
         "No changes. The fleet matches the file.\n".to_owned()
     } else if report.dry_run {
         format!("Would make {}", format_changes(&report.changes))
@@ -258,7 +290,11 @@ fn format_report(report: &Report) -> String {
         let outcome = if report.error.is_some() { ", and then failed" } else { "" };
         format!("Made {}{outcome}.\n", format_count(report.changes.len(), "change"))
     };
+    summary + &format_keys(report) + &format_warnings(&report.warnings)
+}
 
+fn format_keys(report: &Report) -> String {
+    let mut text = String::new();
     for account in &report.accounts {
         text.push_str(&format!("\n{}", format_created_account(account)));
     }
@@ -268,5 +304,5 @@ fn format_report(report: &Report) -> String {
     for saved in &report.custom_keys {
         text.push_str(&format!("\nIn account {}:\n{}", saved.key.account_id, format_saved_key(saved)));
     }
-    text + &format_warnings(&report.warnings)
+    text
 }

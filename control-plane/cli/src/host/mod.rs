@@ -3,7 +3,7 @@
 pub(super) mod agent_service;
 pub(super) mod growth;
 pub mod init;
-mod join;
+pub(super) mod join;
 mod removal;
 mod roles;
 

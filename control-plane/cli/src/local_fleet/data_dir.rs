@@ -2,7 +2,7 @@
 
 use super::{LocalFleetError, layout::FleetLayout};
 use crate::limits::{DATABASE_UNLOCK_TIMEOUT, DEV_UP_LOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
-use bulkhead_hosting::{limits::POLL_INTERVAL, process::ProcessManager};
+use bulkhead_hosting::{limits::POLL_INTERVAL, process::ProcessManager, server_state::ServerState};
 use bulkhead_model::text::format_bytes;
 use bulkhead_service::env::Clock;
 use rustix::{fs::statvfs, process::geteuid};
@@ -23,6 +23,10 @@ const OTHER_DIRECTORY_HINT: &str = "choose another directory with --data";
 pub fn check(data_dir: &Path) -> Result<(), LocalFleetError> {
     let is_set_up = data_dir.join("port").is_file();
     let unusable_dir_error = |reason: String| LocalFleetError::UnusableDataDir { data_dir: data_dir.into(), reason };
+    if ServerState::exists_at(data_dir) {
+        return Err(unusable_dir_error("it belongs to a standalone server; run `bulkhead server`".into()));
+    }
+
     let writability_test_file = data_dir.join("probe");
     let result = fs::create_dir_all(data_dir).and_then(|()| {
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&writability_test_file)?;

@@ -85,6 +85,10 @@ fn build_request(change: ResourceChange) -> (&'static str, String, Request) {
         ResourceChange::SetBucketQuota { bucket, quota } => {
             ("PutBucketQuota", bucket, "bucket-quota", format_quota(quota))
         }
+        ResourceChange::DeleteBucketPolicy { bucket } => {
+            let request = Request::new(Method::DELETE, &bucket, "").query("policy", "");
+            return ("DeleteBucketPolicy", format!("bucket {bucket}"), request);
+        }
         ResourceChange::SetBucketPolicy { bucket, policy } => ("PutBucketPolicy", bucket, "policy", policy),
     };
 

@@ -323,7 +323,7 @@ impl AcceptLoop {
                 drop((gauge_guard, permit, source_permit));
             };
 
-            self.env.tasks.spawn("connection", self.connections.track_future(connection));
+            self.env.tasks.spawn_for_client("connection", self.connections.track_future(connection));
         }
 
         self.connections.close();

@@ -85,7 +85,12 @@ impl Metrics {
     /// per-cell series do not accumulate.
     #[must_use]
     pub fn with_scrape_callback(self, scrape_callback: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { scrape_callback: Some(Arc::new(scrape_callback)), ..self }
+        let earlier_callback = self.scrape_callback.clone();
+        let all_callbacks = move || {
+            earlier_callback.iter().for_each(|callback| callback());
+            scrape_callback();
+        };
+        Self { scrape_callback: Some(Arc::new(all_callbacks)), ..self }
     }
 
     /// All series in Prometheus's text format.

@@ -20,7 +20,9 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::PathBuf;
-use tracing_subscriber::{EnvFilter, Layer, Registry, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry, fmt::writer::BoxMakeWriter, layer::SubscriberExt as _, util::SubscriberInitExt as _,
+};
 
 /// Logs and traces.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -126,6 +128,27 @@ impl Telemetry {
 /// # Errors
 /// Fails if the filter or the endpoint is unusable, or if telemetry is already set up.
 pub fn init(env: &Env, config: &TelemetryConfig, identity: &ProcessIdentity) -> Result<Telemetry, TelemetryError> {
+    install(env, config, identity, BoxMakeWriter::new(std::io::stderr))
+}
+
+/// Like [`init`], but logs go to stdout.
+///
+/// # Errors
+/// Fails like [`init`].
+pub fn init_with_stdout(
+    env: &Env,
+    config: &TelemetryConfig,
+    identity: &ProcessIdentity,
+) -> Result<Telemetry, TelemetryError> {
+    install(env, config, identity, BoxMakeWriter::new(std::io::stdout))
+}
+
+fn install(
+    env: &Env,
+    config: &TelemetryConfig,
+    identity: &ProcessIdentity,
+    writer: BoxMakeWriter,
+) -> Result<Telemetry, TelemetryError> {
     let tracer_provider = match &config.otlp_endpoint {
         Some(endpoint) => Some(otlp::tracer_provider(endpoint, config, identity)?),
         None => None,
@@ -138,9 +161,11 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &ProcessIdentity) -> 
                 .flatten_event(true)
                 .with_span_list(false)
                 .fmt_fields(span_fields::SpanFields)
-                .with_writer(std::io::stderr),
+                .with_writer(writer),
         ),
-        LogFormat::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
+        LogFormat::Text => {
+            Box::new(tracing_subscriber::fmt::layer().with_ansi(false).with_target(false).with_writer(writer))
+        }
     };
 
     let log_layer = log_layer.with_filter(EnvFilter::try_new(moved_log_targets::translate_filter(&config.log))?);

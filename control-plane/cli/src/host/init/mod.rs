@@ -17,35 +17,23 @@ use super::{
     join_command, poll_hosts_until,
 };
 use crate::{
-    CliError, Connection, GlobalOptions, Output,
-    endpoints::hosts,
-    fleet_file,
-    limits::{INIT_CA_VALIDITY_DAYS, INVITATION_VALIDITY_SECONDS},
-    operation,
-    output::format_time,
-    prompt::Confirmation,
-    recovery_file,
+    CliError, Connection, GlobalOptions, Output, endpoints::hosts, fleet_file, fleet_secrets,
+    limits::INVITATION_VALIDITY_SECONDS, operation, output::format_time, prompt::Confirmation, recovery_file,
 };
 use bulkhead_agent::check::PlannedHost;
-use bulkhead_control_plane::{
-    certificate_authority, hosts::endpoints::InviteRequest, limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS, secrets,
-};
+use bulkhead_control_plane::hosts::endpoints::InviteRequest;
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     builds,
-    files::{to_toml, write_atomically, write_if_missing},
+    files::{to_toml, write_atomically},
     host_dir::{HostDir, HostIdentity},
-    protocol::{CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostState, MachineHardware},
+    protocol::{CONTROL_PLANE_PROCESS, Host, HostDesiredState, HostState, MachineHardware},
 };
 use bulkhead_model::{NodeId, text::format_count};
-use bulkhead_service::{
-    build,
-    env::{Clock, Rng},
-};
+use bulkhead_service::build;
 use clap::Args;
 use first_cell::FirstCell;
 use options::{InitOptions, InitPlan};
-use rcgen::KeyPair;
 use std::path::PathBuf;
 
 /// The file in the host's data directory that stores the options of the first run.
@@ -164,34 +152,12 @@ fn save_options(host_dir: &HostDir, plan: &InitPlan) -> Result<(), CliError> {
 
 /// Creates the fleet's secrets, and the desired state that makes this host's agent start the control plane.
 fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> Result<(), CliError> {
-    let clock = Clock::system();
-    let rng = Rng::from_os();
-    let tls = host_dir.mutual_tls_files();
-    let (_, key) = join::load_or_create_credentials(host_dir, &plan.name)?;
     builds::install_running_program(host_dir, program)?;
-
-    let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &clock)?;
-    let certificate = certificate_authority::issue_for_public_key(
-        &ca.key,
-        plan.name.as_str(),
-        plan.address,
-        key.public_key_raw(),
-        TLS_CERTIFICATE_VALIDITY_DAYS,
-        &clock,
-    )?;
-
-    // Do this first, because it fails if the host's data directory already contains a fleet's data.
+    // Do this before the secrets are created, because it fails if the directory already contains a fleet's data.
     BootstrapMode::NewFleet.save(&host_dir.file_path(CONTROL_PLANE_PROCESS))?;
-    write_atomically(&tls.certificate, &(certificate + &ca.certificate))?;
-    write_atomically(&tls.ca, &ca.certificate)?;
-    write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
-    write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+    fleet_secrets::create(host_dir, &plan.name, plan.address)?;
 
     let (az, roles) = plan.machines().swap_remove(0);
-    for secret in FleetSecret::for_roles(roles) {
-        write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
-    }
-
     let control_plane_addresses = vec![plan.address];
     host_dir.save_desired_state(&HostDesiredState {
         default_build: build::current_build().into(),

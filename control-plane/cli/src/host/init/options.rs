@@ -237,7 +237,7 @@ impl InitPlan {
         if !(AZ_NAMES.len()..=HOSTS_MAX).contains(&hosts) {
             return fail(format!(
                 "--hosts is {hosts}, but must be 3 to {HOSTS_MAX} because a cell spans three availability zones. On a \
-                 single machine, use `bulkhead dev up`"
+                 single machine, use `bulkhead server`"
             ));
         }
 

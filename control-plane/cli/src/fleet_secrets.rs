@@ -1,0 +1,55 @@
+//! Creates the secrets and the CA of a new fleet in the data directory of its first host.
+
+use crate::{CliError, host::join, limits::INIT_CA_VALIDITY_DAYS};
+use bulkhead_control_plane::{certificate_authority, limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS, secrets};
+use bulkhead_hosting::{
+    error::io_error_at,
+    files::{write_atomically, write_if_missing},
+    host_dir::HostDir,
+    protocol::{FleetSecret, HostRoles},
+};
+use bulkhead_model::HostName;
+use bulkhead_service::env::{Clock, Rng};
+use rcgen::KeyPair;
+use std::{fs, net::IpAddr, path::Path};
+
+/// Creates the fleet's secrets and the host's credentials. Replaces the CA, so the fleet must not exist yet.
+///
+/// # Errors
+/// Fails if a file cannot be read or written. The same applies to the functions below.
+pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<(), CliError> {
+    join::load_or_create_credentials(host_dir, name)?;
+    let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &Clock::system())?;
+    write_atomically(&host_dir.mutual_tls_files().ca, &ca.certificate)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+
+    let rng = Rng::from_os();
+    for secret in FleetSecret::for_roles(HostRoles { control_plane: true, router: true }) {
+        write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
+    }
+    issue_certificate(host_dir, name, address)
+}
+
+/// Issues the TLS certificate of a host that has the CA's key.
+pub fn issue_certificate(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<(), CliError> {
+    let tls = host_dir.mutual_tls_files();
+    let certificate = certificate_authority::issue_for_public_key(
+        &read(&host_dir.secret_file(FleetSecret::CaKey))?,
+        name.as_str(),
+        address,
+        KeyPair::from_pem(&read(&tls.key)?)?.public_key_raw(),
+        TLS_CERTIFICATE_VALIDITY_DAYS,
+        &Clock::system(),
+    )?;
+    Ok(write_atomically(&tls.certificate, &(certificate + &read(&tls.ca)?))?)
+}
+
+/// Returns the host's public key in hex.
+pub fn public_key(host_dir: &HostDir) -> Result<String, CliError> {
+    Ok(hex::encode(KeyPair::from_pem(&read(&host_dir.mutual_tls_files().key)?)?.public_key_raw()))
+}
+
+fn read(file: &Path) -> Result<String, CliError> {
+    Ok(fs::read_to_string(file).map_err(io_error_at(file))?)
+}

@@ -1,0 +1,39 @@
+//! The options of `bulkhead server`. The executable injects the server itself, because it contains a cell node and a
+//! router, on which the command line does not depend.
+
+use clap::Args;
+use std::{net::IpAddr, path::PathBuf, process::ExitCode};
+
+/// Runs a standalone server. The second argument is whether it logs JSON.
+pub type RunServer = fn(ServerOptions, bool) -> ExitCode;
+
+#[derive(Debug, Clone, Args)]
+pub struct ServerOptions {
+    /// Data directory. It is created if it does not exist.
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Address for S3 requests, as `HOST:PORT` or `:PORT`. Default: port 9000.
+    #[arg(long, env = "BULKHEAD_ADDRESS")]
+    pub address: Option<String>,
+    /// Address of the web console, or `off`. Default: the S3 port plus 1.
+    #[arg(long, env = "BULKHEAD_CONSOLE_ADDRESS", value_name = "ADDRESS")]
+    pub console_address: Option<String>,
+    /// Address for Prometheus metrics, which need no authentication. Default: none.
+    #[arg(long, env = "BULKHEAD_METRICS_ADDRESS", value_name = "ADDRESS")]
+    pub metrics_address: Option<String>,
+    /// Accept clients from other machines at the default addresses.
+    #[arg(long, env = "BULKHEAD_PUBLIC")]
+    pub public: bool,
+    /// Fleet file to apply at each start, as with `bulkhead apply`.
+    #[arg(long, env = "BULKHEAD_FILE")]
+    pub file: Option<PathBuf>,
+    /// Permanent address at which hosts that join reach this server.
+    #[arg(long, env = "BULKHEAD_FLEET_ADDRESS", value_name = "IP")]
+    pub fleet_address: Option<IpAddr>,
+    /// File that exists only while the server is ready. It contains the URLs of S3 and the console.
+    #[arg(long, env = "BULKHEAD_READY_FILE", value_name = "FILE")]
+    pub ready_file: Option<PathBuf>,
+    /// Log filter, such as `debug`.
+    #[arg(long, env = "BULKHEAD_LOG", value_name = "FILTER")]
+    pub log: Option<String>,
+}

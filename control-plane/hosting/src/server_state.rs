@@ -1,0 +1,86 @@
+//! `server.json`, which marks a host directory as that of a standalone server and holds what the server remembers
+//! between starts.
+
+use crate::{
+    error::HostError,
+    host_dir::{self, HostDir},
+};
+use bulkhead_model::AccessKeyId;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::Path,
+};
+
+const FILE_NAME: &str = "server.json";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerState {
+    /// False until the first start has created the root account. No client has been served before then.
+    pub is_set_up: bool,
+    pub addresses: InternalAddresses,
+    /// The ids of the root keys that the server may have created.
+    pub root_key_ids: BTreeSet<AccessKeyId>,
+    /// A keyed hash of the root credentials that were last applied.
+    pub root_credentials_digest: Option<String>,
+    /// The anonymous access that was last applied to each default bucket.
+    pub bucket_access: BTreeMap<String, AnonymousAccess>,
+}
+
+/// The listeners through which the parts of a server call each other. They all have the same IP address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InternalAddresses {
+    pub api: SocketAddr,
+    pub control_plane_peer: SocketAddr,
+    pub enrolment: SocketAddr,
+    pub node_s3: SocketAddr,
+    pub node_admin: SocketAddr,
+    pub node_peer: SocketAddr,
+    pub router_admin: SocketAddr,
+}
+
+/// What anyone may do in a bucket without credentials. The names are those of `mc anonymous set`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AnonymousAccess {
+    #[default]
+    None,
+    Download,
+    Upload,
+    Public,
+}
+
+impl ServerState {
+    pub fn new(addresses: InternalAddresses) -> Self {
+        Self {
+            is_set_up: false,
+            addresses,
+            root_key_ids: BTreeSet::new(),
+            root_credentials_digest: None,
+            bucket_access: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether `dir` is the data directory of a standalone server.
+    pub fn exists_at(dir: &Path) -> bool {
+        dir.join(FILE_NAME).exists()
+    }
+
+    /// # Errors
+    /// Fails if the file cannot be read.
+    pub fn load(host_dir: &HostDir) -> Result<Option<Self>, HostError> {
+        host_dir::read_json(&host_dir.file_path(FILE_NAME))
+    }
+
+    /// Writes nothing if the state is unchanged, because the disk may be full.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or written.
+    pub fn save(&self, host_dir: &HostDir) -> Result<(), HostError> {
+        if Self::load(host_dir)?.as_ref() == Some(self) {
+            return Ok(());
+        }
+        host_dir::write_json(&host_dir.file_path(FILE_NAME), self)
+    }
+}

@@ -1,0 +1,165 @@
+//! Generates the configuration of each part. It is what an agent generates for a host, with the server's addresses.
+
+use crate::addresses::{ConsoleAddress, PublicAddresses};
+use anyhow::Context as _;
+use bulkhead_agent::{
+    configs::{ConfigGenerator, DesiredProcess},
+    overrides::Overrides,
+};
+use bulkhead_hosting::{
+    files::{to_toml, write_if_changed},
+    host_dir::{HostDir, HostIdentity},
+    protocol::{HostDesiredState, NodeRef},
+    server_state::InternalAddresses,
+};
+use bulkhead_model::NodeId;
+use bulkhead_service::{build, config};
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+};
+use toml::{Table, Value};
+
+/// Everything that determines the configurations, except for the overrides.
+pub struct Layout {
+    pub host_dir: HostDir,
+    pub identity: HostIdentity,
+    pub node: NodeRef,
+    pub internal: InternalAddresses,
+    pub public: PublicAddresses,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigFile {
+    path: PathBuf,
+    text: String,
+}
+
+impl ConfigFile {
+    fn new(process: &DesiredProcess, table: &Table) -> Self {
+        let text = format!("# Written by `bulkhead server`. Make changes with a fleet file.\n{}", to_toml(table));
+        Self { path: process.config_file.clone(), text }
+    }
+
+    /// Writes the file, and returns its path.
+    pub fn write(&self) -> anyhow::Result<&Path> {
+        write_if_changed(&self.path, &self.text)?;
+        Ok(&self.path)
+    }
+
+    fn write_proposal(&self) -> anyhow::Result<PathBuf> {
+        let proposal = Self { path: self.path.with_extension("proposed.toml"), text: self.text.clone() };
+        proposal.write().map(Path::to_owned)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Configs {
+    pub control_plane: ConfigFile,
+    pub node: ConfigFile,
+    pub router: ConfigFile,
+}
+
+impl Layout {
+    /// The shared configuration of the fleet, and the operator's files in `host.d` of the data directory.
+    pub fn overrides(&self) -> Overrides {
+        Overrides::new(&self.host_dir, self.host_dir.file_path("host.d"))
+    }
+
+    pub fn generate_configs(&self) -> anyhow::Result<Configs> {
+        let desired_state = HostDesiredState { default_build: build::current_build().into(), ..Default::default() };
+        let generator = ConfigGenerator {
+            host_dir: &self.host_dir,
+            identity: &self.identity,
+            desired_state: &desired_state,
+            overrides: &self.overrides(),
+        };
+
+        // The node and the router call only this control plane node, which stays in its group as long as they run.
+        let own_api = Value::from(vec![self.internal.api.to_string()]);
+
+        let process = generator.control_plane(NodeId(1))?;
+        let mut table: Table = process.config.parse()?;
+        set_address(&mut table, "api", self.internal.api);
+        set_address(&mut table, "peer", self.internal.control_plane_peer);
+        set_address(subtable(subtable(&mut table, "provision")?, "hosts")?, "enrolment", self.internal.enrolment);
+        table.insert("apis".into(), own_api.clone());
+        // Probes would keep an idle disk busy.
+        table.entry("probe_seconds").or_insert(Value::Integer(0));
+        let control_plane = ConfigFile::new(&process, &table);
+
+        let process = generator.node(&self.node, &self.identity.region)?;
+        let mut table: Table = process.config.parse()?;
+        table.insert("control_plane".into(), own_api.clone());
+        let node = ConfigFile::new(&process, &table);
+
+        let process = generator.router()?;
+        let mut table: Table = process.config.parse()?;
+        set_address(&mut table, "s3", self.public.s3);
+        set_address(&mut table, "admin", self.internal.router_admin);
+        table.insert("control_plane".into(), own_api);
+        self.configure_console(&mut table)?;
+        Ok(Configs { control_plane, node, router: ConfigFile::new(&process, &table) })
+    }
+
+    /// Unless the fleet file configures the console, it is as exposed as S3, and operators may use it only from this
+    /// machine.
+    fn configure_console(&self, router: &mut Table) -> anyhow::Result<()> {
+        let (ConsoleAddress::Default(address) | ConsoleAddress::Specified(address)) = self.public.console else {
+            router.remove("console");
+            return Ok(());
+        };
+
+        let has_tls = router.contains_key("s3_tls");
+        let console = subtable(router, "console")?;
+        if !console.contains_key("listen") || matches!(self.public.console, ConsoleAddress::Specified(_)) {
+            set_address(console, "listen", address);
+        }
+        if !has_tls {
+            console.remove("tls");
+        }
+        if !console.contains_key("tls") && !console.contains_key("plain_http") {
+            console.insert(if has_tls { "tls" } else { "plain_http" }.into(), true.into());
+        }
+        console.entry("operator_networks").or_insert_with(|| vec!["127.0.0.1", "::1"].into());
+        Ok(())
+    }
+}
+
+impl Configs {
+    /// Checks that the server could start with these configurations. It currently listens at `own_addresses`.
+    pub fn check(&self, has_node: bool, own_addresses: &[SocketAddr]) -> anyhow::Result<()> {
+        config::load::<bulkhead_control_plane::config::Config>(&self.control_plane.write_proposal()?)?;
+        if has_node {
+            bulkhead_cell::config::Config::load(&self.node.write_proposal()?)?;
+        }
+
+        let router = bulkhead_router::config::Config::load(&self.router.write_proposal()?)?;
+        for address in client_addresses(&router) {
+            if own_addresses.iter().all(|own| own.port() != address.port()) {
+                TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the addresses at which a router accepts clients.
+pub fn client_addresses(router: &bulkhead_router::config::Config) -> Vec<SocketAddr> {
+    let tls = router.s3_tls.as_ref();
+    let optional_addresses = [
+        tls.map(|tls| tls.listen),
+        tls.and_then(|tls| tls.acme.as_ref()).map(|acme| acme.listen),
+        router.console.as_ref().map(|console| console.listen),
+    ];
+    optional_addresses.into_iter().flatten().chain([router.s3]).collect()
+}
+
+fn set_address(table: &mut Table, key: &str, address: SocketAddr) {
+    table.insert(key.into(), address.to_string().into());
+}
+
+fn subtable<'a>(table: &'a mut Table, key: &str) -> anyhow::Result<&'a mut Table> {
+    let value = table.entry(key).or_insert_with(|| Table::new().into());
+    value.as_table_mut().with_context(|| format!("the override of {key} must be a table"))
+}

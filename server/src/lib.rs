@@ -1,0 +1,51 @@
+//! `bulkhead server`: a control plane node, one cell node and a router in one process.
+//!
+//! This crate only configures, starts and stops those parts. To the control plane, the server is a host whose agent is
+//! [`agent`], so other hosts can join it and take over its accounts.
+
+mod addresses;
+mod agent;
+mod configs;
+mod data_dir;
+mod default_buckets;
+mod environment;
+mod lifecycle;
+mod limits;
+mod parts;
+mod root_account;
+mod start_message;
+
+use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
+use bulkhead_cli::server::ServerOptions;
+use bulkhead_router::console::ConsoleFactory;
+use bulkhead_service::shutdown;
+use lifecycle::StopReason;
+use std::{
+    os::unix::process::CommandExt as _,
+    process::{Command, ExitCode},
+};
+
+/// Runs a server until it receives a shutdown signal or one of its parts fails.
+pub fn main(options: ServerOptions, logs_json: bool, console_factory: ConsoleFactory) -> ExitCode {
+    shutdown::report_exit("bulkhead server", run(options, logs_json, console_factory))
+}
+
+fn run(options: ServerOptions, logs_json: bool, console_factory: ConsoleFactory) -> anyhow::Result<()> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
+    let result = runtime.block_on(lifecycle::run(options, logs_json, console_factory));
+    runtime.shutdown_timeout(DISK_CLOSE_TIMEOUT);
+
+    match result? {
+        StopReason::Signal | StopReason::RemovedFromFleet => Ok(()),
+        StopReason::Reconfigured => Err(restart_process().context("cannot restart with the new configuration")),
+    }
+}
+
+/// Runs this program again in this process, so that its supervisor sees no exit. Returns only on failure.
+fn restart_process() -> anyhow::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // The program's file may have been replaced by another build. The link still leads to the running one.
+    Command::new("/proc/self/exe").arg0(name).args(arguments).exec().into()
+}

@@ -1,0 +1,295 @@
+//! The life of a server: prepare the data directory, start the parts, create what was declared, serve, and stop.
+
+use crate::{
+    addresses::{self, PortFinder},
+    agent::{Agent, Instruction, missing_data_message, node_action},
+    configs::{self, Layout},
+    data_dir, default_buckets,
+    environment::Environment,
+    limits::{PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    parts::Parts,
+    root_account, start_message,
+};
+use anyhow::{Context as _, bail, ensure};
+use bulkhead_agent::node_files;
+use bulkhead_cli::{GlobalOptions, server::ServerOptions};
+use bulkhead_hosting::{
+    files::write_atomically,
+    host_dir::{self, HostDir},
+    protocol::{HostMode, NodeAction},
+    server_state::ServerState,
+};
+use bulkhead_model::api::control_plane::AccountState;
+use bulkhead_router::console::ConsoleFactory;
+use bulkhead_service::{
+    Env, health,
+    http::{self, ListenerOptions},
+    open_files, shutdown,
+    telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
+};
+use std::{fs, pin::pin, sync::Arc};
+use tokio::{sync::watch, time::timeout};
+
+/// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
+const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopReason {
+    Signal,
+    Reconfigured,
+    RemovedFromFleet,
+}
+
+struct Server {
+    options: ServerOptions,
+    environment: Environment,
+    layout: Layout,
+    console_factory: ConsoleFactory,
+    env: Env,
+    has_node: bool,
+    /// Whether other hosts have joined the control plane.
+    is_in_fleet: bool,
+}
+
+pub async fn run(
+    options: ServerOptions,
+    logs_json: bool,
+    console_factory: ConsoleFactory,
+) -> anyhow::Result<StopReason> {
+    let env = Env::system();
+    let log = options.log.clone().unwrap_or_else(|| DEFAULT_LOG_FILTER.into());
+    let format = if logs_json { LogFormat::Json } else { LogFormat::Text };
+    let mut logging = TelemetryConfig { log, format, ..TelemetryConfig::default() };
+    logging.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
+    let identity = ProcessIdentity { service: "bulkhead-server", labels: Vec::new() };
+    let telemetry = telemetry::init_with_stdout(&env, &logging, &identity)?;
+    open_files::raise_open_file_limit()?;
+
+    let environment = Environment::from_process()?;
+    for name in &environment.ignored_names {
+        tracing::warn!("{name} has no effect on Bulkhead; see docs/operators/standalone.md");
+    }
+
+    data_dir::check(&options.dir)?;
+    let _lock = data_dir::lock(&options.dir)?;
+    let mut parts = Parts::new(telemetry.metrics(), env.clone());
+    let ready_file = options.ready_file.clone();
+    let remove_ready_file =
+        || ready_file.iter().try_for_each(|file| host_dir::not_found_as_none(fs::remove_file(file)).map(drop));
+    remove_ready_file().context("cannot remove the ready file")?;
+
+    let prepare_and_serve = async {
+        let (server, state) = Server::prepare(options, environment, console_factory, env)?;
+        server.serve(state, &mut parts).await
+    };
+    // The signal is polled first, which installs its handler before anything starts.
+    let result = tokio::select! {
+        biased;
+        signal_result = shutdown::wait_for_signal() => signal_result.map(|()| StopReason::Signal).map_err(Into::into),
+        result = Box::pin(prepare_and_serve) => result,
+    };
+
+    let removal = remove_ready_file();
+    parts.stop().await;
+    telemetry.shutdown().await;
+    let reason = result?;
+    removal.context("cannot remove the ready file")?;
+    Ok(reason)
+}
+
+impl Server {
+    fn prepare(
+        options: ServerOptions,
+        environment: Environment,
+        console_factory: ConsoleFactory,
+        env: Env,
+    ) -> anyhow::Result<(Self, ServerState)> {
+        let host_dir = HostDir::new(&options.dir)?;
+        let saved_state = ServerState::load(&host_dir)?;
+        let saved_addresses = saved_state.as_ref().map(|state| state.addresses);
+        let is_new = !saved_state.as_ref().is_some_and(|state| state.is_set_up);
+        let desired_state = host_dir.load_desired_state()?.filter(|_| !is_new).unwrap_or_default();
+        ensure!(
+            desired_state.mode != HostMode::StopPermanently,
+            "this server was removed from its fleet, whose hosts now serve its accounts. {} can be deleted",
+            host_dir.dir.display()
+        );
+
+        let saved_ip = saved_addresses.map(|addresses| addresses.api.ip());
+        let is_in_fleet = desired_state.control_plane_addresses.len() > 1;
+        let fleet_address = addresses::fleet_address(options.fleet_address, saved_ip.filter(|_| is_in_fleet))?;
+
+        let mut port_finder = PortFinder::default();
+        let public = port_finder.public(&options, &environment)?;
+        let internal = port_finder.internal(fleet_address, saved_addresses)?;
+        let node = data_dir::node_ref(&internal);
+        let node_dir = host_dir.node_dir(&node);
+        bulkhead_cell::node::release_startup_reserve(&node_dir.join("data"));
+
+        let state = match saved_state.filter(|_| !is_new) {
+            Some(state) => ServerState { addresses: internal, ..state },
+            None => ServerState::new(internal),
+        };
+        state.save(&host_dir).context("cannot write to the data directory; check its owner and its free space")?;
+        if is_new {
+            data_dir::initialise(&host_dir, &node)?;
+        }
+
+        let is_stopped = matches!(node_action(&desired_state, &node), Some(NodeAction::Stop | NodeAction::Remove));
+        let has_node = !is_stopped && node_dir.try_exists()?;
+        if has_node {
+            let index_dir = node_dir.join("data/index");
+            ensure!(is_new || index_dir.try_exists()?, "{}", missing_data_message(&index_dir));
+            data_dir::prepare_node(&host_dir, &node)?;
+        }
+
+        let identity = data_dir::update_identity(&host_dir, internal.api.ip(), is_new, &env.clock)?;
+        let layout = Layout { host_dir, identity, node, internal, public };
+        Ok((Self { options, environment, layout, console_factory, env, has_node, is_in_fleet }, state))
+    }
+
+    async fn serve(&self, state: ServerState, parts: &mut Parts) -> anyhow::Result<StopReason> {
+        let configs = self.layout.generate_configs()?;
+        parts.start_storage(&configs, self.has_node).await?;
+        if let Some(node) = parts.node.as_ref().filter(|_| !state.is_set_up) {
+            node.form_standalone_group().await?;
+            wait_for_node(node).await?;
+        }
+
+        let mut agent = Agent::new(&self.layout, &configs, &self.env)?;
+        agent.is_new = !state.is_set_up;
+        agent.has_node = self.has_node;
+
+        let mut set_up = pin!(self.create_declared_resources(state, agent.watch_connection()));
+        let mut is_open = false;
+        loop {
+            let instruction = tokio::select! {
+                error = parts.wait_for_failure() => return Err(error),
+                instruction = agent.next_instruction() => Some(instruction?),
+                result = &mut set_up, if !is_open => result.map(|()| None)?,
+            };
+
+            match instruction {
+                None => {
+                    agent.client_addresses = self.open_to_clients(parts, &configs.router).await?;
+                    is_open = true;
+                }
+                Some(Instruction::StopNode { should_remove }) => {
+                    parts.stop_node().await;
+                    agent.has_node = false;
+                    if should_remove {
+                        let (host_dir, node) = (self.layout.host_dir.clone(), self.layout.node.clone());
+                        self.env.tasks.run_blocking_work(move || node_files::remove(&host_dir, &node)).await??;
+                        tracing::info!("The standalone cell was retired. This server now only forwards requests.");
+                    }
+                }
+                Some(Instruction::Restart) => {
+                    tracing::info!("Restarting with a new configuration.");
+                    return Ok(StopReason::Reconfigured);
+                }
+                Some(Instruction::LeaveFleet) => {
+                    tracing::info!("This server was removed from the fleet, and is stopping.");
+                    return Ok(StopReason::RemovedFromFleet);
+                }
+            }
+        }
+    }
+
+    /// Applies the root credentials, the default buckets and the fleet file.
+    async fn create_declared_resources(
+        &self,
+        mut state: ServerState,
+        mut is_connected: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let host_dir = &self.layout.host_dir;
+        if self.is_in_fleet {
+            // The fleet may have changed since these were written, and the router must start even if it is down.
+            if self.options.file.is_some() || root_account::has_pending_change(host_dir, &state, &self.environment)? {
+                tracing::warn!(
+                    "--file and changes of the root credentials or default buckets have no effect, because other hosts \
+                     have joined; use `bulkhead apply` or `bulkhead key`"
+                );
+            }
+            return Ok(());
+        }
+
+        is_connected.wait_for(|is_connected| *is_connected).await?;
+        let options = GlobalOptions::for_data_dir(host_dir.dir.clone());
+        let api = options.connect()?;
+        root_account::apply(&api, host_dir, &mut state, self.environment.root_credentials.as_ref()).await?;
+
+        let buckets = &self.environment.default_buckets;
+        if !buckets.is_empty() {
+            match root_account::find(&api).await?.filter(|account| account.state == AccountState::Active) {
+                Some(account) => {
+                    default_buckets::apply(&api, account.account_id, buckets, &state.bucket_access).await?;
+                    state.bucket_access.extend(buckets.clone());
+                    state.save(host_dir)?;
+                }
+                None => tracing::warn!("the default buckets were skipped, because the account root is not active"),
+            }
+        }
+
+        if let Some(file) = &self.options.file {
+            let keys_file = host_dir.file_path("generated-keys.txt");
+            for line in bulkhead_cli::apply_at_server_start(&options, file, &keys_file).await? {
+                tracing::info!("{line}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the public listeners, and returns their addresses.
+    async fn open_to_clients(
+        &self,
+        parts: &mut Parts,
+        router_file: &configs::ConfigFile,
+    ) -> anyhow::Result<Vec<std::net::SocketAddr>> {
+        if let Some(node) = parts.node.as_ref().filter(|_| !self.is_in_fleet) {
+            wait_for_node(node).await?;
+        }
+
+        let router_config = parts.start_router(router_file, self.console_factory).await.context(
+            "the router failed to start. If a fleet file configured it, correct that file and pass it with --file",
+        )?;
+        if let Some(router) = parts.router().filter(|_| !self.is_in_fleet) {
+            let is_current = async {
+                while !router.routing_table.is_up_to_date() {
+                    tokio::time::sleep(RETRY_PAUSE / 50).await;
+                }
+            };
+            timeout(PART_READY_TIMEOUT, is_current).await.context("the router has not received a routing table")?;
+        }
+
+        if let Some(address) = self.layout.public.metrics {
+            let metrics = parts.node.as_ref().map_or_else(|| parts.metrics.clone(), bulkhead_cell::node::Node::metrics);
+            let routes = health::routes(metrics, Arc::new(Vec::new));
+            let listener = http::serve(&self.env, address, ListenerOptions::new("metrics"), routes).await;
+            listener.with_context(|| format!("cannot listen on {address}"))?;
+        }
+
+        for line in start_message::lines(&router_config, &self.layout.host_dir, parts.node.is_some()) {
+            tracing::info!("{line}");
+        }
+        if let Some(file) = &self.options.ready_file {
+            write_atomically(file, &start_message::ready_file_text(&router_config))?;
+        }
+        Ok(configs::client_addresses(&router_config))
+    }
+}
+
+async fn wait_for_node(node: &bulkhead_cell::node::Node) -> anyhow::Result<()> {
+    let mut logged_blockers = String::new();
+    for _ in 0..PART_READY_TIMEOUT.as_secs() / WAIT_LOG_INTERVAL.as_secs() {
+        if timeout(WAIT_LOG_INTERVAL, node.wait_until_ready()).await.is_ok() {
+            return Ok(());
+        }
+
+        let blockers = node.readiness_blockers().join(" and for ");
+        if blockers != logged_blockers {
+            tracing::warn!("waiting for {blockers}");
+            logged_blockers = blockers;
+        }
+    }
+    bail!("the node is still waiting for {logged_blockers}")
+}

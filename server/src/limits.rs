@@ -1,0 +1,13 @@
+//! The server's timeouts and intervals.
+
+use std::time::Duration;
+
+/// How long the server waits for its own control plane node, and then for its cell node.
+pub const PART_READY_TIMEOUT: Duration = Duration::from_secs(600);
+/// The pause before a failed call to the control plane is retried.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which a wait is logged, and at which failed reports are retried.
+pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// The disk must change its size by this many thousandths before the cell's capacity follows. Some file systems report
+/// a slightly different size after every write.
+pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
