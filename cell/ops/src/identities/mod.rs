@@ -213,6 +213,11 @@ pub fn effective_policies<R: StateReader>(
 }
 
 impl IdentityEdit<'_> {
+    /// Whether this is a retry of a request whose changes have already taken effect.
+    pub fn was_already_executed(&self) -> bool {
+        self.was_already_executed
+    }
+
     fn put_identity(&mut self, kind: IdentityKind, identity: Identity) {
         let name = identity.name.clone();
         self.changes.push(AccountConfigChange::Identity { kind, name, identity: Some(identity) });

@@ -233,6 +233,21 @@ impl IdentityEdit<'_> {
         Ok((policy, last_version))
     }
 
+    /// Replaces all versions of a managed policy with a new one.
+    ///
+    /// # Errors
+    /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
+    pub fn replace_managed_policy(&mut self, name: &str, mut document: String) -> Result<(), OpError> {
+        minify_and_check_managed_policy(&mut document, self.data_format)?;
+        let mut policy = self.changeable_managed_policy(name)?;
+        policy.last_version_number += 1;
+        policy.default_version = policy.last_version_number;
+        policy.updated_at = self.now;
+        policy.versions = vec![PolicyVersion { number: policy.default_version, document, created_at: self.now }];
+        self.put_managed_policy(policy);
+        Ok(())
+    }
+
     /// Sets the default version of a managed policy.
     ///
     /// # Errors

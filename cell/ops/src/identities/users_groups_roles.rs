@@ -262,6 +262,23 @@ impl IdentityEdit<'_> {
         Ok(())
     }
 
+    /// Deletes a user together with its keys, policies and memberships.
+    ///
+    /// # Errors
+    /// Fails with `NoSuchEntity`.
+    pub fn delete_user_with_keys(&mut self, name: &str) -> Result<(), OpError> {
+        if self.was_already_executed {
+            return Ok(());
+        }
+
+        let name = self.identity(IdentityKind::User, name)?.name;
+        for (key_id, _) in self.user_keys(&name)? {
+            self.changes.push(AccountConfigChange::AccessKey { key_id, value: None });
+        }
+        self.changes.push(AccountConfigChange::Identity { kind: IdentityKind::User, name, identity: None });
+        Ok(())
+    }
+
     /// Returns the users of a group.
     ///
     /// # Errors
