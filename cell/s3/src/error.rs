@@ -131,6 +131,7 @@ codes! {
     OperationAborted 409 "A conflicting conditional operation is currently in progress against this resource. Please \
         try again.";
     OwnershipControlsNotFoundError 404 "The bucket ownership controls were not found";
+    PolicyChangeAlreadyApplied as "XMinioAdminPolicyChangeAlreadyApplied" 400 "The policy change is already in effect.";
     PreconditionFailed 412 "At least one of the pre-conditions you specified did not hold";
     QuotaExceeded 403 "The account has reached its storage quota.";
     ReplicationConfigurationNotFoundError 404 "The replication configuration was not found";

@@ -3,6 +3,15 @@
 //!
 //! [`bulkhead_s3::minio`] explains how these requests are told apart from those for a bucket named `minio`.
 
+mod call;
+mod crypto;
+mod info;
+mod policies;
+mod policy_translation;
+mod quota;
+mod service_accounts;
+mod users;
+
 use super::{
     S3Api,
     audit::AffectedResources,
@@ -17,6 +26,7 @@ use bulkhead_s3::{
     minio::{MinioPath, RESERVED_BUCKET, is_admin_client},
 };
 use bytes::Bytes;
+use call::AdminCall;
 use http::{Method, StatusCode, header};
 use serde_json::Value;
 use std::sync::Arc;
@@ -77,14 +87,50 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// Executes a call of an authenticated caller. Each call must check the caller's permissions itself.
 async fn dispatch(
-    _cx: &mut RequestContext,
-    _caller: &Caller,
+    cx: &mut RequestContext,
+    caller: &Caller,
     method: &Method,
     name: &str,
-    _query: &Query,
-    _body: &Bytes,
+    query: &Query,
+    body: &Bytes,
 ) -> Result<Reply, Error> {
-    Err(not_implemented(method, name))
+    match (method.as_str(), name) {
+        ("GET", "info") => info::run(cx, caller).await,
+        ("PUT", "set-bucket-quota") => quota::set(cx, caller, query, body).await,
+        ("GET", "get-bucket-quota") => quota::get(cx, caller, query).await,
+        _ => {
+            let call = AdminCall { cx, caller, query, body };
+            let reply = Box::pin(dispatch_identity_call(&call, method, name)).await?;
+            // A setup script uses a new permission in its next command.
+            if *method != Method::GET {
+                cx.api.access_keys.forget_account(caller.account);
+            }
+            Ok(reply)
+        }
+    }
+}
+
+async fn dispatch_identity_call(call: &AdminCall<'_>, method: &Method, name: &str) -> Result<Reply, Error> {
+    match (method.as_str(), name) {
+        ("PUT", "add-user") => users::add(call).await,
+        ("PUT", "set-user-status") => users::set_status(call).await,
+        ("DELETE", "remove-user") => users::remove(call).await,
+        ("GET", "user-info") => users::info(call).await,
+        ("GET", "list-users") => users::list(call).await,
+        ("PUT", "add-service-account") => service_accounts::add(call).await,
+        ("POST", "update-service-account") => service_accounts::update(call).await,
+        ("DELETE", "delete-service-account") => service_accounts::remove(call).await,
+        ("GET", "info-service-account") => service_accounts::info(call).await,
+        ("GET", "list-service-accounts") => service_accounts::list(call).await,
+        ("PUT", "add-canned-policy") => policies::create(call).await,
+        ("DELETE", "remove-canned-policy") => policies::remove(call).await,
+        ("GET", "info-canned-policy") => policies::info(call).await,
+        ("GET", "list-canned-policies") => policies::list(call).await,
+        ("POST", "idp/builtin/policy/attach") => policies::set_attached(call, true).await,
+        ("POST", "idp/builtin/policy/detach") => policies::set_attached(call, false).await,
+        ("GET", "idp/builtin/policy-entities") => policies::entities(call).await,
+        _ => Err(not_implemented(method, name)),
+    }
 }
 
 /// Returns the rest of the path after the API's version, such as `add-user` in `/minio/admin/v3/add-user`. All versions

@@ -28,10 +28,13 @@ use super::{
     xml::XmlWriter,
 };
 use bulkhead_cell_limits::{FORM_TIMEOUT, IAM_REQUEST_BYTES_MAX};
-use bulkhead_cell_ops::identities::commit_edit;
+use bulkhead_cell_ops::{
+    Caller, OpError,
+    identities::{IdentityEdit, aws_managed::find_managed_policy, commit_edit},
+};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Collected, Full, Limited};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
@@ -75,6 +78,39 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(Reply::xml(response_xml).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
+/// Checks that the signer of a request in another protocol may perform an IAM action with these parameters.
+///
+/// # Errors
+/// Fails with [`OpError::AccessDenied`] if the equivalent IAM request would.
+pub fn authorise(
+    cx: &RequestContext,
+    caller: &Caller,
+    edit: &IdentityEdit<'_>,
+    action: &str,
+    parameters: &[(&str, &str)],
+) -> Result<(), OpError> {
+    let mut fields = vec![format!("Action={action}")];
+    fields.extend(parameters.iter().map(|(name, value)| format!("{name}={}", write::url_encode(value))));
+
+    let internal_error = |error: Error| OpError::Internal(error.message.into_owned());
+    let stored_key_id = cx.access_key_id.as_ref().map(|id| cx.policies.stored_key_id(id).clone());
+    let mut form = Form::parse(&Uri::default(), fields.join("&").as_bytes(), cx.identity.clone(), stored_key_id)
+        .map_err(internal_error)?;
+    form.signing_session = cx.session.clone();
+    actions::find(action).map_err(internal_error)?.authorise(caller, &form, edit)
+}
+
+/// Returns the ARN that a managed policy has, or would have if it were created without a path.
+///
+/// # Errors
+/// Fails if the index cannot be read.
+pub fn policy_arn_by_name(edit: &IdentityEdit<'_>, name: &str) -> Result<String, OpError> {
+    Ok(match find_managed_policy(edit.view, edit.account, name)? {
+        Some(policy) => write::policy_arn(edit.account, &policy),
+        None => write::arn(edit.account, "policy", "/", name),
+    })
+}
+
 /// Formats an error for IAM and STS clients.
 pub fn error_reply(error: Error, request_id: &str) -> Reply {
     let is_unknown_credential = matches!(error.code, Code::InvalidAccessKeyId | Code::InvalidToken);
@@ -101,7 +137,7 @@ pub fn error_reply(error: Error, request_id: &str) -> Reply {
 /// Fuzz target. The input is the form-encoded body of an IAM or STS request.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let Ok(form) = Form::parse(&http::Uri::default(), input, bulkhead_policy::Caller::Anonymous, None) else { return };
+    let Ok(form) = Form::parse(&Uri::default(), input, bulkhead_policy::Caller::Anonymous, None) else { return };
     let _ = (
         form.tags(),
         form.tag_keys(),

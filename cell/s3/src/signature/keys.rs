@@ -102,6 +102,11 @@ impl AccessKeyResolver {
         cache_get(&self.cache.lock(), &key.parse().ok()?, now).map(|signer| signer.credential.account)
     }
 
+    /// Removes the keys of an account from this node's cache.
+    pub fn forget_account(&self, account: AccountId) {
+        self.cache.lock().retain(|_, (_, signer)| signer.credential.account != account);
+    }
+
     /// Makes the next lookup of an access key reflect every change that has been acknowledged.
     ///
     /// # Errors
