@@ -24,14 +24,14 @@ class Server(Fleet):
         self.console_url = f"http://127.0.0.1:{self.port + 1}"
         self.process = None
 
-    def spawn(self, *options, variables=ROOT_VARIABLES):
+    def spawn(self, *options, variables=ROOT_VARIABLES, **process_options):
         """Starts the server without waiting for it."""
         command = [f"{self.programs}/bulkhead", "server", self.data, "--address", self.s3_address, *map(str, options)]
         env = {"PATH": os.environ["PATH"], "BULKHEAD_READY_FILE": str(self.ready_file)} | self.env | variables
         self.ready_file.unlink(missing_ok=True)
         with open(self.log_file, "a") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            self.process = subprocess.Popen(command, env=env, cwd=self.dir, **streams)
+            self.process = subprocess.Popen(command, env=env, cwd=self.dir, **streams, **process_options)
 
     def start(self, *options, variables=ROOT_VARIABLES):
         self.spawn(*options, variables=variables)
