@@ -13,6 +13,7 @@ pub mod identity_providers;
 mod index;
 mod jobs;
 pub mod journals;
+pub mod minio_admin;
 pub mod moves;
 pub mod named_keys;
 pub mod notifications;

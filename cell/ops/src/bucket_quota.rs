@@ -44,6 +44,25 @@ pub async fn set(node: &NodeContext, caller: &Caller, bucket_name: &str, quota: 
     }
 }
 
+/// Replaces the quota on the bucket's bytes, and keeps the quota on its objects.
+///
+/// # Errors
+/// The same as [`set`].
+pub async fn set_bytes(
+    node: &NodeContext,
+    caller: &Caller,
+    bucket_name: &str,
+    bytes: Option<u64>,
+) -> Result<(), OpError> {
+    let objects = {
+        let view = node.linearizable_view(caller).await?;
+        let bucket = find_and_authorise(&view, caller, Call::PutBucketQuota, bucket_name)?;
+        keys::buckets::quota(bucket).get(view.reader())?.and_then(|record| record.0.objects)
+    };
+
+    set(node, caller, bucket_name, BucketQuota { bytes, objects }).await
+}
+
 fn find_and_authorise(view: &IndexView, caller: &Caller, call: Call, bucket_name: &str) -> Result<BucketId, OpError> {
     let bucket = view.bucket(bucket_name)?.ok_or(Rejection::NoSuchBucket)?;
     if bucket.owner != caller.account || !caller.belongs_to(bucket.owner) {

@@ -3,6 +3,7 @@
 
 use super::{Caller, NodeContext, OpError, Owner, authorise::authorise_in_account, context::run_blocking};
 use bulkhead_cell_index::{
+    bookkeeping::AccountTotals,
     command::Rejection,
     metering::{self, Hour},
     queue,
@@ -104,6 +105,16 @@ pub async fn run(
         })
     })
     .await
+}
+
+/// Returns the account's totals for `mc admin info`.
+///
+/// # Errors
+/// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
+pub async fn server_info_totals(node: &NodeContext, caller: &Caller) -> Result<AccountTotals, OpError> {
+    authorise_in_account(caller, "admin:ServerInfo", "arn:aws:s3:::*")?;
+    let view = node.linearizable_view(caller).await?;
+    Ok(view.account_totals(caller.account)?)
 }
 
 impl Request {

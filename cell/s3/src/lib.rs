@@ -107,6 +107,7 @@ pub struct S3Service(Arc<S3Api>);
 /// The state that all requests share.
 struct S3Api {
     node: NodeContext,
+    started_at: tokio::time::Instant,
     access_keys: AccessKeyResolver,
     guards: RequestGuards,
     /// The region that this cell reports.
@@ -141,6 +142,7 @@ pub fn build_service(
         node_headers: NodeHeaders::new(&identity.cell, identity.node),
         region: identity.region.clone(),
         identity_token_verifier: IdentityTokenVerifier::new(node.env.clone(), node.settings.clone()),
+        started_at: node.env.clock.now(),
         node,
         guards,
         domains,

@@ -42,7 +42,7 @@ const S3_EXTENSION_CALLS: [Call; 5] = [
 
 /// The actions that `s3:*` does not cover, and that only a policy of a user, group or role can allow. They have the
 /// same names as in MinIO.
-const ADMIN_ACTIONS: [&str; 2] = ["admin:GetBucketQuota", "admin:SetBucketQuota"];
+const ADMIN_ACTIONS: [&str; 3] = ["admin:GetBucketQuota", "admin:ServerInfo", "admin:SetBucketQuota"];
 
 /// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +106,15 @@ pub fn find_action(name: &str) -> Option<(&'static str, ActionTarget)> {
 /// The names of all actions, for messages.
 pub fn action_names() -> impl Iterator<Item = &'static str> {
     ACTIONS.iter().map(|(name, _)| *name)
+}
+
+/// Returns the `candidates` that an action name or pattern matches, ignoring case.
+pub fn matching_actions(name: &str, candidates: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
+    let syntax = PatternSyntax { wildcards: true, variables: false };
+    let Ok(pattern) = Pattern::parse(&name.to_ascii_lowercase(), syntax) else { return Vec::new() };
+    candidates
+        .filter(|action| pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true))
+        .collect()
 }
 
 /// A set of actions.

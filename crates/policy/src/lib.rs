@@ -18,7 +18,7 @@ mod resource;
 pub mod restore_point_tags;
 mod web_identity;
 
-pub use action::{ActionTarget, action_names, find_action};
+pub use action::{ActionTarget, action_names, find_action, matching_actions};
 pub use condition::parse_date;
 pub use condition_key::{ConditionValueList, ConditionValueSource, Key, NoConditionValues, TagOwner, ValueType};
 pub use decide::{

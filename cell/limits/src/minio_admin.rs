@@ -1,0 +1,10 @@
+//! Limits of MinIO's admin API.
+
+use std::time::Duration;
+
+/// The keys that a process derives at the same time for encrypted bodies. Each takes up to 64 MiB of memory.
+pub const CONCURRENT_KEY_DERIVATIONS_MAX: usize = 2;
+/// How long a request waits for its turn to derive a key.
+pub const KEY_DERIVATION_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The size of a policy, as in MinIO. It applies both before and after the policy is translated.
+pub const TRANSLATED_POLICY_BYTES_MAX: usize = 20 << 10;
