@@ -43,16 +43,23 @@ const DENYING_ACTIONS: [(&str, &str); 4] = [
 
 /// Admin actions of MinIO, and the IAM actions that do the same. Allowing the IAM actions takes all admin actions of
 /// the row, and denying them takes one.
-const IAM_ACTIONS: [(&str, &str); 18] = [
-    ("admin:CreateUser", "iam:CreateUser iam:CreateAccessKey iam:UpdateAccessKey"),
+const IAM_ACTIONS: [(&str, &str); 20] = [
+    ("admin:CreateUser", "iam:CreateUser iam:CreateAccessKey iam:UpdateAccessKey iam:DeleteAccessKey"),
     ("admin:DeleteUser", "iam:DeleteUser"),
-    ("admin:ListUsers", "iam:ListUsers"),
-    ("admin:GetUser", "iam:GetUser iam:ListAttachedUserPolicies iam:ListGroupsForUser"),
+    (
+        "admin:ListUsers",
+        "iam:ListUsers iam:GetUser iam:ListAttachedUserPolicies iam:ListGroupsForUser iam:ListAccessKeys",
+    ),
+    ("admin:GetUser", "iam:GetUser iam:ListAttachedUserPolicies iam:ListGroupsForUser iam:ListAccessKeys"),
     ("admin:EnableUser admin:DisableUser", "iam:UpdateAccessKey"),
+    (
+        "admin:EnableUser admin:DisableUser admin:CreatePolicy admin:AttachUserOrGroupPolicy",
+        "iam:PutUserPolicy iam:DeleteUserPolicy",
+    ),
     ("admin:CreateServiceAccount", "iam:CreateAccessKey"),
     ("admin:UpdateServiceAccount", "iam:UpdateAccessKey"),
     ("admin:RemoveServiceAccount", "iam:DeleteAccessKey"),
-    ("admin:ListServiceAccounts", "iam:ListAccessKeys"),
+    ("admin:ListServiceAccounts", "iam:ListAccessKeys iam:GetAccessKeyLastUsed"),
     ("admin:AddUserToGroup", "iam:CreateGroup iam:AddUserToGroup"),
     ("admin:RemoveUserFromGroup", "iam:DeleteGroup iam:RemoveUserFromGroup"),
     ("admin:GetGroup", "iam:GetGroup iam:ListAttachedGroupPolicies"),
@@ -60,11 +67,18 @@ const IAM_ACTIONS: [(&str, &str); 18] = [
     ("admin:CreatePolicy", "iam:CreatePolicy iam:CreatePolicyVersion iam:DeletePolicyVersion"),
     ("admin:DeletePolicy", "iam:DeletePolicy"),
     ("admin:GetPolicy", "iam:GetPolicy iam:GetPolicyVersion"),
-    ("admin:ListUserPolicies", "iam:ListPolicies iam:ListEntitiesForPolicy"),
-    (
-        "admin:AttachUserOrGroupPolicy admin:UpdatePolicyAssociation",
-        "iam:AttachUserPolicy iam:DetachUserPolicy iam:AttachGroupPolicy iam:DetachGroupPolicy",
-    ),
+    ("admin:ListUserPolicies", "iam:ListPolicies iam:GetPolicy iam:GetPolicyVersion iam:ListEntitiesForPolicy"),
+    ("admin:AttachUserOrGroupPolicy", ATTACH_ACTIONS),
+    ("admin:UpdatePolicyAssociation", ATTACH_ACTIONS),
+];
+const ATTACH_ACTIONS: &str = "iam:AttachUserPolicy iam:DetachUserPolicy iam:AttachGroupPolicy iam:DetachGroupPolicy";
+
+/// Admin actions whose calls need IAM actions that give more access, and the admin actions that give that access.
+const PREREQUISITES: [(&str, &str); 4] = [
+    ("admin:EnableUser", "admin:DisableUser admin:CreatePolicy admin:AttachUserOrGroupPolicy"),
+    ("admin:DisableUser", "admin:EnableUser admin:CreatePolicy admin:AttachUserOrGroupPolicy"),
+    ("admin:DeleteUser", "admin:RemoveServiceAccount admin:AttachUserOrGroupPolicy"),
+    ("admin:UpdateServiceAccount", "admin:CreateServiceAccount admin:RemoveServiceAccount"),
 ];
 
 /// Actions of MinIO for calls that Bulkhead does not have. They are accepted, so that existing policies can be used.
@@ -324,23 +338,19 @@ impl<'a> StatementActions<'a> {
 
     /// The IAM actions to which the statement applies. A Deny of everything also covers the other services.
     fn account_actions(&self) -> Result<BTreeSet<&'static str>, String> {
-        let mut actions = BTreeSet::new();
-        let mut matches_all = true;
-        for (minio_names, iam_names) in IAM_ACTIONS {
-            let (matched, unmatched): (Vec<&str>, Vec<&str>) =
-                minio_names.split_whitespace().partition(|name| self.matches(name));
-            matches_all &= unmatched.is_empty();
-
-            match (matched.first(), unmatched.first()) {
-                (None, _) => {}
-                (Some(name), Some(missing)) if !self.is_deny => {
-                    return Err(format!("Bulkhead cannot allow {name} without {missing}; allow both or neither"));
-                }
-                (Some(_), _) => actions.extend(iam_names.split_whitespace()),
+        let matches_all = |names: &str| names.split_whitespace().all(|name| self.matches(name));
+        let matches_any = |names: &str| names.split_whitespace().any(|name| self.matches(name));
+        for (action, required) in PREREQUISITES {
+            if !self.is_deny && self.matches(action) && !matches_all(required) {
+                return Err(format!(
+                    "Bulkhead can allow {action} only together with {required}; add them or remove it"
+                ));
             }
         }
 
-        if matches_all {
+        let rows = IAM_ACTIONS.iter().filter(|row| matches_all(row.0) || (self.is_deny && matches_any(row.0)));
+        let mut actions: BTreeSet<&'static str> = rows.flat_map(|row| row.1.split_whitespace()).collect();
+        if self.is_deny && IAM_ACTIONS.iter().all(|row| matches_all(row.0)) {
             actions.extend(action_names().filter(|action| service(action) == "iam"));
         }
         if self.is_deny && (self.is_negated || self.has_name("*")) {
@@ -404,10 +414,10 @@ mod tests {
             ("Deny", "s3:DeleteObjectVersion", "s3:DeleteObjectVersion"),
             ("Allow", "s3:DeleteObjectVersion", "sts:GetCallerIdentity"),
             ("Allow", "s3:ListBucket", "s3:ListBucket s3:ListBucketVersions"),
-            ("Allow", "admin:DeleteUser", "iam:DeleteUser"),
+            ("Allow", "admin:DeletePolicy", "iam:DeletePolicy"),
             ("Allow", "admin:SetBucketQuota", "admin:SetBucketQuota"),
-            ("Deny", "admin:DisableUser", "iam:UpdateAccessKey"),
-            ("Allow", "admin:*", "iam:*, admin:GetBucketQuota admin:ServerInfo admin:SetBucketQuota"),
+            ("Deny", "admin:DisableUser", "iam:DeleteUserPolicy iam:PutUserPolicy iam:UpdateAccessKey"),
+            ("Deny", "admin:*", "iam:*, admin:GetBucketQuota admin:ServerInfo admin:SetBucketQuota"),
             ("Allow", "*", "s3:*"),
         ] {
             let statement = format!(r#"{{"Effect":"{effect}","Action":"{action}","Resource":"arn:aws:s3:::b/k"}}"#);
