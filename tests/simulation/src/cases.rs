@@ -64,6 +64,7 @@ const FLEET_CASES: &[Case] = &[
             &["2 0:new-large-cell:0:0 0:five-voters:0:0"],
         ))
     }),
+    ("standalone_cell_survives_crashes_and_drains_into_a_fleet", || replay(["1 0:standalone:0:0"])),
     ("old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
     ("coding_works_with_transfers_and_lost_disks", || {
         replay([

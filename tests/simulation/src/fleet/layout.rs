@@ -2,13 +2,13 @@
 //! of the special steps below, so that the recorded regression runs without those steps replay unchanged.
 
 use super::{
-    programs::{CellNumber, admin_address},
+    programs::{CellNumber, STANDALONE_CELL, admin_address},
     steps::Step,
 };
 use crate::{disk_slots, net::HostId};
 use bulkhead_model::{
-    Blueprint,
-    blueprint::{Redundancy, hardware::Disks},
+    Blueprint, CellId,
+    blueprint::{Redundancy, hardware::Disks, standalone::STANDALONE_NAME},
     erasure::ErasureConfig,
 };
 
@@ -30,11 +30,14 @@ pub const DISASTER_STEP: &str = "disaster";
 /// Selects the scenario for bucket replication on isolated workers. That scenario needs replication to stall, so it
 /// disables the control plane's built-in worker.
 pub const WORKERS_REPLICATION_STEP: &str = "workers-replicas";
+/// Selects the scenario in which the fleet starts as a standalone server, and only later gets ordinary cells.
+pub const STANDALONE_STEP: &str = "standalone";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
 #[derive(Debug, Clone, Copy)]
 pub struct FleetLayout {
+    /// The number of cells that are stamped before the first step.
     pub cell_count: CellNumber,
     first_cell_node_count: usize,
     other_cell_node_count: usize,
@@ -50,6 +53,7 @@ pub struct FleetLayout {
     /// outside both regions.
     pub has_built_in_worker: bool,
     pub is_disaster: bool,
+    pub has_standalone_cell: bool,
     has_deduplication: bool,
     has_erasure_coding: bool,
 }
@@ -66,7 +70,7 @@ impl FleetLayout {
         let three_if_else_one = |condition| if condition { 3 } else { 1 };
         let is_large = has_step(&[THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP]);
         let has_several_disks = has_step(&[SEVERAL_DISKS_STEP, ERASURE_CODING_STEP]);
-        Self {
+        let layout = Self {
             cell_count: if has_step(&[NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP, DISASTER_STEP]) { 1 } else { 4 },
             first_cell_node_count: if is_large {
                 LARGE_CELL_NODES
@@ -86,9 +90,25 @@ impl FleetLayout {
             has_old_index_format: has_step(&[OLD_LARGE_CELL_STEP]),
             has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICATION_STEP]),
             is_disaster: has_step(&[DISASTER_STEP]),
+            has_standalone_cell: has_step(&[STANDALONE_STEP]),
             has_deduplication: has_step(&["put-overlapping", "copy-range"]),
             has_erasure_coding: has_step(&[ERASURE_CODING_STEP]),
+        };
+
+        if layout.has_standalone_cell {
+            Self { cell_count: 0, first_cell_node_count: 1, control_plane_node_count: 1, ..layout }
+        } else {
+            layout
         }
+    }
+
+    fn is_standalone(self, cell: CellNumber) -> bool {
+        self.has_standalone_cell && cell == STANDALONE_CELL
+    }
+
+    pub fn cell_id(self, cell: CellNumber) -> CellId {
+        let name = if self.is_standalone(cell) { STANDALONE_NAME.to_owned() } else { format!("c{cell}") };
+        name.parse().expect("a valid name")
     }
 
     pub fn is_single_large_cell(self) -> bool {
@@ -114,6 +134,10 @@ impl FleetLayout {
 
     pub fn blueprint_of(self, cell: CellNumber) -> Blueprint {
         let mut blueprint = self.replicated_blueprint();
+        if self.is_standalone(cell) {
+            // Keep the small sizes, so that the objects of a run are stored as chunks too.
+            return Blueprint { sizes: blueprint.sizes, ..Blueprint::standalone() };
+        }
         if self.is_erasure_coded(cell) {
             blueprint.name = "dev-coded".into();
             let erasure =

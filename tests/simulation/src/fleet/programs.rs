@@ -6,9 +6,10 @@ use crate::{
     host::{CrashKind, TOKEN},
     net::{HostId, PEER_PORT, S3_PORT, host_address},
 };
-use bulkhead_cell::node::SimulatedDisks;
+use bulkhead_cell::node::{SimulatedDisks, StartError};
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_control_plane::node::SimulatedDependencies;
+use bulkhead_model::blueprint::standalone::STANDALONE_NAME;
 use bulkhead_raft_store::MemoryDisk;
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
@@ -28,12 +29,17 @@ pub const RUN_DIR: &str = "/proc/self/cwd";
 
 /// The number of a cell: `c1` is 1. Odd cells are in the first region.
 pub type CellNumber = usize;
+/// In a run with a standalone cell, that cell takes the place of `c1`.
+pub const STANDALONE_CELL: CellNumber = 1;
 
 pub fn region_index(cell: CellNumber) -> usize {
     (cell + 1) % 2
 }
 
 pub fn cell_number(cell: &str) -> CellNumber {
+    if cell == STANDALONE_NAME {
+        return STANDALONE_CELL;
+    }
     cell.trim_start_matches('c').parse().expect("cells are named c1, c2 and so on")
 }
 
@@ -171,7 +177,14 @@ impl Program {
                     state_machine: Some(Arc::new(build)),
                 };
 
-                bulkhead_cell::node::Node::start_simulated(config, env, disks).map(erase_type).boxed()
+                let startup = async move {
+                    let node = bulkhead_cell::node::Node::start_simulated(config, env, disks).await?;
+                    if node.chunks().is_standalone() {
+                        node.form_standalone_group().await?;
+                    }
+                    Ok::<_, StartError>(node)
+                };
+                startup.map(erase_type).boxed()
             }
             Self::ControlPlane(config, disk, provisioner) => {
                 let installer = provisioner.installer.clone();

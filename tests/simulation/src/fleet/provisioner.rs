@@ -48,10 +48,6 @@ fn replacement_host(node: usize) -> HostId {
     FIRST_REPLACEMENT_HOST + node % 1_000
 }
 
-fn cell_id(cell: CellNumber) -> CellId {
-    format!("c{cell}").parse().expect("a valid name")
-}
-
 pub struct SimulatedProvisioner {
     layout: FleetLayout,
     pub has_endpoints: bool,
@@ -120,12 +116,13 @@ impl SimulatedProvisioner {
     }
 
     /// Starts the machines of a cell, unless the cell was created before.
-    fn create_cell(&self, cell: CellNumber) -> Vec<CellNode> {
+    pub fn create_cell(&self, cell: CellNumber) -> Vec<CellNode> {
+        let cell_id = self.layout.cell_id(cell);
         let blueprint = self.layout.blueprint_of(cell);
         let start = |(id, az): (HostId, _)| {
-            (cell_id(cell), self.start_node(cell, id, (NodeId(id as u64 % 10), az), &blueprint))
+            (cell_id.clone(), self.start_node(cell, id, (NodeId(id as u64 % 10), az), &blueprint))
         };
-        write_file(&format!("cells/c{cell}/admin.token"), TOKEN);
+        write_file(&format!("cells/{cell_id}/admin.token"), TOKEN);
 
         let is_large = *self.large_cell.lock() == Some(cell);
         let hosts =
@@ -144,7 +141,7 @@ impl SimulatedProvisioner {
             admin: admin_address(id),
             peer: host_address(PEER_PORT, id),
         };
-        self.installer.install(id, Process::for_node(&cell_id(cell), &node));
+        self.installer.install(id, Process::for_node(&self.layout.cell_id(cell), &node));
         let program = self.node_program(cell, id, &node, blueprint);
         self.world.submit(move |world| world.add_and_start_host(id, program));
         node
@@ -152,6 +149,7 @@ impl SimulatedProvisioner {
 
     fn node_program(&self, cell: CellNumber, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
+        let cell_id = self.layout.cell_id(cell);
         let data = data_dir(id);
         let api_addresses = self.layout.control_plane_addresses();
         let region = REGIONS[region_index(cell)];
@@ -166,7 +164,7 @@ impl SimulatedProvisioner {
 
         let mount_points = disk_slots.mount_points();
         let file = parse_config(&format!(
-            "cell = 'c{cell}'
+            "cell = '{cell_id}'
              node = {node}
              az = '{az}'
              region = '{region}'

@@ -84,6 +84,7 @@ impl Fleet {
             tenants: OnceCell::new(),
             features: match layout {
                 _ if layout.is_disaster => features::for_disaster_scenario(),
+                _ if layout.has_standalone_cell => features::for_standalone_scenario(),
                 _ if layout.is_single_large_cell() => features::for_single_large_cell(),
                 _ => features::all(),
             },

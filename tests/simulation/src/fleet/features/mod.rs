@@ -37,6 +37,7 @@ mod revocations;
 mod rewind;
 mod root_keys;
 mod sharing;
+mod standalone;
 mod standbys;
 mod upgrades;
 mod webhooks;
@@ -80,6 +81,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(coding::CodedNodeReplacement),
         Box::new(workers::Workers),
         Box::<disasters::Disasters>::default(),
+        Box::new(standalone::Standalone),
     ]
 }
 
@@ -106,6 +108,19 @@ pub fn for_disaster_scenario() -> Vec<Box<dyn Feature>> {
         Box::new(objects::Objects),
         Box::new(disasters::Disasters(store.pack_files())),
         Box::new(store),
+    ]
+}
+
+/// Returns the features for the scenario with a standalone cell.
+pub fn for_standalone_scenario() -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::new(cells::Cells),
+        Box::new(standalone::Standalone),
+        Box::new(accounts::Accounts),
+        Box::new(objects::Objects),
+        Box::new(moves::Moves),
+        Box::new(health::Health),
+        Box::new(leaks::Leaks),
     ]
 }
 
