@@ -3,7 +3,7 @@
 
 use crate::{
     configs::{Configs, Layout},
-    limits::{CAPACITY_CHANGE_PERMILLE_MIN, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    limits::{CAPACITY_CHANGE_PERMILLE_MIN, NEW_CONFIGURATION_TIMEOUT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
 };
 use anyhow::{Context as _, bail};
 use bulkhead_agent::{
@@ -29,7 +29,7 @@ use bulkhead_service::{
     tls::TransportSecurity,
 };
 use std::net::SocketAddr;
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, time::{sleep, timeout}};
 
 /// A change that the desired state requires of the running parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +120,12 @@ impl<'a> Agent<'a> {
             }
             sleep(if elapsed > WAIT_LOG_INTERVAL { WAIT_LOG_INTERVAL } else { RETRY_PAUSE }).await;
         }
+    }
+
+    /// Waits briefly for a changed configuration. Without this, a server that cannot start with the fleet's
+    /// configuration would never receive the correction.
+    pub async fn receives_new_configuration(&mut self) -> bool {
+        matches!(timeout(NEW_CONFIGURATION_TIMEOUT, self.next_instruction()).await, Ok(Ok(Instruction::Restart)))
     }
 
     /// The server's own control plane node, followed by those of the other hosts.

@@ -27,6 +27,7 @@ use bulkhead_service::{
     open_files, shutdown,
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
 };
+use futures::FutureExt as _;
 use std::{fs, pin::pin, sync::Arc};
 use tokio::{sync::watch, time::timeout};
 
@@ -83,9 +84,10 @@ pub async fn run(
         server.serve(state, &mut parts).await
     };
     // The signal is polled first, which installs its handler before anything starts.
+    let mut signal = pin!(shutdown::wait_for_signal());
     let result = tokio::select! {
         biased;
-        signal_result = shutdown::wait_for_signal() => signal_result.map(|()| StopReason::Signal).map_err(Into::into),
+        signal_result = &mut signal => signal_result.map(|()| StopReason::Signal).map_err(Into::into),
         result = Box::pin(prepare_and_serve) => result,
     };
 
@@ -94,7 +96,10 @@ pub async fn run(
     telemetry.shutdown().await;
     let reason = result?;
     removal.context("cannot remove the ready file")?;
-    Ok(reason)
+
+    // A signal that arrived while the parts were stopping would be lost in a restart.
+    let has_late_signal = reason == StopReason::Reconfigured && signal.now_or_never().is_some();
+    Ok(if has_late_signal { StopReason::Signal } else { reason })
 }
 
 impl Server {
@@ -171,7 +176,13 @@ impl Server {
 
             match instruction {
                 None => {
-                    agent.client_addresses = self.open_to_clients(parts, &configs.router).await?;
+                    agent.client_addresses = match self.open_to_clients(parts, &configs.router).await {
+                        Ok(addresses) => addresses,
+                        Err(_) if self.is_in_fleet && agent.receives_new_configuration().await => {
+                            return Ok(StopReason::Reconfigured);
+                        }
+                        Err(error) => return Err(error),
+                    };
                     is_open = true;
                 }
                 Some(Instruction::StopNode { should_remove }) => {
@@ -207,7 +218,7 @@ impl Server {
             if self.options.file.is_some() || root_account::has_pending_change(host_dir, &state, &self.environment)? {
                 tracing::warn!(
                     "--file and changes of the root credentials or default buckets have no effect, because other hosts \
-                     have joined; use `bulkhead apply` or `bulkhead key`"
+                     have joined. The previous credentials still work. Use `bulkhead apply` or `bulkhead key`"
                 );
             }
             return Ok(());
@@ -221,11 +232,7 @@ impl Server {
         let buckets = &self.environment.default_buckets;
         if !buckets.is_empty() {
             match root_account::find(&api).await?.filter(|account| account.state == AccountState::Active) {
-                Some(account) => {
-                    default_buckets::apply(&api, account.account_id, buckets, &state.bucket_access).await?;
-                    state.bucket_access.extend(buckets.clone());
-                    state.save(host_dir)?;
-                }
+                Some(account) => default_buckets::apply(&api, host_dir, &mut state, account.account_id, buckets).await?,
                 None => tracing::warn!("the default buckets were skipped, because the account root is not active"),
             }
         }

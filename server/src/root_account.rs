@@ -87,8 +87,10 @@ pub async fn apply(
         return Ok(());
     }
 
-    // Record the id first, so that the key is deleted later even if this start is interrupted.
-    if state.root_key_ids.insert(credentials.access_key_id.clone()) && state.is_set_up {
+    // If this start is interrupted, the next one must replace the new key even if it has the previous credentials.
+    state.root_key_ids.insert(credentials.access_key_id.clone());
+    state.root_credentials_digest = None;
+    if state.is_set_up {
         state.save(host_dir)?;
     }
 
@@ -156,5 +158,5 @@ pub fn has_pending_change(host_dir: &HostDir, state: &ServerState, environment: 
         None => true,
     };
     Ok(!is_key_applied
-        || environment.default_buckets.iter().any(|(name, access)| state.bucket_access.get(name) != Some(access)))
+        || environment.default_buckets.iter().any(|(name, access)| state.bucket_access.get(name) != Some(&Some(*access))))
 }

@@ -22,10 +22,10 @@ pub struct ServerState {
     pub addresses: InternalAddresses,
     /// The ids of the root keys that the server may have created.
     pub root_key_ids: BTreeSet<AccessKeyId>,
-    /// A keyed hash of the root credentials that were last applied.
+    /// A keyed hash of the root credentials that were last applied. `None` while a change is incomplete.
     pub root_credentials_digest: Option<String>,
-    /// The anonymous access that was last applied to each default bucket.
-    pub bucket_access: BTreeMap<String, AnonymousAccess>,
+    /// The anonymous access that was last applied to each default bucket. `None` while a change is incomplete.
+    pub bucket_access: BTreeMap<String, Option<AnonymousAccess>>,
 }
 
 /// The listeners through which the parts of a server call each other. They all have the same IP address.
@@ -41,10 +41,9 @@ pub struct InternalAddresses {
 }
 
 /// What anyone may do in a bucket without credentials. The names are those of `mc anonymous set`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AnonymousAccess {
-    #[default]
     None,
     Download,
     Upload,

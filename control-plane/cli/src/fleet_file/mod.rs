@@ -110,20 +110,23 @@ pub async fn apply_at_server_start(
     let (api, plan) = read_and_plan(options, file, false).await?;
     let reminder = plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned());
     let mut report = Report { warnings: plan.warnings, ..Report::default() };
-    let mut lines = Vec::new();
+    let earlier_keys = host_dir::read_text(keys_file)?.unwrap_or_default();
+    let mut saved_keys = String::new();
 
     for change in plan.changes {
         let result = Box::pin(make_changes(&api, vec![change], &mut report)).await;
         let keys = format_keys(&report);
-        if !keys.is_empty() {
-            write_atomically(keys_file, &(host_dir::read_text(keys_file)?.unwrap_or_default() + &keys))?;
-            lines.push(format!("A new access key is in {}.", keys_file.display()));
+        if keys != saved_keys {
+            write_atomically(keys_file, &format!("{earlier_keys}{keys}"))?;
+            saved_keys = keys;
         }
-        report = Report { changes: report.changes, warnings: report.warnings, ..Report::default() };
         result?;
     }
 
-    lines.extend(report.changes.iter().map(|change| format!("{}: {change}", file.display())));
+    let mut lines: Vec<_> = report.changes.iter().map(|change| format!("{}: {change}", file.display())).collect();
+    if !saved_keys.is_empty() {
+        lines.push(format!("The new access keys are in {}.", keys_file.display()));
+    }
     lines.extend(report.warnings.iter().chain(&reminder).map(|warning| format!("Warning: {warning}")));
     Ok(lines)
 }
