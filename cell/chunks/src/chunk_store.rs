@@ -297,6 +297,9 @@ impl ChunkStoreInner {
         deadline: Instant,
     ) -> Result<VerifiedBlocks, ReplicaReadError> {
         if member.node == self.node {
+            if let Some(location) = self.damaged_only_copy(id, class) {
+                Box::pin(self.local_store.first_disk().restore_if_intact(id, location, deadline)).await;
+            }
             return self.local_store.read_with_class(class, id, range, deadline).await;
         }
 

@@ -282,6 +282,20 @@ impl ChunkIndex {
         }
     }
 
+    /// Returns the location of the chunk's damaged record, if the chunk has no intact one.
+    pub fn damaged_location(&self, id: ChunkId) -> Option<RecordLocation> {
+        self.tables.read().damaged_locations.get(&id.into()).copied()
+    }
+
+    /// Reverts [`Self::mark_damaged`], unless the chunk has been replaced or freed since.
+    pub fn mark_intact(&self, id: ChunkId, location: RecordLocation) {
+        let key = PackedChunkId::from(id);
+        let mut tables = self.tables.write();
+        if tables.damaged_locations.get(&key) == Some(&location) {
+            tables.insert(key, location);
+        }
+    }
+
     /// Drops chunks that are no longer needed.
     pub fn free(&self, ids: &[ChunkId]) -> FreedStats {
         let mut freed = FreedStats::default();

@@ -1,7 +1,10 @@
-//! The use of disk space on a standalone node. Its capacity is limited only by its disk, which may be small and which
-//! it shares with the control plane and with other programs.
+//! The chunk store of a standalone node, which has the only copy of each chunk. Its capacity is limited only by its
+//! disk, which may be small and which it shares with the control plane and with other programs.
 
-use crate::{ChunkStore, LocalStoreConfig};
+use crate::{
+    ChunkId, ChunkStore, DiskStore, LocalStoreConfig, chunk_store::ChunkStoreInner, index::RecordLocation,
+    io_pacer::IoClass, reader,
+};
 use bulkhead_cell_limits::{
     DISK_RESERVE_BYTES,
     standalone::{
@@ -10,6 +13,7 @@ use bulkhead_cell_limits::{
     },
 };
 use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
 impl LocalStoreConfig {
     /// Scales the reserve and the extents down to a standalone node's disk. Both may differ from one start to the next.
@@ -61,5 +65,28 @@ impl ChunkStore {
 
         let required_bytes = disk.config.reserve_bytes() + disk.config.extent_bytes;
         disk.free_bytes().map_or(0, |free_bytes| required_bytes.saturating_sub(free_bytes))
+    }
+}
+
+impl ChunkStoreInner {
+    /// Returns the record that a standalone node must check again before a read, because an earlier read failed and no
+    /// other copy can replace it. Once the chunk counts as lost, only tenants' reads cause a check, so that repair does
+    /// not read bad sectors over and over.
+    pub(crate) fn damaged_only_copy(&self, id: ChunkId, class: IoClass) -> Option<RecordLocation> {
+        let disk = self.is_standalone.load(Ordering::Relaxed).then(|| self.local_store.first_disk())?;
+        let location = disk.components.chunk_index.damaged_location(id)?;
+        (class == IoClass::Foreground || !self.repair_queue.is_lost(id)).then_some(location)
+    }
+}
+
+impl DiskStore {
+    /// Serves a record that was marked as damaged again, if the disk now returns it intact.
+    pub(crate) async fn restore_if_intact(&self, id: ChunkId, location: RecordLocation, deadline: Instant) {
+        let result =
+            self.run_read(deadline, move |components| reader::verify_at(&components.chunk_index, id, location)).await;
+        if result.is_ok() {
+            tracing::warn!(chunk = %id, "a chunk that could not be read earlier is intact");
+            self.components.chunk_index.mark_intact(id, location);
+        }
     }
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     ChunkStore, LocalStoreConfig, PutError, Topology,
-    disk::{Disk as _, FaultyDisk},
+    disk::{Disk as _, DiskFault, FaultyDisk},
     peer_transport::LoopbackTransport,
 };
 use bulkhead_cell_limits::standalone::RESERVE_BYTES_MIN;
@@ -69,6 +69,20 @@ async fn only_the_standalone_blueprint_makes_one_copy_sufficient() {
 
     let store = open_standalone_store(&disk.simulate_power_loss()).await;
     assert_eq!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await, Ok(chunk_data(1, CHUNK_BYTES)));
+}
+
+#[tokio::test]
+async fn only_copy_is_served_again_after_a_temporary_read_error() {
+    let disk = new_disk(0);
+    let store = open_standalone_store(&disk).await;
+    put(&store, 1).await.expect("stored");
+
+    disk.schedule_fault(DiskFault::ReadError(0));
+    store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await.expect_err("the read fails");
+    assert!(store.local_store().is_damaged(chunk_id(1)));
+
+    assert_eq!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await, Ok(chunk_data(1, CHUNK_BYTES)));
+    assert!(!store.local_store().is_damaged(chunk_id(1)));
 }
 
 #[tokio::test]
