@@ -12,6 +12,7 @@ use std::fmt;
 mod accounts;
 mod backup_store;
 mod backups;
+mod bucket_quotas;
 mod cells;
 mod chunk_damage;
 mod coding;
@@ -55,6 +56,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(operator_revocations::OperatorRevocations),
         Box::<recovery::Recoveries>::default(),
         Box::new(objects::Objects),
+        Box::new(bucket_quotas::BucketQuotas),
         Box::new(coding::ErasureCoding),
         Box::<queues::Queues>::default(),
         Box::<locks::Locks>::default(),
@@ -118,6 +120,7 @@ pub fn for_standalone_scenario() -> Vec<Box<dyn Feature>> {
         Box::new(standalone::Standalone),
         Box::new(accounts::Accounts),
         Box::new(objects::Objects),
+        Box::new(bucket_quotas::BucketQuotas),
         Box::new(moves::Moves),
         Box::new(health::Health),
         Box::new(leaks::Leaks),
