@@ -125,6 +125,8 @@ pub struct CustomKeyDetails {
     pub description: Option<String>,
     /// Whether an operator created the key, as opposed to the tenant.
     pub is_from_operator: bool,
+    /// Whether this record has replaced one with the same secret, so that revoking that one must also affect this one.
+    pub has_inherited_secret: bool,
 }
 
 /// The last use of an access key, accurate to one hour. Needs format 6.

@@ -16,7 +16,7 @@ pub struct CallerPolicies {
     pub identity_policies: Arc<[Arc<Policy>]>,
     /// The policy that limits a session or a custom key.
     pub session_policy: Option<Arc<Policy>>,
-    /// Set if the credentials are, or were obtained with, a custom or expiring access key.
+    /// Set if the credentials are, or were obtained with, a custom access key.
     pub bound_key: Option<Arc<BoundKey>>,
     pub attributes: Arc<CallerAttributes>,
     /// The names of the policies in `identity_policies`, in the same order. Empty if they are not known.

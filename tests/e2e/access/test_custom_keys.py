@@ -153,13 +153,31 @@ def test_nothing_outlives_an_expiring_key(fleet):
     first = wait("the key", lambda: bob.client("sts").assume_role(**role))["Credentials"]
     chained = session_client(fleet, "sts", first).assume_role(**role)["Credentials"]
     assert first["Expiration"] == chained["Expiration"] == expiry
-    created = session_client(fleet, "iam", chained).create_access_key(UserName="bob")["AccessKey"]["AccessKeyId"]
+    created = session_client(fleet, "iam", chained).create_access_key(UserName="bob")["AccessKey"]
+    child = signer(fleet, root.id, created["AccessKeyId"], created["SecretAccessKey"]).client("iam")
+    grandchild = child.create_access_key(UserName="bob")["AccessKey"]
     expiries = {key["access_key_id"]: key["expires_at"] for key in fleet.json("user", "key", "list", root.id, "bob")}
-    assert expiries[created] == expiries["expiring"] and expiries["bobs-key"] is None
+    assert expiries[created["AccessKeyId"]] == expiries[grandchild["AccessKeyId"]] == expiries["expiring"]
+    assert expiries["bobs-key"] is None
 
     iam.delete_access_key(UserName="bob", AccessKeyId="expiring")
     s3 = session_client(fleet, "s3", chained)
     wait("the end of the role session", lambda: outcome(s3.list_buckets) == "InvalidToken")
+
+
+@pytest.mark.shared
+def test_ordinary_key_does_not_pass_on_its_expiry(fleet):
+    root = fleet.account("ordinary-expiry")
+    iam = root.client("iam")
+    iam.create_user(UserName="bob")
+    iam.put_user_policy(UserName="bob", PolicyName="all", PolicyDocument=json.dumps({"Statement": [ALL]}))
+    key = fleet.json("user", "key", "create", root.id, "bob", "--days", "1")
+    bob = signer(fleet, root.id, key["access_key_id"], key["secret_access_key"]).client("iam")
+
+    created = bob.create_access_key(UserName="bob")["AccessKey"]["AccessKeyId"]
+
+    expiries = {key["access_key_id"]: key["expires_at"] for key in fleet.json("user", "key", "list", root.id, "bob")}
+    assert expiries[created] is None
 
 
 @pytest.mark.shared

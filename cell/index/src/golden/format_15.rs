@@ -153,6 +153,7 @@ fn custom_key_needs_format_15() {
         name: Some("n".into()),
         description: None,
         is_from_operator: true,
+        has_inherited_secret: true,
     };
     let key = UserAccessKey {
         user: "u".into(),
@@ -164,5 +165,5 @@ fn custom_key_needs_format_15() {
 
     let mut lines = GoldenLines(Vec::new());
     lines.add("CustomKey", &key);
-    assert_eq!(lines.0, ["CustomKey 0f017501010201030361626301017001016e0001"]);
+    assert_eq!(lines.0, ["CustomKey 0f017501010201030361626301017001016e000101"]);
 }

@@ -30,7 +30,7 @@ impl IdentityEdit<'_> {
     }
 
     /// Creates an access key for a user. The key expires after `lifetime`, if one is given, and no later than the
-    /// caller's key. `cell_key` encrypts its secret.
+    /// caller's custom key. `cell_key` encrypts its secret.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` or `LimitExceeded`.
@@ -52,13 +52,17 @@ impl IdentityEdit<'_> {
 
         let secret = cell_key.derive_user_key_secret(&id);
         let credential = cell_key.encrypt_secret(self.rng, self.account, &id, &secret);
-        let key = UserAccessKey {
+        let mut key = UserAccessKey {
             user,
             created_at: self.now,
             is_active: true,
             expires_at: self.limit_to_caller_expiry(lifetime.map(|lifetime| self.now.plus(lifetime))),
             custom: None,
         };
+        // Only a custom key passes its expiry time on, so a key that inherits one must be a custom key too.
+        if self.bound_key.is_some_and(|bound_key| bound_key.expires_at.is_some()) {
+            key.custom = self.details_for_generated_key(&id, &key)?;
+        }
 
         self.changes
             .push(AccountConfigChange::AccessKey { key_id: id.clone(), value: Some((credential, key.clone())) });
@@ -122,7 +126,7 @@ impl IdentityEdit<'_> {
         Ok(is_in_account.then_some(stored_id))
     }
 
-    /// Returns the earlier of `expires_at` and the expiry time of the caller's key. `None` means never.
+    /// Returns the earlier of `expires_at` and the expiry time of the caller's custom key. `None` means never.
     pub(super) fn limit_to_caller_expiry(&self, expires_at: Option<Timestamp>) -> Option<Timestamp> {
         expires_at.into_iter().chain(self.bound_key.and_then(|key| key.expires_at)).min()
     }

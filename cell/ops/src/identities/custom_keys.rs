@@ -184,6 +184,9 @@ impl IdentityEdit<'_> {
                 } else {
                     self.check_may_replace(&record, &old)?;
                     replaced_id = Some(old_id);
+                    if let Some(details) = &mut record.custom {
+                        details.has_inherited_secret = secret == old_secret;
+                    }
                 }
 
                 let is_unchanged = replaced_id.is_none() && record == old;
@@ -212,6 +215,19 @@ impl IdentityEdit<'_> {
         Ok(SavedKey { key, outcome, secret_access_key })
     }
 
+    /// Returns the details that make `record` a custom key with a generated id.
+    pub(super) fn details_for_generated_key(
+        &self,
+        id: &AccessKeyId,
+        record: &UserAccessKey,
+    ) -> Result<Option<Box<CustomKeyDetails>>, OpError> {
+        let request = SetKey::default();
+        if !self.was_already_executed {
+            self.check_may_create(&request, record, KeyManager::Tenant)?;
+        }
+        Ok(self.new_custom_key_record(&request, id.clone(), KeyManager::Tenant)?.custom)
+    }
+
     fn new_custom_key_record(
         &self,
         request: &SetKey,
@@ -224,6 +240,7 @@ impl IdentityEdit<'_> {
             name: request.name.clone(),
             description: request.description.clone(),
             is_from_operator: manager == KeyManager::Operator,
+            has_inherited_secret: false,
         };
         Ok(UserAccessKey {
             user: request.user.as_deref().map(|user| self.stored_user_name(user)).transpose()?.unwrap_or_default(),
@@ -302,10 +319,11 @@ impl IdentityEdit<'_> {
     }
 }
 
-/// Copies from `old` when and by whom the key was created.
+/// Copies from `old` when, how and by whom the key was created.
 fn keep_origin(record: &mut UserAccessKey, old: &UserAccessKey) {
     record.created_at = old.created_at;
     if let Some((new_details, old_details)) = record.custom.as_mut().zip(old.custom.as_ref()) {
         new_details.is_from_operator = old_details.is_from_operator;
+        new_details.has_inherited_secret = old_details.has_inherited_secret;
     }
 }

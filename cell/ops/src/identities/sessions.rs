@@ -85,7 +85,7 @@ pub struct Session {
     /// Encoded after `source_access_key_id`.
     #[serde(skip)]
     pub(super) link_created_at: Option<Timestamp>,
-    /// The stored id of the custom or expiring key with which this role session, or its chain of roles, was started.
+    /// The stored id of the custom key with which this role session, or its chain of roles, was started.
     /// The session is valid only as long as that key. Encoded last.
     #[serde(skip)]
     pub bound_key_id: Option<AccessKeyId>,
@@ -398,7 +398,7 @@ impl IdentityEdit<'_> {
         Ok(Session { issued_at, ..Session::new(self.account, key, expires_at, holder) })
     }
 
-    /// Issues temporary credentials, which expire no later than the caller's key. Nothing is stored.
+    /// Issues temporary credentials, which expire no later than the caller's custom key. Nothing is stored.
     ///
     /// # Errors
     /// Fails with `UpgradeRequired` if some node might not be able to read the token, and with `Invalid` if the token

@@ -86,7 +86,7 @@ impl IdentityEdit<'_> {
     pub fn new_console_session(&self, key: &AccessKeyId, seconds: u32) -> Result<Session, OpError> {
         let session =
             self.new_session(SessionHolder::Key(key.clone()), seconds, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
-        Ok(Session { purpose: SessionPurpose::ConsoleSignIn, ..session })
+        self.limit_to_key_expiry(Session { purpose: SessionPurpose::ConsoleSignIn, ..session })
     }
 
     /// Creates a session that reads one object with the permissions of `creator`. The caller must have authorised the
@@ -119,6 +119,17 @@ impl IdentityEdit<'_> {
             }
         };
 
-        Ok(Session { purpose: SessionPurpose::ShareLink(object), ..session })
+        self.limit_to_key_expiry(Session { purpose: SessionPurpose::ShareLink(object), ..session })
+    }
+
+    /// Caps the session's expiry time at that of its access key. The session stops working when the key expires, so the
+    /// response must not report a later time.
+    fn limit_to_key_expiry(&self, mut session: Session) -> Result<Session, OpError> {
+        if let SessionHolder::Key(key) = &session.holder
+            && let Some(expires_at) = self.view.user_access_key(key)?.and_then(|key| key.expires_at)
+        {
+            session.expires_at = session.expires_at.min(expires_at);
+        }
+        Ok(session)
     }
 }

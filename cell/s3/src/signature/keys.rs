@@ -367,6 +367,10 @@ impl AccessKeyResolver {
         let Some(credential) = view.credential(stored_id)? else { return Ok(None) };
         let account = credential.account;
         let key = view.user_access_key(stored_id)?;
+        if is_incomplete(stored_id, key.as_ref()) {
+            return Ok(None);
+        }
+
         let (identity, mut policies) = match key.as_ref().and_then(UserAccessKey::owner) {
             None => (Identity::Root(account), CallerPolicies::default()),
             Some(user) => {
@@ -376,7 +380,7 @@ impl AccessKeyResolver {
             }
         };
 
-        if let Some(key) = key.filter(|key| key.custom.is_some() || key.expires_at.is_some()) {
+        if let Some(key) = key.filter(|key| key.custom.is_some()) {
             policies.bound_key = Some(Arc::new(BoundKey { stored_id: stored_id.clone(), expires_at: key.expires_at }));
             let policy = key.custom.and_then(|custom| custom.policy);
             policies.session_policy = policy.map(|policy| self.policy_cache.identity_policy(&policy)).transpose()?;
@@ -395,6 +399,13 @@ const CROSS_CELL_SIGNATURE_MESSAGE: &str = "The access key and the bucket are in
 /// suspended.
 fn is_purge_key(key: &AccessKeyId, account: AccountId) -> bool {
     *key == AccessKeyId::for_purge(account)
+}
+
+/// Whether a key lacks the record with its owner, policy and expiry time, as it can in a partial copy of an account.
+/// Only the root keys from the control plane have no such record. Their ids contain no account id, except for those of
+/// temporary root keys, which end with a `0`. That digit occurs in no id that a cell generates.
+fn is_incomplete(stored_id: &AccessKeyId, record: Option<&UserAccessKey>) -> bool {
+    record.is_none() && stored_id.embedded_account_id().is_some() && !stored_id.as_str().ends_with('0')
 }
 
 const DISABLED_MESSAGE: &str = "The access key is disabled";
@@ -444,6 +455,19 @@ mod tests {
         ] {
             assert_eq!(unusable_reason(&key, Timestamp(5)).is_none(), is_usable, "{key:?}");
         }
+    }
+
+    #[test]
+    fn only_generated_root_keys_need_no_record() {
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        for last_digit in 0..32 {
+            assert!(is_incomplete(&AccessKeyId::for_user(account, last_digit), None));
+        }
+
+        let temporary_id = format!("{:.19}0", AccessKeyId::for_user(account, 1).as_str());
+        assert!(!is_incomplete(&temporary_id.parse().expect("a key id"), None));
+        assert!(!is_incomplete(&AccessKeyId::for_purge(account), None));
+        assert!(!is_incomplete(&"BKABCDEFGHIJKLMNOPQR".parse().expect("a key id"), None));
     }
 
     #[test]

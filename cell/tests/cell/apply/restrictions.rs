@@ -1,10 +1,10 @@
 //! Tests that revoked access stays revoked when an account returns to an earlier state, through a rewind or the
 //! activation of an outdated copy. A restriction is the record of such a revocation.
 
-use super::moves::{AccountCopier, target_cell};
+use super::moves::{AccountCopier, cell_key, target_cell};
 use bulkhead_cell_index::{
     command::Command,
-    identity::{AccountConfigChange, Identity, IdentityKind::User, InlinePolicy},
+    identity::{AccountConfigChange, CustomKeyDetails, Identity, IdentityKind::User, InlinePolicy, UserAccessKey},
     ownership_gate::OwnershipGate,
     restrictions::{self, RestrictionCommand},
     testing::{
@@ -13,10 +13,11 @@ use bulkhead_cell_index::{
     },
 };
 use bulkhead_model::{
-    ClaimId, Epoch, Timestamp,
+    AccessKeyId, ClaimId, Epoch, Timestamp,
     api::cell::ActivateCopy,
     restrictions::{Restriction, Restrictions},
 };
+use bulkhead_service::env::Rng;
 
 const ALLOW_GET: &str = r#"{"Action":"s3:GetObject","Effect":"Allow","Resource":"*"}"#;
 const ALLOW_PUT: &str = r#"{"Action":"s3:PutObject","Effect":"Allow","Resource":"*"}"#;
@@ -249,4 +250,48 @@ fn revocation_merged_after_activation_applies_to_edited_statement() {
     copy.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
 
     assert_eq!(app_user_statements(&copy), [ALLOW_GET]);
+}
+
+fn change_key(test_index: &mut TestIndex, key_id: &AccessKeyId, record: Option<UserAccessKey>) {
+    let credential = cell_key().encrypt_secret(&Rng::from_seed(1), account(1), key_id, "a secret");
+    let value = record.map(|record| (credential, record));
+    let changes = vec![AccountConfigChange::AccessKey { key_id: key_id.clone(), value }];
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+}
+
+fn custom_key(created_at: Timestamp, has_inherited_secret: bool) -> UserAccessKey {
+    let details = CustomKeyDetails {
+        id: "chosen".parse().expect("a key id"),
+        policy: None,
+        name: None,
+        description: None,
+        is_from_operator: true,
+        has_inherited_secret,
+    };
+    UserAccessKey { user: String::new(), created_at, is_active: true, expires_at: None, custom: Some(details.into()) }
+}
+
+#[test]
+fn late_revocation_disables_a_changed_key_that_kept_its_secret() {
+    let old_id = AccessKeyId::for_user(account(1), 1);
+    let new_id = AccessKeyId::for_user(account(1), 2);
+    for keeps_secret in [true, false] {
+        let mut test_index = TestIndex::new();
+        change_key(&mut test_index, &old_id, Some(custom_key(Timestamp(1), false)));
+        let mut copy = make_copy(&mut test_index);
+        change_key(&mut test_index, &old_id, None);
+
+        let changed_at = Timestamp(copy.time.max(test_index.time).0 + 1_000);
+        copy.time = changed_at;
+        activate_copy(&mut copy, Restrictions::default());
+        change_key(&mut copy, &old_id, None);
+        change_key(&mut copy, &new_id, Some(custom_key(changed_at, keeps_secret)));
+
+        copy.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
+
+        let key = copy.view().user_access_key(&new_id).expect("in-memory read").expect("it exists");
+        let is_recorded = recorded_restrictions(&copy).is_imposed(&Restriction::DisabledKey(new_id.clone()));
+        assert_eq!((key.is_active, is_recorded), (!keeps_secret, keeps_secret.then_some(true)));
+    }
 }

@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     account_scan,
-    apply::transaction::Transaction,
+    apply::{identities::increment_config_revision, transaction::Transaction},
     format::{self, Record},
-    identity::{Identity, IdentityKind},
+    identity::{Identity, IdentityKind, UserAccessKey},
     keys::{
         Row, identities,
         restrictions::{entry, paused_item, unreported_changes_marker},
@@ -75,6 +75,10 @@ pub(super) fn revoke_wrongly_issued_sessions(
         {
             issuers.insert(key.to_string());
         }
+    }
+
+    if first_revocation_marker_time(new_restrictions, RevocationKind::AccessKey).is_some() {
+        disable_keys_with_inherited_secrets(transaction, account, since)?;
     }
 
     if has_late_revocation(new_restrictions) {
@@ -203,6 +207,35 @@ pub(super) fn restrictions_missed_before_activation(
 pub(super) fn report_late_revocation(transaction: &mut Transaction<'_>, account: AccountId, item_name: &str) {
     let item = ConfigItem::new(ConfigItemKind::LateRevocation, item_name);
     transaction.put(paused_item(account, &item), &PausedItem(item));
+}
+
+/// Disables the custom keys that got a new policy or expiry time after `since`, and kept their secrets. A late
+/// revocation may refer to the record that such a key has replaced. Which key it refers to is unknown, because this
+/// cell's own entry for the replaced record hides the late one.
+fn disable_keys_with_inherited_secrets(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    since: Timestamp,
+) -> Result<(), StoreError> {
+    let mut disabled_keys = Vec::new();
+    for id in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
+        let row = identities::user_access_key(&id);
+        if let Some(key) = transaction.get(&row)?
+            && key.is_active
+            && key.created_at > since
+            && key.custom.as_ref().is_some_and(|custom| custom.has_inherited_secret)
+        {
+            transaction.put(row, &UserAccessKey { is_active: false, ..key });
+            disabled_keys.push(Restriction::DisabledKey(id));
+        }
+    }
+    if disabled_keys.is_empty() {
+        return Ok(());
+    }
+
+    increment_config_revision(transaction, account)?;
+    transaction.put(unreported_changes_marker(account), &());
+    impose(transaction, account, disabled_keys)
 }
 
 /// Reports the access keys that were created or re-enabled after `since`, and pauses webhooks and replication. A
