@@ -12,7 +12,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from support.errors import error
-from support.fleet import DEADLINE_SECONDS, NEAR, compliance, wait
+from support.fleet import DEADLINE_SECONDS, NEAR, Account, compliance, wait
 from support.identities import create_user
 
 pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
@@ -262,6 +262,15 @@ def test_notifications_reach_a_slow_listener_or_its_stream_fails(fleet, account)
     iam.delete_access_key(UserName="deleted", AccessKeyId=users[1].key["access_key_id"])
     denied.assert_ends("AccessDenied")
     deleted.assert_ends("InvalidAccessKeyId")
+
+    set_key = ("key", "create", account.id, "--key-id", "listener", "--secret-env", "SECRET", "--replace")
+    fleet.run(*set_key, env={"SECRET": "the old secret"})
+    key = {"account_id": account.id, "access_key_id": "listener", "secret_access_key": "the old secret"}
+    chosen = Account(fleet, key)
+    wait("the chosen key", chosen.s3.list_buckets)
+    outdated = Stream(chosen)
+    fleet.run(*set_key, env={"SECRET": "the new secret"})
+    outdated.assert_ends("InvalidAccessKeyId")
 
     def admitted():
         stream = Stream(account, prefix="idle")

@@ -45,7 +45,12 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         return Err(Error::new(Code::NotImplemented, message));
     }
 
-    let signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
+    let mut signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
+    // The stream must end when a custom key gets a new secret, which changes its stored id but not its chosen one.
+    if let Some(key) = cx.policies.bound_key.as_ref().filter(|_| cx.session.is_none()) {
+        signature.access_key = key.stored_id.to_string();
+    }
+
     let (listener, position) = EventListener::open(cx.node(), &cx.caller()?, bucket, requested).await?;
     let (line_sender, mut line_receiver) = mpsc::channel(1);
     let (error_sender, error_receiver) = oneshot::channel::<Error>();
