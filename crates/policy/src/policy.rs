@@ -172,6 +172,11 @@ impl Policy {
         self.statements.iter().flat_map(Statement::condition_keys)
     }
 
+    /// Whether a statement allows the action, on any resource and under any conditions.
+    pub fn may_allow(&self, action: &str) -> bool {
+        self.statements.iter().any(|statement| statement.effect == Effect::Allow && statement.actions.contains(action))
+    }
+
     /// Whether the policy grants any access to everyone. A statement whose conditions restrict it to specific callers
     /// or addresses is not public.
     pub fn is_public(&self) -> bool {

@@ -143,6 +143,13 @@ def test_setup_script_gives_the_same_permissions_as_on_minio(server, minio, vari
         assert observed[subject] == value, subject
 
 
+def test_body_is_not_decrypted_for_a_user_without_permission(server):
+    Mc(server.root()).run("admin", "user", "add", "s3", "bob", "bob-secret")
+    mc = Mc(account(server, "bob"))
+    for command in ("user add s3 eve eve-secret", "user svcacct add s3 bob", "policy attach s3 readwrite --user bob"):
+        assert "No policy of the caller allows" in mc.fails("admin", *command.split())
+
+
 def test_admin_info_shows_only_the_account_and_other_calls_are_refused(server):
     root = server.root()
     root.bucket("own")

@@ -14,11 +14,13 @@ use bulkhead_cell_ops::{
     Caller, OpError,
     identities::{IdentityEdit, IdentityError, commit_edit},
 };
+use bulkhead_policy::Policy;
 use bulkhead_s3::Query;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::sync::Arc;
 
 pub(super) struct AdminCall<'c> {
     pub cx: &'c RequestContext,
@@ -54,8 +56,24 @@ impl AdminCall<'_> {
         actions.iter().try_for_each(|action| query::authorise(self.cx, self.caller, edit, action, parameters))
     }
 
-    /// Decrypts and parses the request's body.
-    pub async fn decrypt_request<T: DeserializeOwned>(&self) -> Result<T, Error> {
+    /// Rejects a caller whose policies allow none of these actions on any resource. This precedes expensive work on the
+    /// body, which may contain the resource, and does not replace [`Self::authorise`].
+    pub fn require_any_permission(&self, actions: &[&str]) -> Result<(), OpError> {
+        let may_allow = |policy: &Arc<Policy>| actions.iter().any(|action| policy.may_allow(action));
+        let is_root = self.cx.identity
+            == bulkhead_policy::Caller::Authenticated(bulkhead_policy::Identity::Root(self.caller.account));
+        let policies = &self.cx.policies;
+        if (is_root || policies.identity_policies.iter().any(may_allow))
+            && policies.session_policy.iter().all(may_allow)
+        {
+            return Ok(());
+        }
+        Err(OpError::AccessDenied(Some(format!("No policy of the caller allows {}.", actions.join(" or ")).into())))
+    }
+
+    /// Decrypts and parses the request's body, if the caller has one of the `actions`.
+    pub async fn decrypt_request<T: DeserializeOwned>(&self, actions: &[&str]) -> Result<T, Error> {
+        self.require_any_permission(actions)?;
         let secret = self.signer_secret().await?;
         let plain = crypto::decrypt(&self.cx.node().env, &secret, self.body.clone()).await?;
         // The parser's message could quote a secret.

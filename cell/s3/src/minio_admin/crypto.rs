@@ -47,14 +47,15 @@ pub(super) async fn decrypt(env: &Env, secret: &str, body: Bytes) -> Result<Vec<
     })
 }
 
-/// Encrypts the body of a response. Uses PBKDF2, which all clients accept and which is much cheaper than Argon2.
+/// Encrypts the body of a response. Uses PBKDF2, which all clients accept and which is much cheaper than Argon2. It
+/// does not wait for a permit, because the call has already taken effect and the response may contain a new secret.
 pub(super) async fn encrypt(env: &Env, secret: &str, plain: Vec<u8>) -> Result<Vec<u8>, Error> {
     let mut header = [0; HEADER_BYTES];
     env.rng.fill(&mut header);
     header[SALT_BYTES] = PBKDF2_AES_GCM;
 
     let secret = secret.to_owned();
-    let sealed = run_with_permit(env, move || seal(&secret, &header, &plain)).await?;
+    let sealed = env.tasks.run_blocking_work(move || seal(&secret, &header, &plain)).await.ok().flatten();
     sealed.ok_or_else(|| OpError::Internal("cannot encrypt a response of MinIO's admin API".into()).into())
 }
 

@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 
 /// Creates a policy, or replaces the document of an existing one.
 pub(super) async fn create(call: &AdminCall<'_>) -> Result<Reply, Error> {
+    call.require_any_permission(&["iam:CreatePolicy", "iam:CreatePolicyVersion"])?;
     let name = call.parameter("name")?;
     let text = std::str::from_utf8(call.body).map_err(|_| Code::MalformedPolicyDocument)?;
     let document = translate(text)?;
@@ -163,7 +164,8 @@ impl<'r> Holder<'r> {
 
 /// Attaches or detaches policies one at a time, after checking all of them.
 pub(super) async fn set_attached(call: &AdminCall<'_>, is_attached: bool) -> Result<Reply, Error> {
-    let request: AttachRequest = call.decrypt_request().await?;
+    let actions = ["iam:AttachUserPolicy", "iam:DetachUserPolicy", "iam:AttachGroupPolicy", "iam:DetachGroupPolicy"];
+    let request: AttachRequest = call.decrypt_request(&actions).await?;
     let holder = Holder::new(&request, is_attached)?;
     let names: Vec<String> = request.policies.iter().cloned().collect();
     if !(1..=ATTACHED_POLICIES_MAX).contains(&names.len()) {
@@ -187,7 +189,7 @@ pub(super) async fn set_attached(call: &AdminCall<'_>, is_attached: bool) -> Res
             if is_attached || was_attached {
                 edit.set_policy_attached(holder.kind, holder.name, &name, is_attached)?;
             }
-            Ok(was_attached != is_attached)
+            Ok(was_attached != is_attached || edit.was_already_executed())
         });
         if change.await? {
             changed_names.push(name);

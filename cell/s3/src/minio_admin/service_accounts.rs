@@ -90,7 +90,7 @@ fn apply_changes(key: SetKey, changes: SetKey) -> SetKey {
 }
 
 pub(super) async fn add(call: &AdminCall<'_>) -> Result<Reply, Error> {
-    let request: Request = call.decrypt_request().await?;
+    let request: Request = call.decrypt_request(&["iam:CreateAccessKey"]).await?;
     let changes = request.changes()?;
     let id = non_empty(&request.access_key).map(parse_key_id).transpose()?;
 
@@ -120,7 +120,7 @@ pub(super) async fn add(call: &AdminCall<'_>) -> Result<Reply, Error> {
 
 pub(super) async fn update(call: &AdminCall<'_>) -> Result<Reply, Error> {
     let id = call.parameter("accessKey")?;
-    let request: Request = call.decrypt_request().await?;
+    let request: Request = call.decrypt_request(&["iam:UpdateAccessKey"]).await?;
     let changes = request.changes()?;
     let is_enabled = non_empty(&request.new_status).map(parse_status).transpose()?;
 

@@ -35,7 +35,7 @@ struct AddRequest {
 pub(super) async fn add(call: &AdminCall<'_>) -> Result<Reply, Error> {
     let name = call.parameter("accessKey")?;
     let id = parse_key_id(name)?;
-    let request: AddRequest = call.decrypt_request().await?;
+    let request: AddRequest = call.decrypt_request(&["iam:CreateAccessKey"]).await?;
     let is_enabled = parse_status(&request.status)?;
     if !request.policy.is_empty() {
         return Err(invalid("A policy cannot be set together with a user. Use `mc admin policy attach`.").into());
