@@ -5,6 +5,7 @@ use crate::{error::Error, query, reply::Reply};
 use bulkhead_cell_index::{
     date::xml_date,
     identity::{Identity, IdentityKind::User},
+    restrictions::RESTRICTIONS_POLICY_NAME,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -84,6 +85,13 @@ pub(super) async fn set_status(call: &AdminCall<'_>) -> Result<Reply, Error> {
 fn set_enabled(call: &AdminCall<'_>, edit: &mut IdentityEdit<'_>, name: &str, is_enabled: bool) -> Result<(), OpError> {
     let parameters = [("UserName", name)];
     let user = exact_identity(edit, User, name)?;
+    if is_enabled && is_locked_out(&user) {
+        return Err(invalid(format!(
+            "The user {name} cannot be enabled, because a recovery has denied it everything. Use a root key to change \
+             or delete its inline policy {RESTRICTIONS_POLICY_NAME} through IAM, or to remove the user."
+        )));
+    }
+
     if !is_enabled {
         call.authorise(edit, &["PutUserPolicy"], &parameters)?;
         edit.put_inline_policy(User, name, DISABLED_POLICY_NAME, DISABLED_POLICY)?;
@@ -108,6 +116,10 @@ pub(super) async fn remove(call: &AdminCall<'_>) -> Result<Reply, Error> {
             check_same_case(&user.name, name)?;
             if !user.inline_policies.is_empty() {
                 call.authorise(edit, &["DeleteUserPolicy"], &[("UserName", name)])?;
+            }
+            if restrictions_policy(&user).is_some() && !call.caller.is_root_of(edit.account) {
+                let message = format!("The user {name} has denials from a recovery. Use a root key to remove it.");
+                return Err(OpError::AccessDenied(Some(message.into())));
             }
             for policy in &user.attached_policies {
                 let arn = query::policy_arn_by_name(edit, policy)?;
@@ -149,7 +161,8 @@ fn describe(call: &AdminCall<'_>, edit: &IdentityEdit<'_>, name: &str) -> Result
     let mut user = exact_identity(edit, User, name)?;
     user.attached_policies.sort_unstable();
     let key = own_key(edit, name)?;
-    let is_disabled = has_disabled_policy(&user) || key.as_ref().is_some_and(|key| key.disabled);
+    let is_disabled =
+        has_disabled_policy(&user) || is_locked_out(&user) || key.as_ref().is_some_and(|key| key.disabled);
     let status = if is_disabled { "disabled" } else { "enabled" };
     Ok(json_object([
         ("policyName", user.attached_policies.join(",").into()),
@@ -166,6 +179,28 @@ fn own_key(edit: &IdentityEdit<'_>, name: &str) -> Result<Option<CustomKey>, OpE
 
 fn has_disabled_policy(user: &Identity) -> bool {
     user.inline_policies.iter().any(|policy| policy.name == DISABLED_POLICY_NAME)
+}
+
+/// Returns the denials that a recovery has reapplied to the user. Only the root user may remove them.
+fn restrictions_policy(user: &Identity) -> Option<&str> {
+    let policy = user.inline_policies.iter().find(|policy| policy.name == RESTRICTIONS_POLICY_NAME)?;
+    Some(policy.document.as_str())
+}
+
+/// Whether a recovery has denied the user everything, for example because the user had been disabled.
+fn is_locked_out(user: &Identity) -> bool {
+    restrictions_policy(user).is_some_and(denies_everything)
+}
+
+fn denies_everything(policy: &str) -> bool {
+    let document: Value = serde_json::from_str(policy).unwrap_or_default();
+    let is_everything = |names: &Value| *names == "*" || names[0] == "*";
+    document["Statement"].as_array().into_iter().flatten().any(|statement| {
+        statement["Effect"] == "Deny"
+            && statement["Condition"].is_null()
+            && is_everything(&statement["Action"])
+            && is_everything(&statement["Resource"])
+    })
 }
 
 pub(super) fn parse_key_id(text: &str) -> Result<AccessKeyId, OpError> {
@@ -188,6 +223,13 @@ mod tests {
     #[test]
     fn policy_of_disabled_user_is_valid() {
         assert!(bulkhead_policy::Policy::for_identity(DISABLED_POLICY).is_ok());
+    }
+
+    #[test]
+    fn only_a_denial_of_everything_locks_a_user_out() {
+        assert!(denies_everything(DISABLED_POLICY));
+        assert!(denies_everything(&DISABLED_POLICY.replace(r#""*""#, r#"["*"]"#)));
+        assert!(!denies_everything(&DISABLED_POLICY.replacen('*', "s3:PutObject", 1)));
     }
 
     #[test]
