@@ -74,7 +74,8 @@ const IAM_ACTIONS: [(&str, &str); 20] = [
 const ATTACH_ACTIONS: &str = "iam:AttachUserPolicy iam:DetachUserPolicy iam:AttachGroupPolicy iam:DetachGroupPolicy";
 
 /// Admin actions whose calls need IAM actions that give more access, and the admin actions that give that access.
-const PREREQUISITES: [(&str, &str); 4] = [
+const PREREQUISITES: [(&str, &str); 5] = [
+    ("admin:CreateUser", "admin:CreateServiceAccount admin:UpdateServiceAccount admin:RemoveServiceAccount"),
     ("admin:EnableUser", "admin:DisableUser admin:CreatePolicy admin:AttachUserOrGroupPolicy"),
     ("admin:DisableUser", "admin:EnableUser admin:CreatePolicy admin:AttachUserOrGroupPolicy"),
     ("admin:DeleteUser", "admin:RemoveServiceAccount admin:AttachUserOrGroupPolicy"),
@@ -457,6 +458,7 @@ mod tests {
         for statement in [
             "",
             r#"{"Effect":"Deny","Action":"admin:CreateUsers"}"#,
+            r#"{"Effect":"Allow","Action":"admin:CreateUser"}"#,
             r#"{"Effect":"Allow","Action":"admin:EnableUser"}"#,
             r#"{"Effect":"Allow","Action":"s3:GetObject"}"#,
             r#"{"Effect":"Allow","Action":"s3:*","Resource":"arn:aws:s3:::${jwt:sub}"}"#,
