@@ -46,7 +46,7 @@ pub struct NodeContext {
     pub capacity: Capacity,
     /// The limits on raw disk usage in an erasure-coded cell. `None` in a cell that only replicates its chunks.
     pub raw_space_budget: Option<RawSpaceBudget>,
-    /// Whether the cell is that of a standalone server, whose new buckets have MinIO's defaults.
+    /// Whether the cell is that of a standalone server, which creates and lists buckets as MinIO does.
     pub is_standalone: bool,
     pub env: Env,
     pub memory_budgets: MemoryBudgets,

@@ -1,12 +1,19 @@
 //! ListBuckets: the caller's buckets in the order of their names.
 
-use super::{Caller, NodeContext, OpError, Owner, authorise::authorise_in_account};
+use super::{
+    Caller, NodeContext, OpError, Owner,
+    authorise::{AccessVerdict, authorise_action, authorise_in_account, evaluate_in_account},
+};
 use bulkhead_cell_index::{
     list::{BucketsPage, BucketsQuery},
     record::Bucket,
+    view::IndexView,
 };
 use bulkhead_model::Timestamp;
+use bulkhead_policy::{ConditionValueList, Key};
 use bulkhead_s3::Call;
+
+const ALL_BUCKETS_ARN: &str = "arn:aws:s3:::*";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
@@ -36,7 +43,17 @@ pub struct Entry {
 /// # Errors
 /// Fails if the index cannot be read in time.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
+    // As in MinIO, a standalone server shows a caller without this permission the buckets that the caller can use.
+    let action = Call::ListBuckets.permission();
+    let is_filtered = node.is_standalone
+        && matches!(
+            evaluate_in_account(caller, action, ALL_BUCKETS_ARN),
+            AccessVerdict::DecidedByPolicies(decision) if !decision.allowed && !decision.is_explicit_deny()
+        );
+    if !is_filtered {
+        authorise_in_account(caller, action, ALL_BUCKETS_ARN)?;
+    }
+
     let view = node.linearizable_view(caller).await?;
     let owner = Owner::load(&view, caller.account)?;
     let Request { prefix, start_after, entries_max } = request;
@@ -46,8 +63,33 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         max_buckets: entries_max.unwrap_or(usize::MAX),
     };
 
-    let BucketsPage { buckets, next_marker } = view.list_buckets(caller.account, &query)?;
+    let BucketsPage { buckets, next_marker } =
+        if is_filtered { usable_buckets(&view, caller, &query)? } else { view.list_buckets(caller.account, &query)? };
+    if is_filtered && buckets.is_empty() {
+        authorise_in_account(caller, action, ALL_BUCKETS_ARN)?;
+    }
+
     let to_entry =
         |(name, bucket): (String, Bucket)| Entry { name, created_at: bucket.created_at, location: bucket.location };
     Ok(Response { owner, buckets: buckets.into_iter().map(to_entry).collect(), next_marker })
+}
+
+/// Returns a page of the buckets that the caller's own policies allow it to list or locate.
+fn usable_buckets(view: &IndexView, caller: &Caller, query: &BucketsQuery<'_>) -> Result<BucketsPage, OpError> {
+    let top_level = ConditionValueList::default().with(&Key::Prefix, [""]).with(&Key::Delimiter, ["/"]);
+    let caller = &caller.with_condition_values(top_level);
+
+    // Filter before paginating, so that the marker is never the name of a hidden bucket.
+    let mut buckets = view.list_buckets(caller.account, &BucketsQuery { max_buckets: usize::MAX, ..*query })?.buckets;
+    buckets.retain(|(name, bucket)| {
+        [Call::ListObjectsV2.permission(), Call::GetBucketLocation.permission()].into_iter().any(|action| {
+            evaluate_in_account(caller, action, &format!("arn:aws:s3:::{name}")).is_allowed()
+                && authorise_action(view, caller, action, bucket, name.into()).is_ok()
+        })
+    });
+
+    let has_more = buckets.len() > query.max_buckets;
+    buckets.truncate(query.max_buckets);
+    let next_marker = buckets.last().filter(|_| has_more).map(|(name, _)| name.clone());
+    Ok(BucketsPage { buckets, next_marker })
 }

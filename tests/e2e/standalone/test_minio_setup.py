@@ -91,6 +91,9 @@ def allowed_requests(root, user):
         for name, (call, parameters) in requests.items():
             results[f"{name} {bucket}/{key}"] = is_allowed(call, **parameters)
 
+    if is_allowed(s3.list_buckets):
+        results |= {f"see {bucket['Name']}": True for bucket in s3.list_buckets()["Buckets"]}
+
     mc = Mc(user)
     results["admin info"] = mc.run("admin", "info", "s3", check=False).returncode == 0
     results["quota info"] = mc.run("quota", "info", "s3/inbox", check=False).returncode == 0
@@ -134,6 +137,7 @@ def test_setup_script_gives_the_same_permissions_as_on_minio(server, minio, vari
     expected = set_up_and_observe(minio)
     assert "get version app/shared/file" in expected["reader"]
     assert "delete version app/shared/file" not in expected["archiver"]
+    assert {name for name in expected["backend"] if name.startswith("see ")} == {"see app"}
     assert not expected["newcomer"]
 
     server.start(variables=variables)
