@@ -3,7 +3,9 @@
 
 use crate::{
     configs::{Configs, Layout},
-    limits::{CAPACITY_CHANGE_PERMILLE_MIN, NEW_CONFIGURATION_TIMEOUT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    limits::{
+        CAPACITY_CHANGE_PERMILLE_MIN, NEW_CONFIGURATION_TIMEOUT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL,
+    },
 };
 use anyhow::{Context as _, bail};
 use bulkhead_agent::{
@@ -29,7 +31,10 @@ use bulkhead_service::{
     tls::TransportSecurity,
 };
 use std::net::SocketAddr;
-use tokio::{sync::watch, time::{sleep, timeout}};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// A change that the desired state requires of the running parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

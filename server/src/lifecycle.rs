@@ -232,7 +232,9 @@ impl Server {
         let buckets = &self.environment.default_buckets;
         if !buckets.is_empty() {
             match root_account::find(&api).await?.filter(|account| account.state == AccountState::Active) {
-                Some(account) => default_buckets::apply(&api, host_dir, &mut state, account.account_id, buckets).await?,
+                Some(account) => {
+                    default_buckets::apply(&api, host_dir, &mut state, account.account_id, buckets).await?
+                }
                 None => tracing::warn!("the default buckets were skipped, because the account root is not active"),
             }
         }

@@ -158,5 +158,8 @@ pub fn has_pending_change(host_dir: &HostDir, state: &ServerState, environment: 
         None => true,
     };
     Ok(!is_key_applied
-        || environment.default_buckets.iter().any(|(name, access)| state.bucket_access.get(name) != Some(&Some(*access))))
+        || environment
+            .default_buckets
+            .iter()
+            .any(|(name, access)| state.bucket_access.get(name) != Some(&Some(*access))))
 }

@@ -189,7 +189,17 @@ impl AccessKeyId {
         Self(id.into())
     }
 
-    /// The id of the key with which the control plane deletes the data of an account. Other key ids never contain a 0.
+    /// Creates the id of a root key that the control plane uses briefly. It encodes the account as a user's key does,
+    /// but ends with a 0, which those never do.
+    pub fn for_temporary_root(account: AccountId, random: u64) -> Self {
+        Self(format!("{:.19}0", Self::for_user(account, random).as_str()).into())
+    }
+
+    pub fn is_temporary_root(&self) -> bool {
+        self.embedded_account_id().is_some() && self.0.ends_with('0')
+    }
+
+    /// The id of the key with which the control plane deletes the data of an account.
     pub fn for_purge(account: AccountId) -> Self {
         Self(format!("{PURGE_KEY_PREFIX}{account}").into())
     }

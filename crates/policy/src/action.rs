@@ -199,6 +199,10 @@ impl ActionSet {
         ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.contains_action_at_index[index])
     }
 
+    pub fn contains_all(&self) -> bool {
+        self.contains_action_at_index.iter().all(|is_member| *is_member)
+    }
+
     /// The actions with their targets.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, ActionTarget)> {
         ACTIONS

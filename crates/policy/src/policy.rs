@@ -177,6 +177,18 @@ impl Policy {
         self.statements.iter().any(|statement| statement.effect == Effect::Allow && statement.actions.contains(action))
     }
 
+    /// Whether one statement denies every action on every resource, without conditions.
+    pub fn denies_everything(&self) -> bool {
+        let is_everything =
+            |list: &InvertibleList<Resource>| !list.inverted && list.items.iter().any(|resource| resource.text == "*");
+        self.statements.iter().any(|statement| {
+            statement.effect == Effect::Deny
+                && statement.conditions.is_empty()
+                && statement.actions.contains_all()
+                && statement.resources.as_ref().is_some_and(is_everything)
+        })
+    }
+
     /// Whether the policy grants any access to everyone. A statement whose conditions restrict it to specific callers
     /// or addresses is not public.
     pub fn is_public(&self) -> bool {

@@ -160,8 +160,13 @@ def test_nothing_outlives_an_expiring_key(fleet):
     assert expiries[created["AccessKeyId"]] == expiries[grandchild["AccessKeyId"]] == expiries["expiring"]
     assert expiries["bobs-key"] is None
 
-    iam.delete_access_key(UserName="bob", AccessKeyId="expiring")
     s3 = session_client(fleet, "s3", chained)
+    s3.list_buckets()
+    denial = json.dumps({"Statement": [{"Effect": "Deny", "Action": "*", "Resource": "*"}]})
+    iam.put_user_policy(UserName="bob", PolicyName="disabled", PolicyDocument=denial)
+    wait("the denial to reach the role session", lambda: outcome(s3.list_buckets) == "AccessDenied")
+
+    iam.delete_access_key(UserName="bob", AccessKeyId="expiring")
     wait("the end of the role session", lambda: outcome(s3.list_buckets) == "InvalidToken")
 
 

@@ -15,6 +15,7 @@ use bulkhead_model::{
     AccessKeyId,
     api::custom_keys::{CustomKey, SecretAccessKey, SetKey},
 };
+use bulkhead_policy::Policy;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -192,15 +193,8 @@ fn is_locked_out(user: &Identity) -> bool {
     restrictions_policy(user).is_some_and(denies_everything)
 }
 
-fn denies_everything(policy: &str) -> bool {
-    let document: Value = serde_json::from_str(policy).unwrap_or_default();
-    let is_everything = |names: &Value| *names == "*" || names[0] == "*";
-    document["Statement"].as_array().into_iter().flatten().any(|statement| {
-        statement["Effect"] == "Deny"
-            && statement["Condition"].is_null()
-            && is_everything(&statement["Action"])
-            && is_everything(&statement["Resource"])
-    })
+fn denies_everything(document: &str) -> bool {
+    Policy::for_identity(document).is_ok_and(|policy| policy.denies_everything())
 }
 
 pub(super) fn parse_key_id(text: &str) -> Result<AccessKeyId, OpError> {
@@ -219,11 +213,6 @@ pub(super) fn parse_status(status: &str) -> Result<bool, OpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn policy_of_disabled_user_is_valid() {
-        assert!(bulkhead_policy::Policy::for_identity(DISABLED_POLICY).is_ok());
-    }
 
     #[test]
     fn only_a_denial_of_everything_locks_a_user_out() {

@@ -263,7 +263,11 @@ impl AccessKeyResolver {
                 self.check_usable(key, account, wall_time)?;
                 if let Some((signer, bound_key_id)) = signer.as_mut().zip(session.bound_key_id.as_ref()) {
                     let key_signer = self.parent_signer(bound_key_id, account, wall_time, deadline).await?;
-                    signer.policies.bound_key = key_signer.ok_or(Code::InvalidToken)?.policies.bound_key;
+                    let key_policies = key_signer.ok_or(Code::InvalidToken)?.policies;
+                    if key_policies.identity_policies.iter().any(|policy| policy.denies_everything()) {
+                        return Err(Error::new(Code::AccessDenied, "The user who started the session is disabled"));
+                    }
+                    signer.policies.bound_key = key_policies.bound_key;
                 }
                 signer
             }
@@ -402,10 +406,10 @@ fn is_purge_key(key: &AccessKeyId, account: AccountId) -> bool {
 }
 
 /// Whether a key lacks the record with its owner, policy and expiry time, as it can in a partial copy of an account.
-/// Only the root keys from the control plane have no such record. Their ids contain no account id, except for those of
-/// temporary root keys, which end with a `0`. That digit occurs in no id that a cell generates.
+/// Only the root keys from the control plane have no such record. Their ids contain no account id, unless they are
+/// temporary.
 fn is_incomplete(stored_id: &AccessKeyId, record: Option<&UserAccessKey>) -> bool {
-    record.is_none() && stored_id.embedded_account_id().is_some() && !stored_id.as_str().ends_with('0')
+    record.is_none() && stored_id.embedded_account_id().is_some() && !stored_id.is_temporary_root()
 }
 
 const DISABLED_MESSAGE: &str = "The access key is disabled";
@@ -464,8 +468,7 @@ mod tests {
             assert!(is_incomplete(&AccessKeyId::for_user(account, last_digit), None));
         }
 
-        let temporary_id = format!("{:.19}0", AccessKeyId::for_user(account, 1).as_str());
-        assert!(!is_incomplete(&temporary_id.parse().expect("a key id"), None));
+        assert!(!is_incomplete(&AccessKeyId::for_temporary_root(account, 1), None));
         assert!(!is_incomplete(&AccessKeyId::for_purge(account), None));
         assert!(!is_incomplete(&"BKABCDEFGHIJKLMNOPQR".parse().expect("a key id"), None));
     }

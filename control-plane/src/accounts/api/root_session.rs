@@ -82,12 +82,6 @@ impl TemporaryKey {
     }
 }
 
-/// An id that encodes the account needs no record in the directory, so deleting the key leaves no tombstone. A cell
-/// accepts such an id for a root key only if it ends with a `0`, which distinguishes it from the id of a user's key.
-fn temporary_key_id(account: AccountId, random: u64) -> AccessKeyId {
-    format!("{:.19}0", AccessKeyId::for_user(account, random).as_str()).parse().expect("20 letters and digits")
-}
-
 impl RootSession {
     pub async fn open(cx: &Context, account: &str) -> Result<Self, HttpError> {
         cx.require_directory_not_on_hold().await?;
@@ -95,7 +89,8 @@ impl RootSession {
         let record = cx.directory.local_cell(&cell)?.filter(|record| !record.nodes.is_empty());
         let record = record.ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
 
-        let key = temporary_key_id(account, cx.env.rng.u64());
+        // An id that encodes the account needs no record in the directory, so deleting the key leaves no tombstone.
+        let key = AccessKeyId::for_temporary_root(account, cx.env.rng.u64());
         let secret = secrets::generate_secret(&cx.env.rng);
         let region = if record.region.is_empty() { "us-east-1" } else { record.region.as_str() };
         let signer =
