@@ -164,6 +164,19 @@ def test_second_server_and_lost_data_are_refused(server):
     server.start()
 
 
+def test_initial_token_is_replaced_instead_of_revoked(server, scratch):
+    other_file = scratch / "other.token"
+    other_file.write_text(server.json("token", "create", "--name", "other", "--role", "admin")["token"])
+    assert "needs it to start" in server.fails("--token-file", other_file, "token", "revoke", "admin", "--yes")
+
+    token_file = Path(server.data, "admin.token")
+    other_file.write_text(token_file.read_text())
+    token_file.write_text("0123456789abcdef" * 4)
+    restart(server)
+    server.run("token", "list")
+    server.fails("--token-file", other_file, "token", "list")
+
+
 def test_lost_control_plane_data_is_recovered_from_the_cell(server):
     root = server.root()
     root.bucket("kept")

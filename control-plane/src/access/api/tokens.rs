@@ -82,6 +82,14 @@ pub async fn revoke(
         return super::sessions::revoke(&cx, Restriction::AllOperatorSessions(name), REVOKED_SESSIONS_MAX).await;
     }
 
+    if name == INITIAL_TOKEN_NAME && read::hosts::standalone_server(&cx.directory.linearizable_view().await?)?.is_some()
+    {
+        return Err(HttpError::conflict(
+            "the initial token cannot be revoked, because the standalone server needs it to start. To replace it, \
+             write a new token to admin.token on the server and on each control plane host, and restart them",
+        ));
+    }
+
     let command = match name.as_str() {
         INITIAL_TOKEN_NAME if crate::directory::caller::current_name() == INITIAL_TOKEN_NAME => {
             return Err(HttpError::conflict(
