@@ -122,6 +122,9 @@ impl Server {
 
         let saved_ip = saved_addresses.map(|addresses| addresses.api.ip());
         let is_in_fleet = desired_state.control_plane_addresses.len() > 1;
+        if is_in_fleet {
+            data_dir::check_can_rejoin(&host_dir)?;
+        }
         let fleet_address = addresses::fleet_address(options.fleet_address, saved_ip.filter(|_| is_in_fleet))?;
 
         let mut port_finder = PortFinder::default();

@@ -138,8 +138,8 @@ impl Recover {
         }
         if host_dir.load_desired_state()?.is_some_and(|state| state.control_plane_addresses.len() > 1) {
             return Err(CliError::Failed(
-                "nothing was changed, because the control plane has moved from this server to three hosts; if they \
-                 have lost the directory too, recover it there"
+                "nothing was changed, because the control plane has moved from this server to three hosts; see \
+                 \"If the server is lost\" in docs/operators/growing.md"
                     .into(),
             ));
         }
