@@ -10,6 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 from botocore.exceptions import ClientError
+from support.console_client import Console
 from support.fleet import DEADLINE_SECONDS, code, read, wait
 from support.processes import http_request
 from support.standalone import ROOT_PASSWORD, ROOT_VARIABLES
@@ -66,6 +67,42 @@ def test_changed_root_credentials_replace_the_old_ones(server, scratch):
     restart(server, BULKHEAD_ROOT_USER="other", BULKHEAD_ROOT_PASSWORD="other-secret")
     server.root("other", "other-secret").assert_holds("kept", bodies)
     assert list_error(second) == "InvalidAccessKeyId"
+
+
+@unstarted
+@pytest.mark.parametrize("prefix", ["MINIO", "BULKHEAD"])
+def test_root_credentials_are_read_from_files(server, scratch, prefix):
+    variables = {}
+    for name, value in (("USER", "filed-user"), ("PASSWORD", "filed-secret")):
+        (scratch / name).write_text(f"{value}\n")
+        variables[f"{prefix}_ROOT_{name}_FILE"] = str(scratch / name)
+    server.start(variables=variables)
+
+    server.root("filed-user", "filed-secret").bucket("first")
+    assert "filed-secret" not in server.logs() and "has no effect" not in server.logs()
+    assert not Path(server.data, "root.env").exists()
+
+
+@unstarted
+def test_console_serves_the_root_user_at_its_address_and_can_be_turned_off(server):
+    port = server.port + 2
+    server.start("--console-address", f"127.0.0.1:{port}")
+    root = server.root()
+    root.bucket("files")
+    session = root.client("sts").get_session_token()["Credentials"]
+    console = Console(port, {name[0].lower() + name[1:]: value for name, value in session.items()})
+    console.put("/files/page", b"content")
+    assert read(root.s3, "files", "page") == b"content"
+    assert console.get("/api/config").json["operators"]
+
+    overrides = Path(server.data, "host.d")
+    overrides.mkdir(exist_ok=True)
+    (overrides / "router.toml").write_text('[console]\noperator_networks = ["192.0.2.1"]\n')
+    restart(server, MINIO_CONSOLE_ADDRESS=f"127.0.0.1:{port}")
+    assert not console.get("/api/config").json["operators"]
+
+    restart(server, "--console-address", "off")
+    assert server.ready_file.read_text().split() == [server.s3_url]
 
 
 @unstarted
