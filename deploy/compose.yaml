@@ -13,7 +13,7 @@ services:
     command: server /data
     environment:
       BULKHEAD_ROOT_USER: ${BULKHEAD_ROOT_USER:?choose an access key id}
-      BULKHEAD_ROOT_PASSWORD: ${BULKHEAD_ROOT_PASSWORD:?choose a secret of 8 to 40 characters}
+      BULKHEAD_ROOT_PASSWORD: ${BULKHEAD_ROOT_PASSWORD:?choose a secret of at least 8 characters}
       BULKHEAD_DEFAULT_BUCKETS: uploads
     ports:
       - 127.0.0.1:9000:9000 # S3
