@@ -47,6 +47,11 @@ pub async fn plan(
         descriptions.push("hosts: replace their configuration, which the directory has lost, with this one".into());
     }
 
+    let disables_console = file.console.as_ref().is_some_and(|console| console.enabled == Some(false));
+    if disables_console && all_hosts.iter().any(Host::is_standalone) {
+        plan.warnings.push("a standalone server keeps its console, unless it runs with --console-address off".into());
+    }
+
     if descriptions.is_empty() {
         plan.add_unlisted(position, Action::WaitForHosts);
         return Ok(());
