@@ -32,7 +32,8 @@ use std::{fs, pin::pin, sync::Arc};
 use tokio::{sync::watch, time::timeout};
 
 /// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
-const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info";
+const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info,\
+    openraft::raft::responder=error,bulkhead_control_plane::context::cell_monitor=error";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {

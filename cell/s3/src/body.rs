@@ -144,7 +144,8 @@ pub async fn read_xml_body(
         return Ok(Bytes::new());
     };
 
-    let len = declaration.len.ok_or(Code::MissingContentLength)?;
+    // Only an empty body may omit its length. `mc admin` sends such bodies with chunked transfer encoding.
+    let len = declaration.len.unwrap_or(0);
     let Some(len) = u32::try_from(len).ok().filter(|len| *len as usize <= DOCUMENT_BYTES_MAX) else {
         let message = format!("Your request was too large: an XML body must not exceed {DOCUMENT_BYTES_MAX} bytes.");
         return Err(Error::new(Code::MaxMessageLengthExceeded, message));
@@ -155,10 +156,13 @@ pub async fn read_xml_body(
     let read_frames = async {
         let mut frames = pin!(metered_frames(body, meter));
         while let Some(frame) = frames.next().await {
-            // No length check is needed here, because the connection enforces the declared content length.
+            // The connection enforces a declared content length.
             document.extend_from_slice(&frame?);
+            if declaration.len.is_none() && !document.is_empty() {
+                return Err(Code::MissingContentLength.into());
+            }
         }
-        Ok::<(), BodyError>(())
+        Ok::<(), Error>(())
     };
 
     tokio::select! {

@@ -34,8 +34,8 @@ const CALL_SPECIFIC_HEADERS: &[(&str, &[Call])] = &[
 const OBJECT_CREATING_CALLS: &[Call] =
     &[Call::PutObject, Call::PostObject, Call::CopyObject, Call::CreateMultipartUpload];
 
-/// Headers that are accepted only with the listed values, ignoring case. These values request behaviour that Bulkhead
-/// already has.
+/// Headers that writes accept only with the listed values, ignoring case. These values request behaviour that Bulkhead
+/// already has. Reads ignore these headers, to which `mc` gives other values.
 const HEADERS_WITH_ALLOWED_VALUES: &[(&str, &[&str])] = &[
     ("x-amz-bucket-namespace", &["global"]),
     ("x-amz-bucket-object-lock-enabled", &["true", "false"]),
@@ -93,7 +93,8 @@ fn check_amz_headers(
     }
 
     for (name, allowed) in HEADERS_WITH_ALLOWED_VALUES {
-        if let Some(value) = head.header_text(name)?
+        if call.class().is_mutation()
+            && let Some(value) = head.header_text(name)?
             && !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
         {
             let message = format!("The header {name} is implemented for {} only.", allowed.join(", "));

@@ -147,8 +147,8 @@ def test_nothing_outlives_an_expiring_key(fleet):
     iam.put_user_policy(UserName="bob", PolicyName="all", PolicyDocument=json.dumps({"Statement": [ALL]}))
     expiry = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=30)).replace(microsecond=0)
     words = ("user", "key", "create", root.id, "bob", "--expires", expiry.isoformat())
-    run_with_secret(fleet, *words, key_id="expiring")
-    bob = signer(fleet, root.id, "expiring")
+    run_with_secret(fleet, *words, key_id="bobs-expiring-key")
+    bob = signer(fleet, root.id, "bobs-expiring-key")
 
     first = wait("the key", lambda: bob.client("sts").assume_role(**role))["Credentials"]
     chained = session_client(fleet, "sts", first).assume_role(**role)["Credentials"]
@@ -157,7 +157,7 @@ def test_nothing_outlives_an_expiring_key(fleet):
     child = signer(fleet, root.id, created["AccessKeyId"], created["SecretAccessKey"]).client("iam")
     grandchild = child.create_access_key(UserName="bob")["AccessKey"]
     expiries = {key["access_key_id"]: key["expires_at"] for key in fleet.json("user", "key", "list", root.id, "bob")}
-    assert expiries[created["AccessKeyId"]] == expiries[grandchild["AccessKeyId"]] == expiries["expiring"]
+    assert expiries[created["AccessKeyId"]] == expiries[grandchild["AccessKeyId"]] == expiries["bobs-expiring-key"]
     assert expiries["bobs-key"] is None
 
     s3 = session_client(fleet, "s3", chained)
@@ -166,7 +166,7 @@ def test_nothing_outlives_an_expiring_key(fleet):
     iam.put_user_policy(UserName="bob", PolicyName="disabled", PolicyDocument=denial)
     wait("the denial to reach the role session", lambda: outcome(s3.list_buckets) == "AccessDenied")
 
-    iam.delete_access_key(UserName="bob", AccessKeyId="expiring")
+    iam.delete_access_key(UserName="bob", AccessKeyId="bobs-expiring-key")
     wait("the end of the role session", lambda: outcome(s3.list_buckets) == "InvalidToken")
 
 

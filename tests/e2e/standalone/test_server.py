@@ -43,6 +43,7 @@ def test_start_message_warns_about_the_single_copy_and_shows_no_secret(server):
     log = server.logs()
     assert "does not survive the loss of its disk" in log
     assert "MINIO_REGION_NAME has no effect" in log
+    assert "fleet id" not in log
     assert variables["AWS_SECRET_ACCESS_KEY"] not in log
     assert list_error(server.root("minioadmin", "minioadmin")) == "InvalidAccessKeyId"
 
@@ -138,8 +139,9 @@ def test_fleet_file_is_applied_without_logging_keys(server, scratch):
     secret = re.search(r"\b[A-Za-z0-9]{40}\b", keys)[0]
     assert secret not in server.logs()
     server.root(key_id, secret).s3.head_bucket(Bucket="reports")
-    _, text = http_request(server.s3_address, "GET", "/", headers={"Host": "reports.s3.example.org"})
-    assert "AccessDenied" in text and "reports" in text
+    for bucket, expected in (("reports", "AccessDenied"), ("missing", "NoSuchBucket")):
+        _, text = http_request(server.s3_address, "GET", "/", headers={"Host": f"{bucket}.s3.example.org"})
+        assert expected in text
 
     restart(server, "--file", fleet_file)
     assert Path(server.data, "generated-keys.txt").read_text() == keys

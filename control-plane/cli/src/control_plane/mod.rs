@@ -14,6 +14,7 @@ use bulkhead_control_plane::{
 use bulkhead_hosting::{
     bootstrap::{BootstrapMode, CellNodeAddress},
     host_dir::HostDir,
+    server_state::ServerState,
 };
 use bulkhead_model::text::format_count;
 use bulkhead_service::{config, durable};
@@ -86,7 +87,11 @@ impl Command {
             }
             Self::Jobs => crate::jobs::list_control_plane_jobs(&options.connect()?).await,
             Self::Backup { file } => save_snapshot(&options.connect()?, file).await,
-            Self::Recover(recover) if HostDir::exists_at(&options.data) && recover.config.is_none() => {
+            Self::Recover(recover)
+                if HostDir::exists_at(&options.data)
+                    && !ServerState::exists_at(&options.data)
+                    && recover.config.is_none() =>
+            {
                 Err(CliError::Failed(
                     "the host agent manages this control plane; follow \"The control plane is lost\" in \
                      docs/operators/servers.md"

@@ -22,7 +22,8 @@ use bulkhead_hosting::{
     host_dir::HostDir,
     limits::POLL_INTERVAL,
     process_record::{ProcessRecord, ProcessRole},
-    protocol::{CONTROL_PLANE_PROCESS, is_standalone_az},
+    protocol::CONTROL_PLANE_PROCESS,
+    server_state::ServerState,
 };
 use bulkhead_model::{
     FleetId,
@@ -77,9 +78,8 @@ pub(super) fn parse_cell_address(text: &str) -> Result<CellNodeAddress, String> 
 
 impl Recover {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
-        let host_dir = HostDir::new(&options.data)?;
-        if self.config.is_none() && host_dir.load_identity()?.is_some_and(|identity| is_standalone_az(&identity.az)) {
-            return self.prepare_standalone_server(&host_dir);
+        if self.config.is_none() && ServerState::exists_at(&options.data) {
+            return self.prepare_standalone_server(&HostDir::new(&options.data)?);
         }
 
         let mut processes = options.process_manager().list()?;

@@ -39,8 +39,11 @@ impl Job for SnapshotJob {
             return Ok((interval - age).min(AGE_GAUGE_UPDATE_INTERVAL));
         }
 
-        // The first attempts fail until the Raft group is formed and the fleet has its id.
-        let file = take_snapshot(config, &cx.directory, &cx.env, now).await?;
+        // The first attempts fail until the Raft group is formed.
+        let file = match take_snapshot(config, &cx.directory, &cx.env, now).await {
+            Err(SnapshotError::NoFleet) => return Ok(FLEET_ID_POLL_INTERVAL),
+            result => result?,
+        };
         tracing::info!(file = %file.display(), "took a snapshot of the directory");
         Ok(interval.min(AGE_GAUGE_UPDATE_INTERVAL))
     }
@@ -48,6 +51,8 @@ impl Job for SnapshotJob {
 
 /// The longest time between steps, so that the gauge of the last snapshot's age stays current.
 const AGE_GAUGE_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between attempts while a new fleet does not have its id yet.
+const FLEET_ID_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 async fn take_snapshot(
     config: &SnapshotConfig,

@@ -69,7 +69,9 @@ impl Mount {
                 let reason = format!("{} is unmounted, but its FUSE session did not end", self.mount_point.display());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
-            session.join()?;
+            // A forced unmount aborts the session if the kernel is passing it a request at that moment.
+            let is_aborted = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionAborted;
+            session.join().or_else(|error| if is_aborted(&error) { Ok(()) } else { Err(error) })?;
         }
 
         let losses = self.volume.lock().cut_power()?;
