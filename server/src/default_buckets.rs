@@ -34,8 +34,8 @@ pub fn parse(list: &str) -> anyhow::Result<BTreeMap<String, AnonymousAccess>> {
     Ok(buckets)
 }
 
-/// Creates the missing buckets. The policy of an existing bucket changes only if its declared access differs from the one
-/// that was last applied, so a restart does not undo a later change.
+/// Creates the missing buckets. The policy of an existing bucket changes only if its declared access differs from the
+/// one that was last applied, so a restart does not undo a later change.
 pub async fn apply(
     api: &Connection,
     host_dir: &HostDir,

@@ -33,7 +33,7 @@ use tokio::{sync::watch, time::timeout};
 
 /// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
 const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info,\
-    openraft::raft::responder=error,bulkhead_control_plane::context::cell_monitor=error";
+    bulkhead_control_plane::context::cell_monitor=error";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
@@ -193,7 +193,8 @@ impl Server {
                     parts.stop_node().await;
                     agent.has_node = false;
                     if should_remove {
-                        let (host_dir, node) = (self.layout.host_dir.clone(), self.layout.node.clone());
+                        let host_dir = self.layout.host_dir.clone();
+                        let node = self.layout.node.clone();
                         self.env.tasks.run_blocking_work(move || node_files::remove(&host_dir, &node)).await??;
                         tracing::info!("The standalone cell was retired. This server now only forwards requests.");
                     }

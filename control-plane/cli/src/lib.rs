@@ -142,9 +142,9 @@ enum Command {
     /// Run a standalone server, which keeps one copy of its data.
     ///
     /// The root credentials are taken from BULKHEAD_ROOT_USER and BULKHEAD_ROOT_PASSWORD, or from the files in
-    /// BULKHEAD_ROOT_USER_FILE and BULKHEAD_ROOT_PASSWORD_FILE. Otherwise they are generated, and saved in DIR/root.env.
-    /// BULKHEAD_DEFAULT_BUCKETS lists buckets to create, such as `logs,photos:download`. These variables can also begin
-    /// with MINIO_.
+    /// BULKHEAD_ROOT_USER_FILE and BULKHEAD_ROOT_PASSWORD_FILE. Otherwise they are generated, and saved in
+    /// DIR/root.env. BULKHEAD_DEFAULT_BUCKETS lists buckets to create, such as `logs,photos:download`. These variables
+    /// can also begin with MINIO_.
     #[command(after_help = "Example: bulkhead server /srv/bulkhead --address :9000")]
     Server(Box<server::ServerOptions>),
     /// Set up a fleet on your own servers.

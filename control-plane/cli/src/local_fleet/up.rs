@@ -236,12 +236,10 @@ pub struct UpOptions {
     /// All other ports, and the console's operator pages, remain available only on the loopback interface.
     #[arg(long, conflicts_with = "hosts")]
     pub public: bool,
-    /// Run until interrupted, then stop the fleet. Useful in containers.
-    ///
-    /// The secret access key and the console's sign-in link are not printed.
+    /// Run until interrupted, then stop the fleet. Prints no secrets. Useful in containers.
     #[arg(long)]
     pub foreground: bool,
-    /// Write the URLs of S3 and the console to this file when the fleet is ready.
+    /// Write the URLs to this file when the fleet is ready.
     #[arg(long, env = "BULKHEAD_READY_FILE", value_name = "FILE")]
     pub ready_file: Option<PathBuf>,
     /// Number of control plane nodes: 1, or 3 to survive the loss of any one. Cannot be changed later. Default: 1.
