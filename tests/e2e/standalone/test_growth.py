@@ -7,7 +7,8 @@ from support.namespaces import isolated
 from support.tools import REPOSITORY, run_tool, script
 
 
-@pytest.mark.load
+# The new cell must pass its load test, which other tests could starve.
+@pytest.mark.alone
 def test_server_grows_into_three_hosts_under_load_and_loses_nothing(programs, scratch):
     # A host refuses a file system in memory, which `scratch` may be.
     with tempfile.TemporaryDirectory(prefix="growth-", dir="/var/tmp") as directory:
