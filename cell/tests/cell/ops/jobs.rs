@@ -63,8 +63,13 @@ async fn lost_copies_are_detected_and_repaired() {
     cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[..1]);
 
     // Start the other nodes' jobs only after node 1 has recovered. Those nodes may still have some of these copies
-    // queued for repair, and the test must show that node 1 repairs its own copies.
-    let stats = start_maintenance_jobs(&cell.nodes[0]);
+    // queued for repair, and the test must show that node 1 repairs its own copies. Do not start compaction
+    // there, because it restores freed chunks that are still referenced, and could do so before repair.
+    let cx = job_context(&cell.nodes[0]);
+    let stats = Arc::clone(&cx.stats);
+    let runner = bulkhead_cell_jobs::create_runner(cell.nodes[0].context.admission.clone(), cx.env.clone());
+    runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
+    runner.start(Repair::new(cx, None));
     wait_until("the first node has repaired itself", &cell.nodes[0], || {
         stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies_repaired >= 9
     })
