@@ -22,6 +22,7 @@ use axum::{
 };
 use bulkhead_model::api::control_plane::IDEMPOTENCY_KEY_HEADER;
 use http::{HeaderValue, StatusCode, header};
+use ring::hmac::{self, HMAC_SHA256};
 use sha2::{Digest as _, Sha256};
 
 /// The header that marks a replayed response.
@@ -52,7 +53,8 @@ async fn run_with_key(
     let (parts, body_bytes) = request.into_parts();
     let body_bytes = body::to_bytes(body_bytes, BODY_BYTES_MAX).await.map_err(HttpError::bad_request)?;
     let mut hash = Sha256::new();
-    let redacted_body = without_chosen_secret(&body_bytes);
+    let authorization = parts.headers.get(header::AUTHORIZATION).ok_or_else(HttpError::unauthorized)?;
+    let redacted_body = mask_chosen_secret(&body_bytes, authorization.as_bytes());
     let hashed_body = redacted_body.as_deref().unwrap_or(&body_bytes[..]);
     for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), hashed_body] {
         hash.update((part.len() as u64).to_be_bytes());
@@ -110,13 +112,22 @@ fn replay_response(response: StoredResponse) -> Result<Response, HttpError> {
     Ok(response)
 }
 
-/// If a request chooses a secret access key, returns its body without that secret. The stored digest of the request
-/// would otherwise let a weak secret be guessed.
-fn without_chosen_secret(body: &[u8]) -> Option<Vec<u8>> {
+/// If a request chooses a secret access key, returns its body with an HMAC in place of that secret. The HMAC is keyed
+/// with the caller's token, so the stored digest of the request does not let a weak secret be guessed.
+fn mask_chosen_secret(body: &[u8], authorization: &[u8]) -> Option<Vec<u8>> {
     let mut value: serde_json::Value = serde_json::from_slice(body).ok()?;
     let path =
         ["/secret_access_key", "/key/secret_access_key"].into_iter().find(|path| value.pointer(path).is_some())?;
-    *value.pointer_mut(path)? = serde_json::Value::Null;
+    let secret = value.pointer_mut(path)?;
+
+    if !secret.is_null() {
+        // The key is the whole header. HMAC replaces a long key with its SHA-256, and the directory stores the SHA-256
+        // of the bare token.
+        let key = hmac::Key::new(HMAC_SHA256, authorization);
+        let tag = hmac::sign(&key, secret.to_string().as_bytes());
+        *secret = serde_json::Value::from(hex::encode(tag.as_ref()));
+    }
+
     Some(value.to_string().into_bytes())
 }
 
@@ -135,8 +146,12 @@ fn without_secrets(body: &[u8]) -> String {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
+    use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture};
+    use http::Method;
+    use serde_json::json;
 
     #[test]
     fn stored_response_contains_no_secret() {
@@ -146,9 +161,35 @@ mod tests {
     }
 
     #[test]
-    fn chosen_secret_is_not_hashed() {
-        let redacted = without_chosen_secret(br#"{"key":{"secret_access_key":"s3cret"}}"#);
-        assert_eq!(redacted.as_deref(), Some(br#"{"key":{"secret_access_key":null}}"#.as_slice()));
-        assert_eq!(without_chosen_secret(br#"{"name":"a"}"#), None);
+    fn masked_secret_depends_on_the_token() {
+        let body = br#"{"key":{"secret_access_key":"s3cret"}}"#;
+        let masked = mask_chosen_secret(body, b"Bearer first").expect("the body has a secret");
+        assert!(!String::from_utf8_lossy(&masked).contains("s3cret"));
+        assert_ne!(mask_chosen_secret(body, b"Bearer second"), Some(masked));
+    }
+
+    #[test]
+    fn body_without_chosen_secret_is_not_masked() {
+        let body = br#"{"secret_access_key":null}"#;
+        assert_eq!(mask_chosen_secret(body, b"Bearer token").as_deref(), Some(body.as_slice()));
+        assert_eq!(mask_chosen_secret(br#"{"name":"a"}"#, b"Bearer token"), None);
+    }
+
+    #[tokio::test]
+    async fn idempotency_key_cannot_be_reused_with_another_secret() {
+        let fixture = ControlPlaneFixture::start().await;
+        let send = async |secret: &str| {
+            let headers = [("idempotency-key", "k1")];
+            let body = json!({ "name": "ada", "email": "ada@example.com", "key": { "secret_access_key": secret } });
+            fixture.call_api_with_headers(ADMIN_TOKEN, &headers, Method::POST, "/v1/accounts", Some(body)).await
+        };
+
+        // The fake cell has no custom keys, so the stored response is the rejection of a secret that is too short.
+        let first = send("short").await;
+        assert_eq!(first.0, StatusCode::BAD_REQUEST);
+        assert_eq!(send("short").await, first);
+
+        let (status, mismatch) = send("another secret").await;
+        assert_eq!((status, &mismatch["code"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("idempotency_mismatch")));
     }
 }
