@@ -3,6 +3,7 @@
 use crate::environment::Environment;
 use anyhow::{Context as _, anyhow};
 use bulkhead_api::{Account, CreateAccount};
+use bulkhead_cell_limits::standalone::ROOT_ACCOUNT_EMAIL;
 use bulkhead_cli::Connection;
 use bulkhead_control_plane::{
     accounts::endpoints::{CREATE, DELETE_KEY, SET_CUSTOM_KEY},
@@ -25,8 +26,6 @@ use bulkhead_model::{
 };
 use bulkhead_service::env::Rng;
 use std::{fs, path::PathBuf};
-
-const EMAIL: &str = "root@standalone.invalid";
 
 #[derive(Clone)]
 pub struct Credentials {
@@ -62,7 +61,7 @@ pub fn generated_credentials_file(host_dir: &HostDir) -> PathBuf {
 }
 
 pub async fn find(api: &Connection) -> anyhow::Result<Option<Account>> {
-    Ok(api.list_accounts().await?.into_iter().find(|account| account.email == EMAIL))
+    Ok(api.list_accounts().await?.into_iter().find(|account| account.email == ROOT_ACCOUNT_EMAIL))
 }
 
 /// Returns whether these credentials are the ones that were last applied.
@@ -120,7 +119,7 @@ pub async fn apply(
 async fn create(api: &Connection, credentials: &Credentials) -> anyhow::Result<()> {
     let request = CreateAccount {
         name: ROOT_ACCOUNT_NAME.into(),
-        email: EMAIL.into(),
+        email: ROOT_ACCOUNT_EMAIL.into(),
         limits: AccountLimits::default(),
         quota: Quota::default(),
         reserve: Reservation::default(),

@@ -4,6 +4,9 @@
 use super::{CHUNK_BYTES_MAX, DISK_RESERVE_BYTES};
 use std::time::Duration;
 
+/// The email address that identifies a standalone server's root account in any cell. It must never change.
+pub const ROOT_ACCOUNT_EMAIL: &str = "root@standalone.invalid";
+
 /// The share of the disk that is kept free for the index, the control plane's directory and deletions. The reserve is
 /// between [`RESERVE_BYTES_MIN`] and [`DISK_RESERVE_BYTES`].
 pub const RESERVE_DISK_DIVISOR: u64 = 16;

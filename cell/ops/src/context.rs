@@ -46,7 +46,7 @@ pub struct NodeContext {
     pub capacity: Capacity,
     /// The limits on raw disk usage in an erasure-coded cell. `None` in a cell that only replicates its chunks.
     pub raw_space_budget: Option<RawSpaceBudget>,
-    /// Whether the cell is that of a standalone server, which creates and lists buckets as MinIO does.
+    /// Whether the cell is that of a standalone server.
     pub is_standalone: bool,
     pub env: Env,
     pub memory_budgets: MemoryBudgets,
@@ -139,6 +139,18 @@ impl NodeContext {
 
     pub fn with_standalone(self, is_standalone: bool) -> Self {
         Self { is_standalone, ..self }
+    }
+
+    /// Whether the caller's account creates and lists buckets as in MinIO. Every account of a standalone server does,
+    /// and the server's root account continues to do so in other cells.
+    pub(super) fn uses_minio_conventions(&self, caller: &Caller) -> Result<bool, OpError> {
+        if self.is_standalone {
+            return Ok(true);
+        }
+
+        // The local view is sufficient, because an account's email address never changes.
+        let account = self.index.local_view().account(caller.account)?;
+        Ok(account.is_some_and(|account| account.email == bulkhead_cell_limits::standalone::ROOT_ACCOUNT_EMAIL))
     }
 
     /// Whether the index has space for more inline bodies. Writes in progress are not counted, so they may take it over

@@ -51,8 +51,8 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         return reject_reserved_name(node, caller).await;
     }
 
-    if node.is_standalone {
-        changes.splice(..0, standalone_defaults());
+    if node.uses_minio_conventions(caller)? {
+        changes.splice(..0, minio_defaults());
     }
     if node.settings.is_on(&NEW_BUCKETS_ALLOW_ACLS, None, None) {
         changes.splice(
@@ -138,7 +138,7 @@ async fn reject_reserved_name(node: &NodeContext, caller: &Caller) -> Result<(),
 
 /// The settings with which a bucket behaves as in MinIO: a policy can make it public, and pages of any origin can send
 /// requests to it. Neither grants access. They are stored, so that the bucket keeps them in another cell.
-fn standalone_defaults() -> [BucketChange; 2] {
+fn minio_defaults() -> [BucketChange; 2] {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let cors_rule = CorsRule {
         id: Some("any-origin".to_owned()),

@@ -43,9 +43,9 @@ pub struct Entry {
 /// # Errors
 /// Fails if the index cannot be read in time.
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    // As in MinIO, a standalone server shows a caller without this permission the buckets that the caller can use.
+    // In MinIO, a caller without this permission sees the buckets that the caller can use.
     let action = Call::ListBuckets.permission();
-    let is_filtered = node.is_standalone
+    let is_filtered = node.uses_minio_conventions(caller)?
         && matches!(
             evaluate_in_account(caller, action, ALL_BUCKETS_ARN),
             AccessVerdict::DecidedByPolicies(decision) if !decision.allowed && !decision.is_explicit_deny()

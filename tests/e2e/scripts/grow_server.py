@@ -95,6 +95,16 @@ class Tenant:
         key = iam.create_access_key(UserName="reader")["AccessKey"]
         self.user_key = self.root.key | {"access_key_id": key["AccessKeyId"], "secret_access_key": key["SecretAccessKey"]}
 
+        iam.create_user(UserName="lister")
+        statement = {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::load"}
+        document = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+        iam.put_user_policy(UserName="lister", PolicyName="own", PolicyDocument=document)
+        key = iam.create_access_key(UserName="lister")["AccessKey"]
+        self.lister_key = self.root.key | {
+            "access_key_id": key["AccessKeyId"],
+            "secret_access_key": key["SecretAccessKey"],
+        }
+
     def write(self):
         key = f"k{len(self.bodies):06}"
         body = os.urandom(OBJECT_SIZES[len(self.bodies) % len(OBJECT_SIZES)])
@@ -117,6 +127,16 @@ class Tenant:
             assert read(user.s3, "history", "k", VersionId=version) == body
         assert_denied(user.s3, "put_object", Bucket="load", Key="forbidden")
         assert_denied(root.s3, "delete_object", Bucket="history", Key="locked", VersionId=self.locked_version)
+
+    def assert_minio_conventions(self, host, new_bucket):
+        lister = Account(host, self.lister_key)
+        assert [bucket["Name"] for bucket in lister.s3.list_buckets()["Buckets"]] == ["load"]
+
+        s3 = self.root.on(host).s3
+        assert [rule["ID"] for rule in s3.get_bucket_cors(Bucket=new_bucket)["CORSRules"]] == ["any-origin"]
+        resource = f"arn:aws:s3:::{new_bucket}/*"
+        public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": resource}
+        s3.put_bucket_policy(Bucket=new_bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [public]}))
 
 
 def assert_denied(s3, call, **arguments):
@@ -199,6 +219,7 @@ def grow(server, hosts):
     for position, host in enumerate(hosts):
         tenant.assert_complete(host, list(tenant.bodies)[position :: len(hosts)])
     tenant.root.bucket("without-the-server")
+    tenant.assert_minio_conventions(hosts[0], "without-the-server")
     # This reads the backup key, which must now be the hosts' own copy.
     hosts[0].run("recovery-file", "save", DIRECTORY / "recovery.toml")
 
