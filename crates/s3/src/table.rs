@@ -65,6 +65,11 @@ macro_rules! calls {
         PutBucketQuota:                     PUT    Bucket,  Write,  Commit,                  Document, ["bucket-quota"], "admin:SetBucketQuota" => quota::put;
         ListDeletedObjects:                 GET    Bucket,  List,   ListPage("max-keys"),    Nothing,  ["undo-log"], "s3:ListBucketVersions" => list_deleted_objects::handle;
         GetAccountUsage:                    GET    Account, List,   ListPage("max-buckets"), Nothing,  ["account-usage"], "s3:GetAccountUsage" => get_account_usage::handle;
+        // Bulkhead's extensions for the `bulkhead import` command.
+        GetBucketImport:                    GET    Bucket,  Read,   Lookup,                  Nothing,  ["import-state"], "s3:GetBucketVersioning" => import::get_state;
+        PutBucketImport:                    PUT    Bucket,  Write,  Commit,                  Document, ["import-state"], "s3:PutBucketVersioning" => import::put_state;
+        ListImportedVersions:               GET    Bucket,  List,   ListPage("max-keys"),    Nothing,  ["import-versions"], "s3:ListBucketVersions" => import::list_versions;
+        ListImportExpirations:              GET    Bucket,  List,   ListPage("max-keys"),    Nothing,  ["import-expirations"], "s3:ListBucketVersions" => import_expirations::handle;
         // Bulkhead's extensions for the `bulkhead archive` command.
         ListPieces:                         GET    Object,  Read,   Lookup,                  Nothing,  ["bulkhead-pieces"], "s3:GetObject" => archive::list_pieces;
         GetPieceFilter:                     GET    Bucket,  Read,   Lookup,                  Nothing,  ["bulkhead-filter"], "s3:GetPieceFilter" => archive::get_piece_filter;

@@ -8,4 +8,5 @@ pub mod custom_keys;
 pub mod endpoint;
 pub mod error;
 pub mod faults;
+pub mod import;
 pub mod usage;
