@@ -6,5 +6,3 @@ use std::time::Duration;
 pub const CONCURRENT_KEY_DERIVATIONS_MAX: usize = 2;
 /// How long a request waits for its turn to derive a key.
 pub const KEY_DERIVATION_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The size of a policy, as in MinIO. It applies both before and after the policy is translated.
-pub const TRANSLATED_POLICY_BYTES_MAX: usize = 20 << 10;

@@ -9,6 +9,7 @@ mod decide;
 mod document;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod minio;
 mod operator;
 mod pattern;
 mod policy;

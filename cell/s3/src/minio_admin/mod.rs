@@ -7,7 +7,6 @@ mod call;
 mod crypto;
 mod info;
 mod policies;
-mod policy_translation;
 mod quota;
 mod service_accounts;
 mod users;

@@ -1,10 +1,7 @@
 //! `mc admin policy`. A MinIO policy is a managed policy. One of MinIO's built-in policies is stored when it is first
 //! attached.
 
-use super::{
-    call::{AdminCall, check_same_case, exact_identity, invalid, json_object, plain_reply},
-    policy_translation::{BUILT_IN_NAMES, built_in, translate},
-};
+use super::call::{AdminCall, check_same_case, exact_identity, invalid, json_object, plain_reply};
 use crate::{
     error::{Code, Error},
     query,
@@ -22,10 +19,17 @@ use bulkhead_cell_ops::{
     OpError,
     identities::{IdentityEdit, aws_managed},
 };
+use bulkhead_policy::minio::{self, BUILT_IN_NAMES, built_in};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+
+/// Returns an identity policy that has the effect that `minio_policy` has in MinIO.
+pub(super) fn translate(minio_policy: &str) -> Result<String, Error> {
+    minio::translate(minio_policy)
+        .map_err(|reason| Error::new(Code::MalformedPolicyDocument, format!("The policy cannot be used: {reason}.")))
+}
 
 /// Creates a policy, or replaces the document of an existing one.
 pub(super) async fn create(call: &AdminCall<'_>) -> Result<Reply, Error> {

@@ -2,7 +2,7 @@
 
 use super::{
     call::{AdminCall, exact_identity, invalid, json_object},
-    policy_translation,
+    policies::translate,
     users::{parse_key_id, parse_status},
 };
 use crate::{error::Error, reply::Reply};
@@ -61,11 +61,7 @@ impl Request {
         Ok(SetKey {
             secret_access_key: owned(&self.secret_key).map(SecretAccessKey),
             expires_at: expiration.map(parse_time).transpose()?,
-            policy: self
-                .policy
-                .as_ref()
-                .map(|policy| policy_translation::translate(&policy.to_string()))
-                .transpose()?,
+            policy: self.policy.as_ref().map(|policy| translate(&policy.to_string())).transpose()?,
             name: owned(&self.name),
             description: owned(&self.description),
             ..SetKey::default()

@@ -15,15 +15,13 @@ use bulkhead_model::{
     AccessKeyId,
     api::custom_keys::{CustomKey, SecretAccessKey, SetKey},
 };
-use bulkhead_policy::Policy;
+use bulkhead_policy::{
+    Policy,
+    minio::{DISABLED_POLICY, DISABLED_POLICY_NAME},
+};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-
-/// The inline policy of a disabled user. It stops all of the user's keys without changing their own status, so enabling
-/// the user does not enable a service account that was disabled separately.
-const DISABLED_POLICY_NAME: &str = "MinioUserDisabled";
-const DISABLED_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}"#;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

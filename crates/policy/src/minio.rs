@@ -6,12 +6,19 @@
 //!
 //! Where the same effect cannot be expressed, the translation allows less. Translating it again changes nothing.
 
-use crate::error::{Code, Error};
-use bulkhead_cell_limits::minio_admin::TRANSLATED_POLICY_BYTES_MAX;
-use bulkhead_policy::{Policy, action_names, matching_actions};
+use crate::{Policy, action_names, matching_actions};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
+
+/// The size of a policy, as in MinIO. It applies both before and after the policy is translated.
+pub const TRANSLATED_POLICY_BYTES_MAX: usize = 20 << 10;
+
+/// The inline policy of a disabled user. It stops all of the user's keys without changing their own status, so enabling
+/// the user does not enable a service account that was disabled separately.
+pub const DISABLED_POLICY_NAME: &str = "MinioUserDisabled";
+pub const DISABLED_POLICY: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}"#;
 
 const VERSION: &str = "2012-10-17";
 const S3_ARN_PREFIX: &str = "arn:aws:s3:::";
@@ -94,10 +101,10 @@ const OTHER_MINIO_ACTIONS: &str = "s3:DeleteBucketCors s3:ForceDeleteBucket s3:H
     admin:SiteReplicationDisable admin:SiteReplicationInfo admin:SiteReplicationOperation admin:SiteReplicationRemove \
     admin:SiteReplicationResync admin:StartBatchJob admin:StorageInfo admin:TopLocksInfo";
 
-pub(super) const BUILT_IN_NAMES: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
+pub const BUILT_IN_NAMES: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
 
 /// Returns a policy that every MinIO server has, before translation.
-pub(super) fn built_in(name: &str) -> Option<&'static str> {
+pub fn built_in(name: &str) -> Option<&'static str> {
     macro_rules! policy {
         ($($statements:literal),+) => {
             Some(concat!(r#"{"Version":"2012-10-17","Statement":["#, $($statements,)+ "]}"))
@@ -121,12 +128,6 @@ pub(super) fn built_in(name: &str) -> Option<&'static str> {
         "writeonly" => policy!(r#"{"Effect":"Allow","Action":["s3:PutObject"],"Resource":["arn:aws:s3:::*"]}"#),
         _ => None,
     }
-}
-
-/// Returns a valid identity policy that has the effect that `minio_policy` has in MinIO.
-pub(super) fn translate(minio_policy: &str) -> Result<String, Error> {
-    translate_document(minio_policy)
-        .map_err(|reason| Error::new(Code::MalformedPolicyDocument, format!("The policy cannot be used: {reason}.")))
 }
 
 #[derive(Deserialize)]
@@ -164,7 +165,11 @@ fn one_or_many<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTre
     }
 }
 
-fn translate_document(text: &str) -> Result<String, String> {
+/// Returns a valid identity policy that has the effect that `text` has in MinIO.
+///
+/// # Errors
+/// The reason why the policy cannot be expressed.
+pub fn translate(text: &str) -> Result<String, String> {
     let too_large = || format!("it or its translation has more than {TRANSLATED_POLICY_BYTES_MAX} bytes; split it");
     if text.len() > TRANSLATED_POLICY_BYTES_MAX {
         return Err(too_large());
@@ -390,8 +395,8 @@ mod tests {
 
     /// Translates a policy, and checks that a second translation changes nothing.
     fn translated_statements(policy: &str) -> Vec<Statement> {
-        let translated = translate_document(policy).expect(policy);
-        assert_eq!(translate_document(&translated).as_ref(), Ok(&translated));
+        let translated = translate(policy).expect(policy);
+        assert_eq!(translate(&translated).as_ref(), Ok(&translated));
         serde_json::from_str::<Document>(&translated).expect("JSON").statement
     }
 
@@ -465,7 +470,7 @@ mod tests {
             r#"{"Effect":"Deny","Action":"s3:*","Resource":"arn:aws:s3:::${aws:userid}"}"#,
             r#"{"Effect":"Allow","Action":"s3:*","Resource":"*","Conditions":{}}"#,
         ] {
-            assert!(translate_document(&document(statement)).is_err(), "{statement}");
+            assert!(translate(&document(statement)).is_err(), "{statement}");
         }
     }
 }
