@@ -40,10 +40,13 @@ const DECIDING_ACTIONS: [(&str, &[&str]); 12] = [
 ];
 
 /// Actions of Bulkhead, and a further action of MinIO that can deny them but not allow them.
-const DENYING_ACTIONS: [(&str, &str); 4] = [
+const DENYING_ACTIONS: [(&str, &str); 7] = [
     ("s3:DeleteObjectVersion", "s3:DeleteObjectVersion"),
     ("s3:PutBucketCORS", "s3:DeleteBucketCors"),
     ("s3:ListenBucketNotification", "s3:ListenNotification"),
+    ("s3:ListTagsForResource", "s3:GetBucketTagging"),
+    ("s3:TagResource", "s3:PutBucketTagging"),
+    ("s3:UntagResource", "s3:PutBucketTagging"),
     // Otherwise the user could enable ACLs, and share objects with them.
     ("s3:PutBucketOwnershipControls", "s3:PutBucketPolicy"),
 ];
