@@ -1,0 +1,216 @@
+//! Reads and changes the destination's users, groups and policies through IAM.
+
+use super::{
+    changes::Change,
+    state::{Identity, Kind, Marks, State},
+};
+use crate::{Destination, Error, Result, limits, xml::Element};
+use bulkhead_policy::minio::{DISABLED_POLICY, DISABLED_POLICY_NAME};
+use percent_encoding::percent_decode_str;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What else must be known about the account.
+#[derive(Default)]
+pub struct Account {
+    /// The names, in lower case, of the entities that were not imported from this source.
+    pub other_users: BTreeSet<String>,
+    pub other_groups: BTreeSet<String>,
+    pub other_policies: BTreeSet<String>,
+    /// The ARNs of the imported policies, by name.
+    policy_arns: BTreeMap<String, String>,
+}
+
+impl Account {
+    /// [`State`] refers to a policy that was not imported by its ARN.
+    fn policy_arn(&self, name: &str) -> String {
+        self.policy_arns.get(name).map_or(name, String::as_str).to_owned()
+    }
+}
+
+fn disabled_policy_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::User => DISABLED_POLICY_NAME,
+        Kind::Group => "MinioGroupDisabled",
+    }
+}
+
+/// Adds the imported users, groups and policies to `state`.
+pub async fn read(destination: &Destination, marks: &Marks, state: &mut State) -> Result<Account> {
+    let mut account = Account::default();
+    for policy in list(destination, "ListPolicies", &[("Scope", "Local")], "Policies").await? {
+        let name = policy.text_of("PolicyName");
+        if policy.text_of("Path") != marks.path {
+            account.other_policies.insert(name.to_ascii_lowercase());
+            continue;
+        }
+
+        let parameters = [("PolicyArn", policy.text_of("Arn")), ("VersionId", policy.text_of("DefaultVersionId"))];
+        let result = call(destination, "GetPolicyVersion", &parameters).await?;
+        let document = result.child("PolicyVersion").map_or("", |version| version.text_of("Document"));
+        state.policies.insert(name.to_owned(), percent_decode_str(document).decode_utf8_lossy().into_owned());
+        account.policy_arns.insert(name.to_owned(), policy.text_of("Arn").to_owned());
+    }
+
+    for kind in [Kind::Group, Kind::User] {
+        let word = kind.word();
+        for entity in list(destination, &format!("List{word}s"), &[], &format!("{word}s")).await? {
+            let name = entity.text_of(&format!("{word}Name"));
+            if entity.text_of("Path") == marks.path {
+                let mut identity = read_identity(destination, &account, kind, name).await?;
+                identity.groups.retain(|group| state.groups.contains_key(group));
+                let identities = if kind == Kind::User { &mut state.users } else { &mut state.groups };
+                identities.insert(name.to_owned(), identity);
+            } else {
+                let others = if kind == Kind::User { &mut account.other_users } else { &mut account.other_groups };
+                others.insert(name.to_ascii_lowercase());
+            }
+        }
+    }
+    Ok(account)
+}
+
+async fn read_identity(destination: &Destination, account: &Account, kind: Kind, name: &str) -> Result<Identity> {
+    let word = kind.word();
+    let name_parameter = format!("{word}Name");
+    let parameters = [(name_parameter.as_str(), name)];
+    let mut identity = Identity::default();
+
+    for policy in list(destination, &format!("ListAttached{word}Policies"), &parameters, "AttachedPolicies").await? {
+        let is_imported = account.policy_arn(policy.text_of("PolicyName")) == policy.text_of("PolicyArn");
+        identity.policies.insert(policy.text_of(if is_imported { "PolicyName" } else { "PolicyArn" }).to_owned());
+    }
+
+    let inline_policies = list(destination, &format!("List{word}Policies"), &parameters, "PolicyNames").await?;
+    identity.is_disabled = inline_policies.iter().any(|policy| policy.text == disabled_policy_name(kind));
+
+    if kind == Kind::User {
+        let groups = list(destination, "ListGroupsForUser", &parameters, "Groups").await?;
+        identity.groups = groups.iter().map(|group| group.text_of("GroupName").to_owned()).collect();
+    }
+    Ok(identity)
+}
+
+/// Makes a change of a user, a group or a policy.
+pub async fn apply(destination: &Destination, marks: &Marks, account: &mut Account, change: &Change) -> Result<()> {
+    match change {
+        Change::SetPolicy { name, document } => {
+            if let Some(arn) = account.policy_arns.get(name) {
+                delete_old_versions(destination, arn).await?;
+                let parameters = [("PolicyArn", arn.as_str()), ("PolicyDocument", document), ("SetAsDefault", "true")];
+                call(destination, "CreatePolicyVersion", &parameters).await?;
+                return delete_old_versions(destination, arn).await;
+            }
+
+            let parameters = [("PolicyName", name.as_str()), ("Path", &marks.path), ("PolicyDocument", document)];
+            let result = call(destination, "CreatePolicy", &parameters).await?;
+            let arn = result.child("Policy").map_or("", |policy| policy.text_of("Arn"));
+            account.policy_arns.insert(name.clone(), arn.to_owned());
+            Ok(())
+        }
+        Change::DeletePolicy(name) => {
+            let arn = account.policy_arn(name);
+            delete_old_versions(destination, &arn).await?;
+            remove(destination, "DeletePolicy", &[("PolicyArn", &arn)]).await
+        }
+        Change::Create(kind, name) => {
+            change_identity(destination, *kind, name, "Create{}", &[("Path", &marks.path)]).await
+        }
+        Change::Delete(kind, name) => {
+            set_disabled(destination, *kind, name, false).await?;
+            let result = change_identity(destination, *kind, name, "Delete{}", &[]).await;
+            // Someone may have given the user a key of their own, which must not work without the user's restrictions.
+            if result.is_err() && *kind == Kind::User {
+                set_disabled(destination, *kind, name, true).await?;
+            }
+            result
+        }
+        Change::SetDisabled(kind, name, is_disabled) => set_disabled(destination, *kind, name, *is_disabled).await,
+        Change::SetAttached { kind, name, policy, is_attached } => {
+            let action = if *is_attached { "Attach{}Policy" } else { "Detach{}Policy" };
+            change_identity(destination, *kind, name, action, &[("PolicyArn", &account.policy_arn(policy))]).await
+        }
+        Change::SetMember { user, group, is_member } => {
+            let action = if *is_member { "AddUserToGroup" } else { "RemoveUserFromGroup" };
+            change_identity(destination, Kind::User, user, action, &[("GroupName", group)]).await
+        }
+        Change::SetKey(_) | Change::SetKeyDisabled(..) | Change::DeleteKey(_) => {
+            unreachable!("keys are changed through the operator API")
+        }
+    }
+}
+
+async fn set_disabled(destination: &Destination, kind: Kind, name: &str, is_disabled: bool) -> Result<()> {
+    let policy_name = ("PolicyName", disabled_policy_name(kind));
+    if is_disabled {
+        change_identity(destination, kind, name, "Put{}Policy", &[policy_name, ("PolicyDocument", DISABLED_POLICY)])
+            .await
+    } else {
+        change_identity(destination, kind, name, "Delete{}Policy", &[policy_name]).await
+    }
+}
+
+/// Calls an action in whose name `{}` stands for `User` or `Group`.
+async fn change_identity(
+    destination: &Destination,
+    kind: Kind,
+    name: &str,
+    action: &str,
+    parameters: &[(&str, &str)],
+) -> Result<()> {
+    let action = action.replace("{}", kind.word());
+    let name_parameter = format!("{}Name", kind.word());
+    let parameters = [parameters, &[(&name_parameter, name)]].concat();
+
+    if ["Delete", "Detach", "Remove"].iter().any(|verb| action.starts_with(verb)) {
+        remove(destination, &action, &parameters).await
+    } else {
+        destination.iam(&action, &parameters).send().await.map(drop)
+    }
+}
+
+/// Also succeeds if an earlier attempt has removed the entity.
+async fn remove(destination: &Destination, action: &str, parameters: &[(&str, &str)]) -> Result<()> {
+    destination.iam(action, parameters).send_optional(&["NoSuchEntity"]).await.map(drop)
+}
+
+async fn delete_old_versions(destination: &Destination, arn: &str) -> Result<()> {
+    for version in list(destination, "ListPolicyVersions", &[("PolicyArn", arn)], "Versions").await? {
+        if version.text_of("IsDefaultVersion") != "true" {
+            let parameters = [("PolicyArn", arn), ("VersionId", version.text_of("VersionId"))];
+            remove(destination, "DeletePolicyVersion", &parameters).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the result element of an action.
+async fn call(destination: &Destination, action: &str, parameters: &[(&str, &str)]) -> Result<Element> {
+    let call = destination.iam(action, parameters);
+    let response = Element::from_response(&call, &call.send().await?, &format!("{action}Response"))?;
+    response.child(&format!("{action}Result")).cloned().ok_or_else(|| call.invalid_response("it has no result"))
+}
+
+/// Returns the members of the list `element` from all pages.
+async fn list(
+    destination: &Destination,
+    action: &str,
+    parameters: &[(&str, &str)],
+    element: &str,
+) -> Result<Vec<Element>> {
+    let mut members = Vec::new();
+    let mut marker: Option<String> = None;
+    for _ in 0..limits::IAM_PAGES_MAX {
+        let mut parameters = parameters.to_vec();
+        parameters.extend(marker.as_deref().map(|marker| ("Marker", marker)));
+        let page = call(destination, action, &parameters).await?;
+
+        let list =
+            page.child(element).ok_or_else(|| Error::invalid_response(action, format!("it has no {element}")))?;
+        members.extend_from_slice(&list.children);
+        if page.text_of("IsTruncated") != "true" {
+            return Ok(members);
+        }
+        marker = Some(page.text_of("Marker").to_owned());
+    }
+    Err(Error::invalid_response(action, "the list does not end"))
+}
