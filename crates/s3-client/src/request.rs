@@ -6,7 +6,7 @@ use bulkhead_service::client::{Client, ClientError, full_body};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr, time::Duration};
 
 const PATH_ENCODE_SET: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -20,7 +20,7 @@ pub struct Request {
     path: String,
     /// The percent-encoded names and values of the query parameters.
     query: BTreeMap<String, String>,
-    headers: Vec<(&'static str, String)>,
+    headers: Vec<(Cow<'static, str>, String)>,
     body: Bytes,
 }
 
@@ -39,6 +39,12 @@ impl Request {
         Self { service: "sts", ..Self::new(Method::POST, "", "").body(form) }
     }
 
+    /// Creates a request to IAM. `form` must be URL-encoded.
+    pub fn iam(form: String) -> Self {
+        let request = Self::new(Method::POST, "", "").header("content-type", "application/x-www-form-urlencoded");
+        Self { service: "iam", ..request.body(form) }
+    }
+
     /// Sets a query parameter.
     pub fn query(mut self, name: &str, value: &str) -> Self {
         self.query.insert(encode(name), encode(value));
@@ -46,14 +52,19 @@ impl Request {
     }
 
     /// Adds a header, which is signed. `name` must be in lower case.
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        self.headers.push((name, value.into()));
+    pub fn header(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<String>) -> Self {
+        self.headers.push((name.into(), value.into()));
         self
+    }
+
+    /// Leaves the body out of the signature, so that the caller can replace it with a stream.
+    pub fn unsigned_payload(self) -> Self {
+        self.header("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
     }
 
     /// Adds the token of temporary credentials.
     pub fn session_token(mut self, token: Option<String>) -> Self {
-        self.headers.extend(token.map(|token| ("x-amz-security-token", token)));
+        self.headers.extend(token.map(|token| ("x-amz-security-token".into(), token)));
         self
     }
 
@@ -85,7 +96,7 @@ impl Request {
     /// # Errors
     /// If a header or the access key id contains a character that HTTP does not allow.
     pub fn signed_headers(&self, signer: &Signer, host: &str, now: Timestamp) -> Result<HeaderMap, ClientError> {
-        let mut headers = self.headers.clone();
+        let mut headers: Vec<_> = self.headers.iter().map(|(name, value)| (&**name, value.clone())).collect();
         headers.push(("host", host.to_owned()));
 
         signer.sign_for_service(

@@ -44,12 +44,15 @@ impl Signer {
         &self,
         service: &str,
         (method, path, query): (&Method, &str, &str),
-        headers: &[(&'static str, String)],
+        headers: &[(&str, String)],
         body: &[u8],
         now: Timestamp,
     ) -> Result<HeaderMap, ClientError> {
         let key = self.signing_key(service, now);
-        let payload_hash = hex::encode(Sha256::digest(body));
+        let payload_hash = match headers.iter().find(|(name, _)| *name == "x-amz-content-sha256") {
+            Some((_, given_hash)) => given_hash.clone(),
+            None => hex::encode(Sha256::digest(body)),
+        };
 
         let added_headers = [("x-amz-date", key.date.clone()), ("x-amz-content-sha256", payload_hash.clone())];
         let mut signed_headers =
@@ -64,11 +67,12 @@ impl Signer {
 
         signed_headers.push(("authorization", key.authorization(&request)));
 
-        let to_header = |(name, value): (&'static str, String)| {
+        let to_header = |(name, value): (&str, String)| {
             let mut value =
                 HeaderValue::try_from(value).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             value.set_sensitive(name == header::AUTHORIZATION.as_str());
-            Ok((HeaderName::from_static(name), value))
+            let name = HeaderName::try_from(name).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
+            Ok((name, value))
         };
         signed_headers.into_iter().map(to_header).collect()
     }
@@ -111,7 +115,9 @@ impl SigningKey {
     /// The signature of a request, in hexadecimal.
     pub fn sign_request(&self, request: &CanonicalRequest<'_>) -> String {
         let CanonicalRequest { method, path, query, headers, payload_hash } = request;
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let collapse_spaces = |value: &str| value.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        let lines: String =
+            headers.iter().map(|(name, value)| format!("{name}:{}\n", collapse_spaces(value))).collect();
         let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{}\n{payload_hash}", request.header_names());
 
         let hash = hex::encode(Sha256::digest(canonical));
