@@ -28,6 +28,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 35] = [
     ("crates/transfer", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
+    ("crates/import", &["model s3 policy service s3-client"]),
     ("router", &["fuzzing model s3 service"]),
     // Only the executable depends on the console, so that a change to it recompiles neither the router nor the cell.
     ("console", &["model service s3-client router"]),
@@ -48,7 +49,10 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 35] = [
     // Needs `raft-store` only to convert `StoreError` into `BackupError` for the control plane.
     ("control-plane/worker", &["api model service raft-store transfer s3-client"]),
     ("control-plane", &["api fuzzing model service raft-store transfer s3-client oidc hosting worker agent"]),
-    ("control-plane/cli", &["api fuzzing model service raft-store transfer control-plane hosting agent archive oidc"]),
+    (
+        "control-plane/cli",
+        &["api fuzzing model service raft-store transfer control-plane hosting agent archive import oidc"],
+    ),
     // It only wires the servers together in one process.
     ("server", &["api model service raft-store cell-limits cell router control-plane hosting agent cli"]),
     ("loadtest", &["api model"]),

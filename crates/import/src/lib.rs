@@ -1,0 +1,25 @@
+//! Copies buckets, their settings and identities from another S3 service into an account, for `bulkhead import`.
+//!
+//! The destination is the only state: each pass compares both sides, so an interrupted import resumes. The source is
+//! only read. An error, a timeout or a short listing is never taken as proof that something is absent.
+
+pub mod client;
+pub mod error;
+pub mod findings;
+pub mod hidden_keys;
+pub mod identities;
+pub mod limits;
+pub mod minio_export;
+mod mode;
+pub mod objects;
+mod policy_translation;
+mod retries;
+pub mod settings;
+mod xl_meta;
+mod xml;
+mod zip;
+
+pub use client::{Destination, Endpoint, Source};
+pub use error::{Error, Result};
+pub use findings::{Finding, FindingCounts, FindingKind, Findings};
+pub use mode::Mode;
