@@ -13,6 +13,7 @@ mod parts;
 mod pass;
 mod progress;
 mod source_bucket;
+mod source_history;
 mod source_page;
 mod survey;
 mod target_bucket;
@@ -21,7 +22,7 @@ mod unlisted;
 mod version;
 
 pub use progress::{Progress, Totals};
-pub use survey::{Survey, survey};
+pub use survey::{Survey, count_open_uploads, survey};
 
 use crate::{Destination, Findings, Result, Source, hidden_keys::HiddenKeys, limits};
 use futures::{FutureExt as _, TryStreamExt as _, stream};

@@ -2,9 +2,9 @@
 
 use super::{
     Mode, Options, Progress, Totals,
-    key::ListedKey,
     listing::{Listing, Side},
     source_bucket::SourceBucket,
+    source_history::ListedKey,
     target_bucket::TargetBucket,
     transfer::Transfers,
     version::{NULL_ID, Version},

@@ -2,9 +2,9 @@
 
 use super::{
     Options, Totals,
-    key::{self, ListedKey},
     pass::Pass,
     source_bucket::is_gone,
+    source_history::{ListedKey, read_history},
     transfer::SourceObject,
     version::Version,
 };
@@ -41,9 +41,7 @@ pub async fn survey(source: &Source, bucket: &str, options: &Options) -> Result<
     let listing_time = clock.now() - started_at;
     let totals = pass.totals();
 
-    let uploads = source.get(bucket, "").query("uploads", "").query("encoding-type", "url");
-    let listing = Listing::parse(uploads.send().await?.body());
-    let open_uploads = listing.ok_or_else(|| uploads.invalid_response("expected a list of uploads"))?.entries.len();
+    let open_uploads = count_open_uploads(source, bucket).await?;
 
     // A copy takes a read and a write, which is assumed to be twice as slow.
     let sample = std::mem::take(&mut *sample.lock());
@@ -56,11 +54,18 @@ pub async fn survey(source: &Source, bucket: &str, options: &Options) -> Result<
 
     let seconds = (request_seconds + byte_seconds).max(limit_seconds);
     let estimated_copy_time = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(listing_time);
-    Ok(Survey { totals, open_uploads: open_uploads as u64, listing_time, estimated_copy_time })
+    Ok(Survey { totals, open_uploads, listing_time, estimated_copy_time })
+}
+
+/// Counts the first page of the list of uploads.
+pub async fn count_open_uploads(source: &Source, bucket: &str) -> Result<u64> {
+    let uploads = source.get(bucket, "").query("uploads", "").query("encoding-type", "url");
+    let listing = Listing::parse(uploads.send().await?.body());
+    Ok(listing.ok_or_else(|| uploads.invalid_response("expected a list of uploads"))?.entries.len() as u64)
 }
 
 async fn survey_key(pass: Arc<Pass>, sample: Arc<Mutex<Sample>>, mut listed: ListedKey) -> Result<()> {
-    let versions = key::read_history(&pass, &mut listed).await?;
+    let versions = read_history(&pass, &mut listed).await?;
     let size = |version: &Version| version.object.as_ref().map_or(0, |object| object.size);
 
     let mut sample = sample.lock();
