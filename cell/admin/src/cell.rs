@@ -120,6 +120,7 @@ pub(super) async fn resolve_claim(
         | CommandResponse::PartPut { .. }
         | CommandResponse::UploadCompleted { .. }
         | CommandResponse::Versioned { .. }
+        | CommandResponse::ImportedVersionChanged(_)
         | CommandResponse::VersionsDeleted(_)
         | CommandResponse::LifecycleActionsApplied(_)
         | CommandResponse::FeedConsumerAdded { .. }

@@ -176,6 +176,8 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::ImportOutOfOrder { .. }
         | Rejection::UnexpectedAccountState(_)
         | Rejection::ClockBehind
+        | Rejection::BucketImportInProgress
+        | Rejection::NoBucketImport
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
         | Rejection::MayBeLastCopy

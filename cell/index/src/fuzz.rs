@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, AccountConfigRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
-        BucketQuotaRecord, KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
+        crate::bucket_import::BucketImportRecord, BucketQuotaRecord, KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
         AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }
 
@@ -67,7 +67,9 @@ pub fn keys(input: &[u8]) {
     let bucket = BucketId(input.first_chunk().map_or(0, |id| u64::from_be_bytes(*id)));
     if let Ok((key, kind)) = versions::parse_key(input) {
         let rebuilt = match kind {
-            versions::VersionRowKind::NullVersionPointer => versions::null_version_pointer(bucket, &key).key,
+            versions::VersionRowKind::Pointer => {
+                return assert!(input.starts_with(&versions::null_version_pointer(bucket, &key).key));
+            }
             versions::VersionRowKind::Object(version) => versions::object(bucket, &key, version).key,
             versions::VersionRowKind::DeleteMarker(version) => versions::delete_marker(bucket, &key, version).key,
         };

@@ -241,7 +241,7 @@ impl ImportPage {
             let row_type_format = match BucketRowType::of(key).filter(|_| *family_index == keys::buckets::FAMILY.index)
             {
                 Some(BucketRowType::Notifications | BucketRowType::Deduplication) => Some(V14),
-                Some(BucketRowType::Quota) => Some(V15),
+                Some(BucketRowType::Quota | BucketRowType::Import) => Some(V15),
                 Some(_) | None => is_queue_row.then_some(V14),
             };
             value.as_ref().and_then(|value| value.first().copied()).max(row_type_format)

@@ -246,6 +246,8 @@ pub enum IncomingVersion {
         references: Option<BlobReferences>,
         started_at: Timestamp,
     },
+    /// A replicated delete marker that has a foreign id. Requires data format 15.
+    ImportedDeleteMarker(crate::version::Version),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

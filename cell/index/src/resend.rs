@@ -125,7 +125,10 @@ pub fn next_resend_command<R: StateReader>(
             if status == Some(ReplicationStatus::Completed)
                 && version.written_at() >= oldest_written_at
                 && history_by_source_bucket[&bucket]
-                    .original_destinations(replication_candidate, version.written_at())
+                    .original_destinations(
+                        replication_candidate,
+                        crate::bucket_import::replication_time(view.reader(), bucket, version)?,
+                    )
                     .iter()
                     .any(|target| target.bucket == destination)
             {

@@ -225,15 +225,15 @@ pub fn past_and_current_bucket(
     Ok([earlier.map(|earlier| format::decode(&earlier)).transpose()?, current])
 }
 
-/// Returns the bucket settings that have changed, each with its earlier value. Versioning and object lock are never
-/// rewound.
+/// Returns the bucket settings that have changed, each with its earlier value. Versioning, object lock and the
+/// state of an import are never rewound.
 pub fn changed_settings(
     view: &dyn StateReader,
     past_bucket: &PointInTimeBucket,
 ) -> Result<Vec<(BucketRowType, Option<Bytes>)>, StoreError> {
     let mut undo_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut differences = Vec::new();
-    for kind in buckets::setting_row_types() {
+    for kind in buckets::setting_row_types().filter(|kind| *kind != BucketRowType::Import) {
         let current = past_bucket
             .id
             .map(|id| view.get(buckets::FAMILY, &buckets::setting_key(kind, id, &past_bucket.name)))

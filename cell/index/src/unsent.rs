@@ -79,11 +79,8 @@ impl Record for UnsentMetadata {
     const NEWEST_FORMAT: u8 = format::V15;
 
     fn version(&self) -> u8 {
-        if let Some(ReplicationStatus::RetaggedReplica { .. }) = self.replica_status {
-            format::V15
-        } else {
-            format::V14
-        }
+        let is_retagged = matches!(self.replica_status, Some(ReplicationStatus::RetaggedReplica { .. }));
+        if is_retagged || self.version.name.is_foreign() { format::V15 } else { format::V14 }
     }
 }
 

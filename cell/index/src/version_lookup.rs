@@ -31,29 +31,32 @@ pub enum StoredVersion {
     DeleteMarker(Version),
 }
 
-/// Finds the version with the id that a client has specified.
+/// Finds the version with the id that a client has specified. An imported version is also found by its internal id,
+/// which is the one that jobs and other cells refer to.
 pub fn find_version(
     reader: &impl RowReader,
     bucket: BucketId,
     key: &str,
     version_id: ClientVersionId,
 ) -> Result<Option<StoredVersion>, StoreError> {
-    if let Some(current) = reader
-        .get_row(&objects::row(bucket, key))?
-        .filter(|object: &Object| object.version().client_version_id() == version_id)
-    {
-        return Ok(Some(StoredVersion::Current(current)));
-    }
-
-    let id = match version_id {
-        ClientVersionId::Id(id) => Some(id),
-        ClientVersionId::Null => reader.get_row(&versions::null_version_pointer(bucket, key))?,
+    let is_match = |stored_version: &StoredVersion| {
+        let version = stored_version.version();
+        version.client_version_id() == version_id
+            || (version.name.is_foreign() && ClientVersionId::Id(version.id) == version_id)
     };
 
-    let Some(id) = id else { return Ok(None) };
-    let stored_version = find_noncurrent(reader, bucket, key, id)?;
-    let has_version_id = |stored_version: &StoredVersion| stored_version.version().client_version_id() == version_id;
-    Ok(stored_version.filter(has_version_id))
+    if let Some(current) = reader.get_row(&objects::row(bucket, key))?.map(StoredVersion::Current).filter(is_match) {
+        return Ok(Some(current));
+    }
+    if let ClientVersionId::Id(id) = version_id
+        && let Some(stored_version) = find_noncurrent(reader, bucket, key, id)?.filter(is_match)
+    {
+        return Ok(Some(stored_version));
+    }
+
+    let Some(pointer) = versions::pointer(bucket, key, version_id.to_name()) else { return Ok(None) };
+    let Some(id) = reader.get_row(&pointer)? else { return Ok(None) };
+    Ok(find_noncurrent(reader, bucket, key, id)?.filter(is_match))
 }
 
 /// Finds the version with this id, unless it is the current object.
@@ -67,7 +70,7 @@ pub fn find_noncurrent(
         return Ok(Some(StoredVersion::Noncurrent(object)));
     }
     let marker = reader.get_row(&versions::delete_marker(bucket, key, id))?;
-    Ok(marker.map(|DeleteMarker { is_null, .. }| StoredVersion::DeleteMarker(Version { id, is_null })))
+    Ok(marker.map(|DeleteMarker { name, .. }| StoredVersion::DeleteMarker(Version { id, name })))
 }
 
 impl StoredVersion {

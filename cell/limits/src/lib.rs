@@ -103,6 +103,8 @@ pub const EXTENTS_LISTED_MAX: usize = 2_048;
 pub const RESERVATIONS_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Versions to which lifecycle rules are applied at once.
 pub const LIFECYCLE_ROWS_PER_PAGE: usize = 10_000;
+/// The number of keys that the preview of an imported bucket's lifecycle rules reports for each rule.
+pub const IMPORT_EXAMPLE_KEYS_PER_RULE: usize = 3;
 /// Timeout for background work to finish when the process shuts down.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The object quota of the account that is used for probes (synthetic requests). It holds one small object per router

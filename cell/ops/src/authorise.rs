@@ -11,6 +11,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, ObjectOwnership},
+    bucket_import,
     command::Rejection,
     encryption::{Encryption, EncryptionKeyKind, UploadEncryptionHeaders},
     record::{Bucket, UploadId},
@@ -206,6 +207,14 @@ pub fn evaluate<R: StateReader>(
         return Ok(AccessVerdict::AllowedByDefault);
     }
 
+    // An import stores the bucket's policy before the objects, and must not be stopped by it.
+    if caller.import_key().is_some()
+        && caller.belongs_to(bucket.owner)
+        && bucket_import::is_open(view.reader(), bucket.id)?
+    {
+        return Ok(AccessVerdict::AllowedByDefault);
+    }
+
     // Access to the bucket's policy cannot be granted to another account.
     if is_policy_action && !caller.belongs_to(bucket.owner) {
         return Ok(AccessVerdict::DeniedOwnerOnly);
@@ -223,7 +232,11 @@ pub fn evaluate<R: StateReader>(
     let applicable_policies = identity_policies.iter().copied().chain(policies.session).chain(policies.resource);
     let needs_tags = applicable_policies.into_iter().any(Policy::needs_object_tags);
     let tags = if needs_tags { object_tags(view, bucket, resource)? } else { None };
-    let version = selected_version(view, bucket, resource)?;
+    let tests_version_id = caller
+        .requester
+        .caller_policies
+        .any_policy_uses_condition_key(policies.resource, |key| matches!(key, Key::VersionId));
+    let version = if tests_version_id { selected_version(view, bucket, resource)? } else { None };
     let upload_encryption = encryption_of_upload(view, bucket, resource)?;
     let caller = &*with_bucket_tags(view, caller, bucket, policies.resource)?;
     let arn = resource.arn();
@@ -587,15 +600,19 @@ fn object_tags<R: StateReader>(
     )
 }
 
-/// The version that a request selects, by its id or by a past time.
+/// The version that a request selects, by its id or by a past time. An imported version always has its foreign id here,
+/// even if the request uses its internal id.
 fn selected_version<R: StateReader>(
     view: &IndexView<R>,
     bucket: &Bucket,
     resource: Resource<'_>,
 ) -> Result<Option<ClientVersionId>, OpError> {
-    let Some(key) = resource.key.filter(|_| view.point_in_time_bucket(bucket.id).is_some()) else {
-        return Ok(resource.version);
-    };
+    let Some(key) = resource.key else { return Ok(resource.version) };
+    if view.point_in_time_bucket(bucket.id).is_none() {
+        let Some(version_id) = resource.version else { return Ok(None) };
+        let stored_version = view.version(bucket, key, Some(version_id))?;
+        return Ok(Some(stored_version.map_or(version_id, |stored| stored.version().client_version_id())));
+    }
     Ok(view.object(bucket.id, key)?.map(|past_object| past_object.version().client_version_id()))
 }
 
@@ -698,6 +715,7 @@ mod tests {
             routed_account_and_epoch: None,
             deadline,
             admission: None,
+            version_origin: None,
             call: None,
         }
     }

@@ -3,6 +3,7 @@
 
 use super::{OpError, denial::PolicySource, identities::attributes::CallerAttributes, policies::PolicyCache};
 use bulkhead_cell_admission::{AdmissionPermit, AdmittedRequest, cost::Cost};
+use bulkhead_cell_index::bucket_import::VersionOrigin;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, Timestamp};
 use bulkhead_policy::{ConditionValueList, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy};
 use bulkhead_s3::Call;
@@ -30,6 +31,8 @@ pub struct CallerPolicies {
 pub struct BoundKey {
     pub stored_id: AccessKeyId,
     pub expires_at: Option<Timestamp>,
+    /// Whether an operator has created the key for [importing buckets](bulkhead_model::api::import).
+    pub is_import_key: bool,
 }
 
 impl CallerPolicies {
@@ -135,6 +138,8 @@ pub struct Caller {
     pub deadline: Instant,
     /// The call's share of the node's concurrency limit; `None` if it is not subject to admission.
     pub admission: Option<Arc<AdmittedRequest>>,
+    /// The origin of the version that an import key writes.
+    pub version_origin: Option<Box<VersionOrigin>>,
 }
 
 impl Caller {
@@ -153,6 +158,7 @@ impl Caller {
             deadline,
             admission: None,
             call: None,
+            version_origin: None,
         }
     }
 
@@ -180,6 +186,12 @@ impl Caller {
     pub fn is_root_of(&self, owner: AccountId) -> bool {
         self.requester.identity == bulkhead_policy::Caller::Authenticated(Identity::Root(owner))
             && !self.has_key_policy()
+    }
+
+    /// Returns the stored id of the import key that makes the call.
+    pub fn import_key(&self) -> Option<&AccessKeyId> {
+        let key = self.requester.caller_policies.bound_key.as_ref().filter(|key| key.is_import_key)?;
+        self.is_root_of(self.account).then_some(&key.stored_id)
     }
 
     /// Whether the policy of a custom key restricts the call. Users and the root user have no other session policies.

@@ -5,7 +5,7 @@ use super::{Caller, NodeContext, OpError, bucket, context::unexpected_response_e
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, ObjectChange},
     format::V14,
-    version::{ClientVersionId, VersionId},
+    version::ClientVersionId,
 };
 use bulkhead_s3::Call;
 
@@ -24,7 +24,7 @@ pub struct Request {
 /// # Errors
 /// Returns [`OpError::InvalidArgument`] if retention would end in the past. Can also fail with `NoSuchBucket`,
 /// `NoSuchKey`, `NoSuchVersion` or `IsDeleteMarker`, or if Object Lock is not enabled or forbids the change.
-pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Option<VersionId>, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Option<ClientVersionId>, OpError> {
     let Request { call, bucket, key, version, change } = request;
     let target = bucket::authorise_write(node, caller, call, (&bucket, &key, version)).await?;
     if let ObjectChange::Retention { retention, bypass_governance } = &change {
@@ -43,7 +43,8 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     let build_command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
     match target.execute(node, caller, caller.request_id, caller.deadline, build_command).await?.split_version() {
-        (CommandResponse::Ok, version) => Ok(version),
+        (CommandResponse::Ok, version) => Ok(version.map(ClientVersionId::Id)),
+        (CommandResponse::ImportedVersionChanged(version), _) => Ok(Some(version)),
         (other, _) => Err(unexpected_response_error(&other)),
     }
 }

@@ -163,7 +163,7 @@ async fn find_completed_object(
     Ok(object.filter(is_same_object).map(|object| {
         let version = match object.version().client_version_id() {
             ClientVersionId::Id(version) => Some(version),
-            ClientVersionId::Null => None,
+            ClientVersionId::Null | ClientVersionId::Foreign(_) => None,
         };
         let encryption = ResponseEncryption::from_stored(node, bucket.owner, object.encryption.as_ref());
         let Object { etag, len, checksum, .. } = object;

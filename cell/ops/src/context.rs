@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     cell_key::CellKey,
     command::{Command, CommandResponse, Rejection},
     day_length::DayLengthSource,
-    format::{MOVES_MIN_FORMAT, V14},
+    format::{MOVES_MIN_FORMAT, V14, V15},
     index::{IndexHandle, RequestMetadata},
     keys::mixed_records,
     move_state::UNSERVED_EPOCH,
@@ -243,6 +243,11 @@ impl NodeContext {
     ) -> Result<CommandResponse, OpError> {
         let request_metadata =
             RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_account_and_epoch };
+        let command = super::bucket_import::wrap_command(caller, command);
+        if command.has_foreign_version_id() {
+            super::upgrade::require_data_format(self, caller, V15, "An imported version id").await?;
+        }
+
         // Attach the details of the request for event notifications even if the bucket seems to have no notification
         // rules, since the node's local view of the rules may be stale.
         let needs_request_details = command.can_produce_events() && self.index.replica().format_version() >= V14;

@@ -264,7 +264,16 @@ fn build_caller(
     });
     let request_id = RequestId(node.env.rng.u128());
     let deadline = node.commit_deadline();
-    Caller { account, requester, request_id, routed_account_and_epoch: None, deadline, admission: None, call: None }
+    Caller {
+        account,
+        requester,
+        request_id,
+        routed_account_and_epoch: None,
+        deadline,
+        admission: None,
+        version_origin: None,
+        call: None,
+    }
 }
 
 /// Checks that the replication role may read an object, and returns the object's encryption key. Returns `None` if the

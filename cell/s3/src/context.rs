@@ -106,6 +106,8 @@ pub struct RequestContext {
     /// The complete body of a call whose body is not object data, such as an XML document, a JSON document or an IAM
     /// form.
     pub buffered_body: Bytes,
+    /// The origin of the version that an import key writes.
+    pub version_origin: Option<Box<bulkhead_cell_index::bucket_import::VersionOrigin>>,
     pub response_state: ResponseState,
     /// The resources that the request changes, for the audit journal and the access log.
     pub affected_resources: AffectedResources,
@@ -185,6 +187,7 @@ impl RequestContext {
             running_upload_guard: None,
             body,
             form: None,
+            version_origin: None,
             affected_resources: AffectedResources::BucketOrObjectInUrl,
             buffered_body: Bytes::new(),
             response_state: ResponseState {
@@ -243,6 +246,7 @@ impl RequestContext {
             routed_account_and_epoch: routed_account_epoch,
             deadline,
             admission: self.admitted_request.clone(),
+            version_origin: self.version_origin.clone(),
         }
     }
 

@@ -55,6 +55,7 @@ codes! {
     BucketAlreadyExists 409 "The requested bucket name is not available. The bucket namespace is shared by all users \
         of the system. Please select a different name and try again.";
     BucketAlreadyOwnedByYou 409 "Your previous request to create the named bucket succeeded and you already own it.";
+    BucketImportInProgress 409 "The bucket is being imported, and cannot be changed until an operator finishes that.";
     BucketNotEmpty 409 "The bucket you tried to delete is not empty";
     DamagedPiece 409 "A referenced piece is damaged.";
     DeleteConflict 409 "The entity is still in use.";
@@ -416,7 +417,6 @@ fn from_rejection(rejection: &Rejection) -> Error {
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
         | Rejection::UnexpectedAccountState(_)
-        | Rejection::ClockBehind
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
         | Rejection::MayBeLastCopy
@@ -424,6 +424,12 @@ fn from_rejection(rejection: &Rejection) -> Error {
         Rejection::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
         Rejection::BucketAlreadyExists => Code::BucketAlreadyExists,
         Rejection::Queue(rejection) => return from_queue_rejection(*rejection),
+        Rejection::BucketImportInProgress => Code::BucketImportInProgress,
+        Rejection::NoBucketImport => return error_with_rejection_details(Code::InvalidBucketState, rejection),
+        Rejection::ClockBehind => {
+            let message = "The date of the imported version is in the future. Synchronise the clocks.";
+            return Error::new(Code::ServiceUnavailable, message).with_retry_after(1).mark_not_executed();
+        }
         Rejection::ClaimFenced => Code::OperationAborted,
         Rejection::NoSuchBucket => Code::NoSuchBucket,
         Rejection::BucketNotEmpty => Code::BucketNotEmpty,
@@ -521,6 +527,9 @@ fn bucket_mode_conflict_message(conflict: BucketModeConflict) -> &'static str {
         }
         BucketModeConflict::SuspendVersioningWithObjectLock => {
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
+        }
+        BucketModeConflict::ImportWithoutVersioning => {
+            "Versioning must be enabled or suspended on the bucket to import a version id or a delete marker."
         }
     }
 }

@@ -151,23 +151,8 @@ pub fn object_headers(
     insert_header(&mut headers, header::LAST_MODIFIED, &http_date(metadata.modified_at))?;
 
     let stored_headers = &metadata.headers;
-    insert_header(&mut headers, header::CONTENT_TYPE, stored_headers.content_type_or_default())?;
-
-    for (name, value) in [
-        (header::CONTENT_ENCODING, &stored_headers.content_encoding),
-        (header::CONTENT_LANGUAGE, &stored_headers.content_language),
-        (header::CONTENT_DISPOSITION, &stored_headers.content_disposition),
-        (header::CACHE_CONTROL, &stored_headers.cache_control),
-        (header::EXPIRES, &stored_headers.expires),
-        (HeaderName::from_static(WEBSITE_REDIRECT), &stored_headers.website_redirect_location),
-    ] {
-        if let Some(value) = value {
-            insert_header(&mut headers, name, value)?;
-        }
-    }
-
-    if stored_headers.storage_class() != StorageClass::Standard {
-        insert_header(&mut headers, HeaderName::from_static(STORAGE_CLASS), stored_headers.storage_class().name())?;
+    for (name, value) in self::stored_headers(stored_headers) {
+        insert_header(&mut headers, name, value)?;
     }
 
     if stored_headers.storage_class().is_archival() {
@@ -230,6 +215,23 @@ fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttribu
         insert_header(headers, HeaderName::from_static("x-amz-object-lock-legal-hold"), "ON")?;
     }
     Ok(())
+}
+
+/// Returns the headers that were stored with an object, except for its user metadata.
+pub fn stored_headers(headers: &ContentHeaders) -> impl Iterator<Item = (HeaderName, &str)> {
+    let storage_class = Some(headers.storage_class()).filter(|class| *class != StorageClass::Standard);
+    [
+        (header::CONTENT_TYPE, Some(headers.content_type_or_default())),
+        (header::CONTENT_ENCODING, headers.content_encoding.as_deref()),
+        (header::CONTENT_LANGUAGE, headers.content_language.as_deref()),
+        (header::CONTENT_DISPOSITION, headers.content_disposition.as_deref()),
+        (header::CACHE_CONTROL, headers.cache_control.as_deref()),
+        (header::EXPIRES, headers.expires.as_deref()),
+        (HeaderName::from_static(WEBSITE_REDIRECT), headers.website_redirect_location.as_deref()),
+        (HeaderName::from_static(STORAGE_CLASS), storage_class.map(StorageClass::name)),
+    ]
+    .into_iter()
+    .filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Adds the new version's id and expiry to the response to a write.

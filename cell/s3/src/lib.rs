@@ -276,6 +276,7 @@ impl S3Api {
         cx.identified_call = Some((call, self.node.env.clock.now()));
         self.apply_limits(cx, call)?;
         unsupported_headers::check(call, &cx.head, |bucket| self.bucket_owner(bucket))?;
+        cx.version_origin = calls::import::parse_version_origin(cx, call)?;
         self.admit(cx, call).await?;
         self.record_in_flight(cx, call)?;
         if call.body_kind() == BodyKind::Document {

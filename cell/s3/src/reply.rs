@@ -48,6 +48,12 @@ impl Reply {
         reply.with_header(header::CONTENT_TYPE, "application/xml")
     }
 
+    /// `200` with a JSON body.
+    pub fn json(document: &impl serde::Serialize) -> Result<Self, Error> {
+        let body = serde_json::to_string(document).map_err(|_| Code::InternalError)?;
+        Ok(Self::xml(body).with_header(header::CONTENT_TYPE, "application/json"))
+    }
+
     /// Adds a header. An invalid value is omitted, because clients can manage without the header.
     #[must_use]
     pub fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {

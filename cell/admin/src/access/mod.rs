@@ -95,6 +95,7 @@ fn evaluate_access<R: StateReader>(
         routed_account_and_epoch: None,
         deadline,
         admission: None,
+        version_origin: None,
         call: None,
     };
 

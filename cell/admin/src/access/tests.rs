@@ -292,6 +292,7 @@ fn every_request_condition_key_reaches_policies() {
             routed_account_and_epoch: None,
             deadline,
             admission: None,
+            version_origin: None,
             call: None,
         };
 

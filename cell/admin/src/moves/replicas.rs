@@ -5,6 +5,7 @@ use super::{
     TransferService, error::TransferError, objects::IncomingObject, replication_sources, secrets::MessageKind,
 };
 use bulkhead_cell_index::{
+    bucket_import,
     command::{Command, Rejection},
     format::{self, Record},
     keys::{self, entry_with_prefix, replication as queues},
@@ -15,14 +16,14 @@ use bulkhead_cell_index::{
         ReplicationStatusUpdate,
     },
     restrictions::{self, ConfigItemKind, replication_history::ReplicationHistory},
-    version::{ClientVersionId, VersionId},
+    version::{ClientVersionId, Version, VersionId, VersionName},
     version_lookup::{self, StoredVersion},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{LISTED_QUEUES_MAX, QUEUED_BYTES_PER_CALL, QUEUED_VERSIONS_PER_CALL};
 use bulkhead_cell_ops::replication::{self as permissions, ReplicationRole};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError, fields_added_later};
 use bulkhead_transfer::{
     call::{Chunk, ImportReceipt, TransferFailure},
     replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionReplicationOutcome},
@@ -40,6 +41,7 @@ struct ReplicatedVersion {
     version: VersionId,
     /// `None` for a delete marker.
     object: Option<OutgoingObject>,
+    name: VersionName,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -58,11 +60,9 @@ pub(super) struct OutgoingObject {
 
 impl Record for ReplicatedVersion {
     const TYPE_NAME: &'static str = "a replica";
-    const NEWEST_FORMAT: u8 = format::V14;
+    const NEWEST_FORMAT: u8 = format::V15;
 
-    fn version(&self) -> u8 {
-        self.destination.min_format()
-    }
+    fields_added_later! { |replica| replica.destination.min_format(); name: format::V15 }
 }
 
 /// The bucket whose versions are replicated.
@@ -100,6 +100,10 @@ fn may_send_queued_versions(
     queue: ReplicationQueue,
 ) -> Result<bool, StoreError> {
     let Some(bucket) = view.bucket_state(BucketId(queue.bucket_id))? else { return Ok(false) };
+    if bucket_import::is_open(view.reader(), BucketId(queue.bucket_id))? {
+        return Ok(false);
+    }
+
     // Pause replication while the bucket's replication rules, object tags or object ACLs may be outdated. Replicating
     // outdated tags or ACLs could grant access in the destination.
     for kind in [ConfigItemKind::Replication, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectAcls] {
@@ -198,9 +202,11 @@ impl TransferService {
 
         for position in queue_positions {
             let (key, version) = queues::parse_version(&position)?;
-            let object =
-                version_lookup::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
-                    .and_then(StoredVersion::into_object);
+            let stored_version =
+                version_lookup::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?;
+            let name = stored_version.as_ref().map(|stored_version| stored_version.version().name);
+            let version = Version { id: version, name: name.unwrap_or_default() };
+            let object = stored_version.and_then(StoredVersion::into_object);
             let attributes_hash = object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes));
             let replicas = self.build_replicas(&source, (key, version), object).await.map_err(TransferFailure::from);
             bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
@@ -217,16 +223,17 @@ impl TransferService {
     async fn build_replicas(
         &self,
         SourceBucket { view, name, bucket, rule_history }: &SourceBucket,
-        (key, version): (String, VersionId),
+        (key, version): (String, Version),
         object: Option<Object>,
     ) -> Result<Vec<(String, Bytes)>, TransferError> {
         let replication_candidate =
             object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
                 ReplicationCandidate::object(&key, object)
             });
+        let written_at = bucket_import::replication_time(view.reader(), bucket.id, version.id)?;
         let destinations = rule_history
             .as_ref()
-            .map(|rules| rules.destinations(replication_candidate, version.written_at()))
+            .map(|rules| rules.destinations(replication_candidate, written_at))
             .unwrap_or_default();
 
         let Some(rules) = rule_history.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
@@ -247,8 +254,9 @@ impl TransferService {
                 role: role.clone(),
                 destination: destination.clone(),
                 key: key.clone(),
-                version,
+                version: version.id,
                 object: outgoing_object.clone(),
+                name: version.name,
             };
             (destination.bucket.clone(), self.transfer_key.sign(MessageKind::Replica, format::encode(&replica)))
         };
@@ -297,18 +305,19 @@ impl TransferService {
         account: AccountId,
         replica: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
-        let ReplicatedVersion { role, destination, key, version, object: outgoing } =
+        let ReplicatedVersion { role, destination, key, version: id, object: outgoing, name } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
+        let version = Version { id, name };
         let view = self.view_if_account_is_served(account).await?;
         let role_caller = role.to_caller(&self.node, account)?;
         let object =
             outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.encoded_record)).transpose()?;
         let bucket =
             permissions::authorise_destination_write((&view, &role_caller), (&destination, &key), object.as_ref())?;
-        self.wait_for_clock_to_reach(version.written_at(), view.last_command_time()?).await?;
+        self.wait_for_clock_to_reach(id.written_at(), view.last_command_time()?).await?;
 
         let existing_version =
-            version_lookup::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
+            version_lookup::find_version(view.reader(), bucket.id, &key, version.client_version_id())?;
         let tracks_legal_hold_owner = self.node.index.replica().format_version() >= format::V14;
         let make_version = move |object, body| {
             if tracks_legal_hold_owner {
@@ -319,7 +328,8 @@ impl TransferService {
         };
 
         let incoming_version = match object.zip(outgoing) {
-            None => IncomingVersion::DeleteMarker(version),
+            None if name.is_foreign() => IncomingVersion::ImportedDeleteMarker(version),
+            None => IncomingVersion::DeleteMarker(id),
             // The destination already has this version, so update only its tags and locks, and transfer no data.
             Some((mut object, _)) if existing_version.is_some() => {
                 // Storage format 13 does not record who placed a legal hold, so an existing hold is never removed.

@@ -38,7 +38,7 @@ pub fn export_value(view: &dyn StateReader, change: &RowChange) -> Result<Option
     let noncurrent = view.get(versions::FAMILY, &versions::object(bucket, &key, version.id).key)?;
     // If a `null` version has since been overwritten by another `null` version, export the newer one in its place.
     let is_overwritten =
-        kind.is_none() && version.is_null && current_version.is_some_and(|current_version| current_version.is_null);
+        kind.is_none() && version.is_null() && current_version.is_some_and(|current_version| current_version.is_null());
     Ok(noncurrent.or(current.filter(|_| is_overwritten)))
 }
 
@@ -66,7 +66,7 @@ pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Re
             (VersionRowKind::Object(_), Some(_)) => &mut replaced_version_row,
             (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut promoted_version_row,
             (VersionRowKind::DeleteMarker(_), _) => &mut delete_marker_row,
-            (VersionRowKind::Object(_) | VersionRowKind::NullVersionPointer, _) => continue,
+            (VersionRowKind::Object(_) | VersionRowKind::Pointer, _) => continue,
         };
         matching_row.get_or_insert(other);
     }

@@ -141,7 +141,7 @@ fn count_next_version_batch(transaction: &mut Transaction<'_>) -> ApplyResult {
 /// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores the rows that only point to a key's
 /// `null` version.
 fn add_delta(count_deltas: &mut BTreeMap<BucketId, i64>, key: &[u8], delta: i64) -> Result<(), StoreError> {
-    if versions::parse_key(key)?.1 != versions::VersionRowKind::NullVersionPointer {
+    if versions::parse_key(key)?.1 != versions::VersionRowKind::Pointer {
         *count_deltas.entry(buckets::parse_id(key)?).or_default() += delta;
     }
     Ok(())

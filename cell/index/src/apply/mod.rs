@@ -7,6 +7,7 @@
 
 mod accounts;
 mod blobs;
+mod bucket_import;
 mod buckets;
 mod cell_recovery;
 pub mod checksum;
@@ -128,7 +129,7 @@ impl IndexStateMachine {
 
         let mut cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
         cell_state.last_applied_at = cell_state.last_applied_at.max(envelope.proposed_at);
-        let expired_outcomes_max = idempotency::expiry_batch_size(&envelope.command);
+        let expired_outcomes_max = idempotency::expiry_batch_size(envelope.command.without_import());
         let mut transaction = Transaction::new(view, cell_state.clone(), &self.capacity);
         transaction.cell_format = format_version;
         transaction.request_details = envelope.request_details;
@@ -231,7 +232,8 @@ fn apply_command(
     );
 
     let is_lifecycle_expiry = matches!(command, Command::ExpireByLifecycle { .. });
-    let change_source = ChangeSource::from_command(&command);
+    let change_source = ChangeSource::from_command(command.without_import());
+    bucket_import::reject_other_writers(transaction, &command)?;
     let response = execute(transaction, command)?;
     restrictions::change_tracking::derive_restrictions(transaction, change_source)?;
     if !may_change_unserved_accounts && change_source != ChangeSource::DirectoryRestrictions {
@@ -324,6 +326,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::Undo(command) => undo::run(transaction, command),
         Command::Replication(command) => replicas::run(transaction, command),
         Command::ResendReplicas(account, command) => replicas::mark_for_resending(transaction, account, command),
+        Command::BucketImport(command) => bucket_import::run(transaction, *command),
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
         Command::ChangeListener { account, bucket, id, command } => {

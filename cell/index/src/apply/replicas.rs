@@ -21,7 +21,7 @@ use crate::{
     resend::ResendVersions,
     restrictions::ConfigItemKind,
     unsent::VersionLocks,
-    version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId},
+    version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId, VersionName},
     version_lookup,
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -54,7 +54,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                 IncomingVersion::Unsent { object, body } => {
                     write::unsent::store_unsent(transaction, object_and_bucket_state, decode_object(object)?, body)?
                 }
-                IncomingVersion::DeleteMarker(id) => store_delete_marker(transaction, object_and_bucket_state, id)?,
+                IncomingVersion::DeleteMarker(id) => {
+                    store_delete_marker(transaction, object_and_bucket_state, Version { id, name: VersionName::Own })?
+                }
+                IncomingVersion::ImportedDeleteMarker(version) => {
+                    store_delete_marker(transaction, object_and_bucket_state, version)?
+                }
                 IncomingVersion::Restored { object, body, started_at } => {
                     store_restored(
                         transaction,
@@ -109,8 +114,8 @@ fn store_replica(
     body: Option<Bytes>,
     legal_hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
-    let Some(Version { id, is_null: false }) = object.version else { return Err(Rejection::InvalidImport.into()) };
-    match version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
+    let version = object.version.filter(|version| !version.is_null()).ok_or(Rejection::InvalidImport)?;
+    match version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version.client_version_id())? {
         Some(stored_version) => {
             write::update_replica(transaction, (object_ref, &state), stored_version, object, legal_hold_policy)
         }
@@ -123,14 +128,14 @@ fn store_replica(
 fn store_delete_marker(
     transaction: &mut Transaction<'_>,
     (object_ref, state): (ObjectRef<'_>, BucketState),
-    id: VersionId,
+    version: Version,
 ) -> ApplyResult<()> {
-    if version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some()
-    {
+    let version_id = version.client_version_id();
+    if version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?.is_some() {
         return Ok(());
     }
     write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::AccountQuotaAndCapacity, |writer| {
-        writer.put_replica_delete_marker(object_ref.key, id)
+        writer.put_replica_delete_marker(object_ref.key, version)
     })
 }
 
@@ -198,6 +203,7 @@ fn update_replication_status(
 
     // Failed replication is retried. Emit an event only for the first failure.
     let is_new_failure = |old_status| *status == Some(ReplicationStatus::Failed) && old_status != *status;
+    let found_version = stored_version.version();
     let Some((row, object)) = row_and_object(ObjectRef { bucket, key }, stored_version) else {
         let row = keys::versions::delete_marker(bucket, key, *version);
         if let old_status @ Some(_) = transaction
@@ -207,7 +213,7 @@ fn update_replication_status(
         {
             if is_new_failure(old_status) {
                 transaction.record_event(bucket, || {
-                    ObjectEvent::for_version(ReplicationFailed, key, Some(ClientVersionId::Id(*version)))
+                    ObjectEvent::for_version(ReplicationFailed, key, Some(found_version.client_version_id()))
                 });
             }
 
@@ -223,7 +229,7 @@ fn update_replication_status(
             transaction.put(
                 row,
                 &DeleteMarker {
-                    is_null: false,
+                    name: found_version.name,
                     replication_status: status.filter(|status| status.awaits_replication() || should_update_summary),
                 },
             );
@@ -311,7 +317,7 @@ pub(super) fn replication_queue_entry(
 
     let (bucket, key, kind) = keys::parse_version_row(family, row_key)?;
     let (id, status) = match kind {
-        Some(VersionRowKind::NullVersionPointer) => return Ok(None),
+        Some(VersionRowKind::Pointer) => return Ok(None),
         Some(VersionRowKind::DeleteMarker(id)) => (id, format::decode::<DeleteMarker>(value)?.replication_status),
         Some(VersionRowKind::Object(_)) | None => {
             let object: Object = format::decode(value)?;

@@ -3,6 +3,7 @@
 
 use crate::{
     bookkeeping::CellState,
+    bucket_import::VersionOrigin,
     format::{self, Record},
     keys::{self, Row},
     notification::{ObjectEvent, RequestDetails},
@@ -25,6 +26,8 @@ pub(super) struct Transaction<'a> {
     /// The cell's format version when this command is applied.
     pub cell_format: u8,
     pub request_details: Option<RequestDetails>,
+    /// Set if the object that the command writes is imported from another service.
+    pub version_origin: Option<VersionOrigin>,
     /// Whether the node that proposed the command did not know the time, in which case [`Self::time`] may be that of a
     /// much earlier command.
     pub may_have_stale_time: bool,
@@ -52,6 +55,7 @@ impl<'a> Transaction<'a> {
             pending_events: BTreeMap::new(),
             cell_format: 0,
             request_details: None,
+            version_origin: None,
             may_have_stale_time: false,
             is_storage_maintenance: false,
             cell_state,

@@ -9,6 +9,7 @@ use super::{
     access::{CorsRules, Grants, ObjectOwnership, PublicAccessBlock},
     access_logging::LoggingConfig,
     bookkeeping::{LifecyclePass, LifecycleReport},
+    bucket_import::{BucketImportAction, BucketImportCommand},
     cell_recovery::RecoveryCommand,
     coding::CodingCommand,
     encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
@@ -33,7 +34,7 @@ use super::{
     version::{ClientVersionId, DefaultRetention, Retention, Tags, VersionAttributes, VersionId},
     website::WebsiteConfig,
 };
-use crate::replication::ReplicationCommand;
+use crate::replication::{IncomingVersion, ReplicationCommand};
 use bulkhead_model::{
     AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp, api::usage::BucketQuota,
 };
@@ -261,9 +262,58 @@ pub enum Command {
     Recovery(RecoveryCommand),
     Restriction(AccountId, crate::restrictions::RestrictionCommand),
     ResendReplicas(AccountId, crate::resend::ResendVersions),
+    BucketImport(Box<BucketImportCommand>),
 }
 
 impl Command {
+    /// Returns the bucket that the command changes on behalf of a tenant: by a request, a lifecycle rule or
+    /// replication. While the bucket is open for importing, only its import key may issue such commands.
+    pub fn changed_bucket(&self) -> Option<BucketId> {
+        if let Self::DeleteBucket { bucket, .. }
+        | Self::ChangeBucket { bucket, .. }
+        | Self::PutObject(PutObject { bucket, .. })
+        | Self::ChangeObject { bucket, .. }
+        | Self::DeleteObjects { bucket, .. }
+        | Self::CreateUpload { bucket, .. }
+        | Self::PutPart { bucket, .. }
+        | Self::CompleteUpload(CompleteUpload { bucket, .. })
+        | Self::AbortUpload { bucket, .. }
+        | Self::ExpireByLifecycle { bucket, .. }
+        | Self::TransitionStorageClass { bucket, .. }
+        | Self::WriteWithSharedBlobs(
+            SharedWriteCommand::PutPart { bucket, .. } | SharedWriteCommand::CopyObjects { bucket, .. },
+        )
+        | Self::Replication(ReplicationCommand::StoreVersion {
+            bucket,
+            version:
+                IncomingVersion::Replica { .. }
+                | IncomingVersion::ReplicaKeepingLegalHold { .. }
+                | IncomingVersion::DeleteMarker(_)
+                | IncomingVersion::ImportedDeleteMarker(_),
+            ..
+        }) = self
+        {
+            return Some(*bucket);
+        }
+
+        let Self::WriteWithSharedBlobs(SharedWriteCommand::PutObject { put, .. }) = self else { return None };
+        Some(put.bucket)
+    }
+
+    /// Returns the command that an import key has issued, or else this command.
+    pub fn without_import(&self) -> &Self {
+        let Self::BucketImport(import) = self else { return self };
+        let BucketImportAction::Write { command, .. } = &import.action else { return self };
+        command
+    }
+
+    /// Whether the command selects a version by a [foreign id](ClientVersionId::Foreign).
+    pub fn has_foreign_version_id(&self) -> bool {
+        let is_foreign = |version: &Option<ClientVersionId>| version.is_some_and(ClientVersionId::is_foreign);
+        matches!(self, Self::ChangeObject { version, .. } if is_foreign(version))
+            || matches!(self, Self::DeleteObjects { objects, .. } if objects.iter().any(|object| is_foreign(&object.version)))
+    }
+
     /// Whether a client's request for this command can produce events.
     pub fn can_produce_events(&self) -> bool {
         matches!(

@@ -70,6 +70,8 @@ pub enum CommandResponse {
         resume_key: Option<Vec<u8>>,
     },
     Queue(QueueResponse),
+    /// The attributes of the version with this foreign id were changed.
+    ImportedVersionChanged(ClientVersionId),
 }
 
 impl CommandResponse {
@@ -215,6 +217,10 @@ pub enum Rejection {
     BlobNotShareable,
     #[error("the bucket holds {used} of at most {max} {dimension}")]
     BucketQuotaExceeded { dimension: CapacityDimension, used: u64, max: u64 },
+    #[error("the bucket is being imported, and only that import can change it")]
+    BucketImportInProgress,
+    #[error("the bucket is not open for importing")]
+    NoBucketImport,
 }
 
 /// Why a bucket's versioning or object lock setting cannot be changed.
@@ -224,6 +230,8 @@ pub enum BucketModeConflict {
     LockWithoutVersioning,
     #[error("versioning cannot be suspended in a bucket with object lock")]
     SuspendVersioningWithObjectLock,
+    #[error("importing versions needs versioning to be enabled or suspended")]
+    ImportWithoutVersioning,
 }
 
 impl Rejection {
@@ -277,6 +285,8 @@ impl Rejection {
             | Self::RewindInProgress
             | Self::OutsideUndoLog
             | Self::Queue(_)
+            | Self::BucketImportInProgress
+            | Self::NoBucketImport
             | Self::InvalidImport => true,
         }
     }

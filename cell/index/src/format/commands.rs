@@ -92,14 +92,18 @@ fn has_object_of_format_14(command: &Command) -> bool {
     matches!(version, IncomingVersion::Replica { object, .. } | IncomingVersion::Restored { object, .. } if object.first() == Some(&V14))
 }
 
-fn restores_object_locks(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Replication(ReplicationCommand::StoreVersion {
-            version: IncomingVersion::RestoredWithLocks { .. },
-            ..
-        })
-    )
+/// Whether the command stores a version from another bucket or a backup, which older builds cannot decode.
+fn stores_version_of_format_15(command: &Command) -> bool {
+    let Command::Replication(ReplicationCommand::StoreVersion { version, .. }) = command else { return false };
+    match version {
+        IncomingVersion::RestoredWithLocks { .. } | IncomingVersion::ImportedDeleteMarker(_) => true,
+        IncomingVersion::DeleteMarker(_) => false,
+        IncomingVersion::Replica { object, .. }
+        | IncomingVersion::ReplicaKeepingLegalHold { object, .. }
+        | IncomingVersion::Restored { object, .. }
+        | IncomingVersion::RestoredWithSharedBlobs { object, .. }
+        | IncomingVersion::Unsent { object, .. } => object.first() == Some(&V15),
+    }
 }
 
 fn format_for_move(command: &MoveCommand) -> u8 {
@@ -130,9 +134,12 @@ impl Record for CommandEnvelope {
 
     fn version(&self) -> u8 {
         match &self.command {
-            Command::Recovery(_) | Command::Restriction(..) | Command::ResendReplicas(..) => V15,
+            Command::Recovery(_)
+            | Command::Restriction(..)
+            | Command::ResendReplicas(..)
+            | Command::BucketImport(_) => V15,
             Command::ChangeListener { command: ListenerCommand::OpenForAccount(_), .. } => V15,
-            command if restores_object_locks(command) => V15,
+            command if stores_version_of_format_15(command) || command.has_foreign_version_id() => V15,
             command if self.request_details.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_kms_key => V10,

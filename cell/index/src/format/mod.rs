@@ -12,9 +12,10 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
+    bucket_import::BucketImportRecord,
     cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
     coding::{CodedBlob, ErasureCodingDueTime, ErasureCodingUsage},
-    command::{CommandResponse, Rejection},
+    command::{BucketModeConflict, CommandResponse, Rejection},
     digest::BucketDigest,
     directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
@@ -25,7 +26,7 @@ use super::{
     move_state::{AccountSecret, KmsKeyRegion, MoveState, TransferPrivateKey},
     named_key::{KeyAlias, NamedKey},
     notification::{Listeners, NotificationRules},
-    queue::{Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueBacklog, topic::Topic},
+    queue::{Message, MessageBody, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueBacklog, topic::Topic},
     record::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketQuotaRecord, Checksum, ChecksumAlgorithm, ContentHeaders,
         Credential, Object, ObjectHead, OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
@@ -37,7 +38,7 @@ use super::{
     sharing::{DedupSavings, DeduplicationEnabled, SharedBlob},
     storage_class::StorageClass,
     undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
-    version::{BucketTags, DeleteMarker, Version, VersionId},
+    version::{BucketTags, ClientVersionId, DeleteMarker, Version, VersionId},
     website::WebsiteConfig,
 };
 use crate::rewind::Rewind;
@@ -76,8 +77,8 @@ const V13: u8 = 13;
 /// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during
 /// failovers and restores.
 pub const V14: u8 = 14;
-/// Adds restrictions (recorded withdrawals of access), the recovery of cells, bucket quotas, and the history of
-/// rewritten deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
+/// Adds restrictions (recorded withdrawals of access), the recovery of cells, bucket quotas, bucket imports, and the
+/// history of rewritten deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V15;
@@ -165,7 +166,6 @@ records! {
     ErasureCodingUsage => "the totals of erasure coding",
     Queue => "a queue",
     Topic => "a topic",
-    Message => "a message",
     QueueActivity => "a queue's activity",
     QueueBacklog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
@@ -176,16 +176,28 @@ records! {
     GcProtectedEpochs => "the epochs that a recovery keeps",
     BlobAncestry => "the ancestry of a blob",
     BucketQuotaRecord => "a bucket's quota",
+    BucketImportRecord => "a bucket's import",
     StoredRestriction => "a restriction",
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
     OriginalConfigItem => "withdrawn access";
 }
 
+impl Record for Message {
+    const TYPE_NAME: &'static str = "a message";
+    const NEWEST_FORMAT: u8 = V15;
+
+    fn version(&self) -> u8 {
+        let MessageBody::Event(event) = &self.body else { return V14 };
+        let version_id = event.object.as_ref().and_then(|object| object.version);
+        if version_id.is_some_and(ClientVersionId::is_foreign) { V15 } else { V14 }
+    }
+}
+
 impl Record for MessagePlacement {
     const TYPE_NAME: &'static str = "the place of a message";
     const ALLOWS_TRAILING_BYTES: bool = true;
-    const NEWEST_FORMAT: u8 = V14;
+    const NEWEST_FORMAT: u8 = V15;
 }
 
 impl Record for ReplicationConfig {
@@ -220,9 +232,9 @@ impl Record for FeedEntry {
 
 impl Record for DeleteMarker {
     const TYPE_NAME: &'static str = "a delete marker";
-    const NEWEST_FORMAT: u8 = V13;
+    const NEWEST_FORMAT: u8 = V15;
 
-    fields_added_later! { |_| V4; replication_status: V13 }
+    fields_added_later! { |marker| if marker.name.is_foreign() { V15 } else { V4 }; replication_status: V13 }
 }
 
 /// The oldest format that can express this checksum.
@@ -262,9 +274,10 @@ impl Record for DeletedBucket {
     fields_added_later! { |_| V1; has_objects: V11, last_deleted_object_key: V11, last_deleted_version_key: V11 }
 }
 
-/// The oldest format that can express the checksum, storage class and replication status of an object.
+/// The oldest format that can express the checksum, storage class, version id and replication status of an object.
 fn format_for_object(object: &Object) -> u8 {
-    if let Some(ReplicationStatus::RetaggedReplica { .. }) = object.replication_status {
+    let is_retagged = matches!(object.replication_status, Some(ReplicationStatus::RetaggedReplica { .. }));
+    if is_retagged || object.version().name.is_foreign() {
         return V15;
     }
     if object.replication_status == Some(ReplicationStatus::ReplicaWithSourceLegalHold) {
@@ -351,10 +364,16 @@ impl Record for ObjectHead {
 
 impl Record for CommandResponse {
     const TYPE_NAME: &'static str = "what a command did";
-    const NEWEST_FORMAT: u8 = V14;
+    const NEWEST_FORMAT: u8 = V15;
 
     fn version(&self) -> u8 {
         match self {
+            Self::ImportedVersionChanged(_) => V15,
+            Self::VersionsDeleted(results)
+                if results.iter().flatten().any(|result| result.version.is_some_and(ClientVersionId::is_foreign)) =>
+            {
+                V15
+            }
             Self::Versioned { .. } | Self::VersionsDeleted(_) | Self::LifecycleActionsApplied(_) => V4,
             Self::UploadCompleted { checksum, .. } => format_for_checksum(checksum.as_ref()),
             Self::FeedConsumerAdded { .. } | Self::ScanProgress { .. } | Self::MeteringCleanupProgress { .. } => V9,
@@ -378,6 +397,8 @@ impl Record for Rejection {
 
     fn version(&self) -> u8 {
         match self {
+            Self::IsDeleteMarker { version, .. } if version.name.is_foreign() => V15,
+            Self::BucketModeConflict(BucketModeConflict::ImportWithoutVersioning) => V15,
             Self::AccountQuotaExceeded { .. } => V2,
             Self::ObjectLocked { .. }
             | Self::NoSuchVersion
@@ -396,7 +417,7 @@ impl Record for Rejection {
             Self::UnexpectedAccountState(_) | Self::ClockBehind => V11,
             Self::RewindInProgress | Self::OutsideUndoLog => V12,
             Self::MayBeLastCopy | Self::BlobNotShareable | Self::Queue(_) => V14,
-            Self::BucketQuotaExceeded { .. } => V15,
+            Self::BucketQuotaExceeded { .. } | Self::BucketImportInProgress | Self::NoBucketImport => V15,
             Self::AccountMoved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }

@@ -25,7 +25,10 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("Replication", &replication_config());
     lines.add("Object.replication", &Object { replication_status: Some(ReplicationStatus::Replica), ..object() });
     for status in [ReplicationStatus::Pending, ReplicationStatus::Completed, ReplicationStatus::Failed] {
-        lines.add(&format!("Marker.{status:?}"), &DeleteMarker { is_null: false, replication_status: Some(status) });
+        lines.add(
+            &format!("Marker.{status:?}"),
+            &DeleteMarker { name: crate::version::VersionName::Own, replication_status: Some(status) },
+        );
     }
 
     let store_version =

@@ -194,7 +194,10 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("SuspendedUnderLock", Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendVersioningWithObjectLock))),
         (
             "IsMarker",
-            Err(Rejection::IsDeleteMarker { version: Version { id: VERSION_ID, is_null: true }, is_current: true }),
+            Err(Rejection::IsDeleteMarker {
+                version: Version { id: VERSION_ID, name: crate::version::VersionName::Null },
+                is_current: true,
+            }),
         ),
     ]
 }
@@ -203,7 +206,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let owner = account();
     let claim = ClaimId(5);
     let usage = Usage { bytes: 300, objects: 2 };
-    let version = Some(Version { id: VERSION_ID, is_null: true });
+    let version = Some(Version { id: VERSION_ID, name: crate::version::VersionName::Null });
     lines.add("Object.version", &Object { version, attributes: attributes(), ..object() });
 
     lines.add(
@@ -246,7 +249,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &VERSION_ID);
-    lines.add("Marker", &DeleteMarker { is_null: true, replication_status: None });
+    lines.add("Marker", &DeleteMarker { name: crate::version::VersionName::Null, replication_status: None });
     lines.add("Tags", &BucketTags(tags()));
     lines.add(
         "Lifecycle",

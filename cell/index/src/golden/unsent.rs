@@ -18,7 +18,7 @@ fn unsent_versions_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let bucket = BucketId(1);
     let time = Timestamp(3);
-    let version = Version { id: VersionId(2), is_null: true };
+    let version = Version { id: VersionId(2), name: crate::version::VersionName::Null };
     let failed_over_at = Some(Timestamp(4));
     let metadata = UnsentMetadata {
         version,

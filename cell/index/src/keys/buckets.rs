@@ -19,6 +19,7 @@
 //! | `0e`, bucket id | [`NotificationRules`], if there are rules |
 //! | `0f`, bucket id | [`DeduplicationEnabled`], while it is enabled |
 //! | `10`, bucket id | [`BucketQuotaRecord`], if there is a quota |
+//! | `11`, bucket id | [`BucketImportRecord`], if the bucket is or was open for importing |
 
 use super::{
     Row, parse_utf8,
@@ -29,6 +30,7 @@ use crate::{
     access::{BucketAccess, CorsConfig},
     access_logging::LoggingConfig,
     bookkeeping::{BucketState, ClaimFence, LifecycleReport},
+    bucket_import::BucketImportRecord,
     digest::BucketDigest,
     lifecycle::Lifecycle,
     notification::NotificationRules,
@@ -165,6 +167,10 @@ pub fn deduplication(bucket: BucketId) -> Row<DeduplicationEnabled> {
 
 pub fn quota(bucket: BucketId) -> Row<BucketQuotaRecord> {
     Row::new(FAMILY, key_with_row_type(BucketRowType::Quota as u8, &bucket.0.to_be_bytes()))
+}
+
+pub fn import(bucket: BucketId) -> Row<BucketImportRecord> {
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Import as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {

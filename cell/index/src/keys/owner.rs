@@ -51,9 +51,7 @@ pub fn owner_from_key(family: StateColumnFamily, key: &[u8]) -> Result<RowOwner,
             row_type if row_type.category() == RowCategory::CellLocal => Ok(RowOwner::Cell),
             _ => owned_by_bucket(rest),
         },
-        versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::NullVersionPointer => {
-            Ok(RowOwner::Cell)
-        }
+        versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::Pointer => Ok(RowOwner::Cell),
         objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => owned_by_bucket(key),
         blobs::FAMILY
         | garbage::FAMILY

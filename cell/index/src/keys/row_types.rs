@@ -120,5 +120,6 @@ row_types! {
         Notifications = 14: Tenant,
         Deduplication = 15: Tenant,
         Quota = 16: Tenant,
+        Import = 17: Tenant,
     }
 }

@@ -4,13 +4,14 @@
 //! | key | value |
 //! |---|---|
 //! | bucket id, escaped object key, `00` | [`VersionId`] of the key's null version, if that is in this family |
+//! | bucket id, escaped object key, `00`, foreign id | [`VersionId`] of the version with that id, if it is in this family |
 //! | bucket id, escaped object key, `01`, inverted version id, `00` | [`Object`] |
 //! | bucket id, escaped object key, `01`, inverted version id, `01` | [`DeleteMarker`] |
 
 use super::{Row, escaped, escaped_key_prefix, key_too_short, take_u64};
 use crate::{
     record::{BucketId, Object},
-    version::{DeleteMarker, VersionId},
+    version::{DeleteMarker, VersionId, VersionName},
 };
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
@@ -18,7 +19,7 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 4, name: "versions", has_large_values: false };
 
 const NAME_IN_ERRORS: &str = "a version's key";
-const NULL_VERSION_POINTER: u8 = 0;
+const POINTER: u8 = 0;
 const VERSION: u8 = 1;
 const OBJECT: u8 = 0;
 const DELETE_MARKER: u8 = 1;
@@ -26,7 +27,7 @@ const DELETE_MARKER: u8 = 1;
 /// The kind of a row in this family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionRowKind {
-    NullVersionPointer,
+    Pointer,
     Object(VersionId),
     DeleteMarker(VersionId),
 }
@@ -35,16 +36,28 @@ impl VersionRowKind {
     /// The id of the version that is in the row.
     pub fn id(self) -> Option<VersionId> {
         match self {
-            Self::NullVersionPointer => None,
+            Self::Pointer => None,
             Self::Object(id) | Self::DeleteMarker(id) => Some(id),
         }
     }
 }
 
-/// The row that stores the internal id of the key's null version, which clients address with the version id "null".
+/// The row that stores the internal id of the version with this name, or `None` if clients use that id itself. Each
+/// cell derives these rows from the versions, so they are not copied between cells.
+pub fn pointer(bucket: BucketId, key: &str, name: VersionName) -> Option<Row<VersionId>> {
+    let mut row = null_version_pointer(bucket, key);
+    match name {
+        VersionName::Own => return None,
+        VersionName::Null => {}
+        VersionName::Foreign(id) => row.key.extend_from_slice(id.as_str().as_bytes()),
+    }
+    Some(row)
+}
+
+/// The [`pointer()`] to the key's `null` version.
 pub fn null_version_pointer(bucket: BucketId, key: &str) -> Row<VersionId> {
     let mut bytes = escaped_key_prefix(bucket, key);
-    bytes.push(NULL_VERSION_POINTER);
+    bytes.push(POINTER);
     Row::new(FAMILY, bytes)
 }
 
@@ -65,7 +78,7 @@ fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec
     bytes
 }
 
-/// Prefix of the keys of all versions of an object key. It does not match the [`null_version_pointer`] row.
+/// Prefix of the keys of all versions of an object key. It does not match the [`pointer()`] rows.
 pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(VERSION);
@@ -97,8 +110,8 @@ pub fn parse_key(bytes: &[u8]) -> Result<(String, VersionRowKind), StoreError> {
 /// # Errors
 /// Fails if the bytes are not such a key.
 fn parse_kind(rest: &[u8]) -> Result<VersionRowKind, StoreError> {
-    if rest == [NULL_VERSION_POINTER] {
-        return Ok(VersionRowKind::NullVersionPointer);
+    if rest.first() == Some(&POINTER) {
+        return Ok(VersionRowKind::Pointer);
     }
 
     let (id, kind) = rest
@@ -124,7 +137,7 @@ mod tests {
         let old = VersionId(5);
         let new = VersionId(1 << 90);
         let rows = [
-            (null_version_pointer(bucket, "a\0b").key, VersionRowKind::NullVersionPointer),
+            (null_version_pointer(bucket, "a\0b").key, VersionRowKind::Pointer),
             (delete_marker(bucket, "a\0b", new).key, VersionRowKind::DeleteMarker(new)),
             (object(bucket, "a\0b", old).key, VersionRowKind::Object(old)),
         ];

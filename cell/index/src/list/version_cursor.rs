@@ -1,13 +1,13 @@
 //! Iterates over all versions of a bucket in key order, and within each key from newest to oldest.
 
 use crate::{
-    format,
+    format::{self, V15},
     keys::{
         self, entry_with_prefix, prefix_end,
         versions::{self, VersionRowKind},
     },
-    record::BucketId,
-    version::{Version, VersionId},
+    record::{BucketId, Object},
+    version::{DeleteMarker, Version, VersionId, VersionName},
 };
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 
@@ -198,17 +198,29 @@ impl<'r> VersionCursor<'r> {
         {
             let (key, kind) = versions::parse_key(bytes)?;
             let (id, is_delete_marker) = match kind {
-                VersionRowKind::NullVersionPointer => {
-                    self.null_version_id = Some(format::decode(value)?);
-                    self.noncurrent_cursor.advance()?;
+                VersionRowKind::Pointer => {
+                    if bytes == versions::null_version_pointer(self.bucket, &key).key {
+                        self.null_version_id = Some(format::decode(value)?);
+                        self.noncurrent_cursor.advance()?;
+                    } else {
+                        // Skip the pointers to imported versions, of which a key can have many.
+                        self.noncurrent_cursor.seek(&versions::versions_prefix(self.bucket, &key))?;
+                    }
                     continue;
                 }
                 VersionRowKind::Object(id) => (id, false),
                 VersionRowKind::DeleteMarker(id) => (id, true),
             };
 
-            self.next_noncurrent =
-                Some((key, Version { id, is_null: self.null_version_id == Some(id) }, is_delete_marker));
+            // Only a record of format 15 or later can have a foreign id, so no other needs to be decoded.
+            let name = match value.first() {
+                Some(V15..) if is_delete_marker => format::decode::<DeleteMarker>(value)?.name,
+                Some(V15..) => format::decode::<Object>(value)?.version().name,
+                _ if self.null_version_id == Some(id) => VersionName::Null,
+                _ => VersionName::Own,
+            };
+
+            self.next_noncurrent = Some((key, Version { id, name }, is_delete_marker));
             break;
         }
 

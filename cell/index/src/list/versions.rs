@@ -129,13 +129,16 @@ fn start_position<'q, R: StateReader>(
         });
     };
 
+    if let Some(stored_version) = version_lookup::find_version(reader, bucket, marker, version)? {
+        return Ok(StartPosition::AfterVersion(marker, stored_version.version().id));
+    }
+
     Ok(match version {
         ClientVersionId::Id(version) => StartPosition::AfterVersion(marker, version),
         // A listing returns `null` as its marker only if the key has no older version. If the `null` version has been
         // deleted since, it is therefore safe to continue with the next key.
-        ClientVersionId::Null => match version_lookup::find_version(reader, bucket, marker, version)? {
-            Some(stored_version) => StartPosition::AfterVersion(marker, stored_version.version().id),
-            None => StartPosition::AfterKey(marker),
-        },
+        ClientVersionId::Null => StartPosition::AfterKey(marker),
+        // The position of a deleted version with a foreign id is unknown. Repeat versions rather than omit any.
+        ClientVersionId::Foreign(_) => StartPosition::Prefix(marker),
     })
 }

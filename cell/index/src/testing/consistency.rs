@@ -96,42 +96,38 @@ pub fn check_references(store: &dyn StateReader) {
 }
 
 /// Returns the bucket and size of each noncurrent version, including delete markers. Panics if a key without a current
-/// object does not have a delete marker as its newest version, or if the row that identifies a key's `null` version is
+/// object does not have a delete marker as its newest version, or if a pointer to a version is missing or
 /// wrong.
 fn noncurrent_version_sizes(store: &MemoryStore) -> Vec<(BucketId, u64)> {
     let mut cursor = store.cursor(keys::versions::FAMILY);
     cursor.seek(&[]).expect("in-memory read");
     let mut versions = Vec::new();
     let mut previous_key = None;
-    let mut null_version = None;
+    let mut pointers = BTreeMap::new();
 
     while let Some((bytes, value)) = cursor.entry() {
         let (key, kind) = keys::versions::parse_key(bytes).expect("the row key can be parsed");
         let bucket = parse_bucket_id(bytes);
         let is_newest = previous_key.as_ref() != Some(&(bucket, key.clone()));
-        let (id, layout, len, is_null) = match kind {
-            VersionRowKind::NullVersionPointer => {
-                assert_eq!(null_version, None, "a null version is missing");
-                null_version = Some(format::decode::<VersionId>(value).expect("stored values can be decoded"));
+        let (id, layout, len, name) = match kind {
+            VersionRowKind::Pointer => {
+                let id = format::decode::<VersionId>(value).expect("stored values can be decoded");
+                pointers.insert(bytes.to_vec(), id);
                 cursor.advance().expect("in-memory read");
                 continue;
             }
             VersionRowKind::Object(id) => {
                 let object: Object = format::decode(value).expect("stored values can be decoded");
                 assert_eq!(object.version().id, id);
-                (id, Some(object.layout.clone()), object.len, object.version().is_null)
+                (id, Some(object.layout.clone()), object.len, object.version().name)
             }
             VersionRowKind::DeleteMarker(id) => {
-                (id, None, 0, format::decode::<DeleteMarker>(value).expect("stored values can be decoded").is_null)
+                (id, None, 0, format::decode::<DeleteMarker>(value).expect("stored values can be decoded").name)
             }
         };
 
-        if is_null {
-            assert_eq!(
-                null_version.take(),
-                Some(id),
-                "the null version of {key:?} does not match the recorded version id"
-            );
+        if let Some(pointer) = keys::versions::pointer(bucket, &key, name) {
+            assert_eq!(pointers.remove(&pointer.key), Some(id), "the pointer to {name:?} of {key:?} is wrong");
         }
 
         let has_current = keys::objects::row(bucket, &key).get(store).expect("in-memory read").is_some();
@@ -141,7 +137,7 @@ fn noncurrent_version_sizes(store: &MemoryStore) -> Vec<(BucketId, u64)> {
         cursor.advance().expect("in-memory read");
     }
 
-    assert_eq!(null_version, None, "a null version is missing");
+    assert!(pointers.is_empty(), "a pointer has no version");
     versions
 }
 

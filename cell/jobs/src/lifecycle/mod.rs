@@ -5,17 +5,17 @@
 //! current rules and versions when it applies [`Command::ExpireByLifecycle`]. The progress is stored in the index, so
 //! that another node can take over.
 
-mod plan;
-
 #[cfg(test)]
 mod tests;
 
 use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     bookkeeping::{LifecyclePass, LifecycleReport, LifecycleRuleReport},
+    bucket_import,
     command::{Command, CommandResponse, ExpirationTarget, LifecycleActionOutcome},
     day_length::DayLengthSource,
     lifecycle::{DayLength, Lifecycle},
+    lifecycle_plan::{self, LifecyclePage, RuleContext, VersionPosition},
     record::{BucketId, UploadId},
     view::IndexView,
 };
@@ -24,7 +24,6 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_raft_store::StoreError;
-use plan::{LifecyclePage, RuleContext, VersionPosition};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -155,7 +154,8 @@ impl LifecycleJob {
         let may_process_account = view
             .bucket_state(id)?
             .map(|state| self.cx.index.ownership_gate().may_act_on_account(view.reader(), state.owner));
-        if may_process_account.transpose()? == Some(false) {
+        // The rules of a bucket have no effect until its import is finished.
+        if may_process_account.transpose()? == Some(false) || bucket_import::is_open(view.reader(), id)? {
             pass.current_bucket = None;
             return Ok(Some(LifecycleReport::default()));
         }
@@ -171,14 +171,14 @@ impl LifecycleJob {
         let next = match bucket.next.clone() {
             PagePosition::Versions(after) => {
                 let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
-                    plan::plan_versions(view.reader(), id, rule_context, after.as_ref())
+                    lifecycle_plan::plan_versions(view.reader(), id, rule_context, after.as_ref())
                 };
                 let next = self.apply_rules_to_page(&mut bucket, pass.day_length, read_page).await?;
                 Some(next.map_or(PagePosition::Uploads(None), |next| PagePosition::Versions(Some(next))))
             }
             PagePosition::Uploads(after) => {
                 let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
-                    plan::plan_uploads(view.reader(), id, rule_context, after.as_ref())
+                    lifecycle_plan::plan_uploads(view.reader(), id, rule_context, after.as_ref())
                 };
                 self.apply_rules_to_page(&mut bucket, pass.day_length, read_page)
                     .await?

@@ -75,8 +75,8 @@ fn find_due_items(test_index: &TestIndex, bucket: BucketId, rules: &[LifecycleRu
     let mut due_items = Vec::new();
     let mut after = None;
     loop {
-        let page =
-            plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref()).expect("in-memory read");
+        let page = lifecycle_plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref())
+            .expect("in-memory read");
         due_items.extend(page.expirations);
         after = page.next_position;
         if after.is_none() {
@@ -85,7 +85,9 @@ fn find_due_items(test_index: &TestIndex, bucket: BucketId, rules: &[LifecycleRu
     }
 
     due_items.extend(
-        plan::plan_uploads(&test_index.store, bucket, &rule_context, None).expect("in-memory read").expirations,
+        lifecycle_plan::plan_uploads(&test_index.store, bucket, &rule_context, None)
+            .expect("in-memory read")
+            .expirations,
     );
     let describe = |item: &ExpirationTarget| match item {
         ExpirationTarget::Current { key, .. } => format!("current {key}"),
@@ -217,8 +219,8 @@ fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> 
     let mut after = None;
 
     loop {
-        let page =
-            plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref()).expect("in-memory read");
+        let page = lifecycle_plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref())
+            .expect("in-memory read");
         transitioned_keys
             .extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.storage_class.name())));
         let all_applied =

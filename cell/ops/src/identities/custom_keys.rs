@@ -15,7 +15,10 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{CUSTOM_KEYS_PER_ACCOUNT_MAX, CUSTOM_KEYS_PER_USER_MAX};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::custom_keys::{ClaimKeyId, CustomKey, KeyOutcome, SavedKey, SecretAccessKey, SetKey},
+    api::{
+        custom_keys::{ClaimKeyId, CustomKey, KeyOutcome, SavedKey, SecretAccessKey, SetKey},
+        import,
+    },
 };
 
 /// On whose behalf a custom key is changed.
@@ -79,6 +82,12 @@ fn invalid(message: String) -> OpError {
 
 fn is_operators_root_key(key: &UserAccessKey) -> bool {
     key.owner().is_none() && key.custom.as_ref().is_some_and(|custom| custom.is_from_operator)
+}
+
+/// Whether the key may [import buckets](import).
+pub fn is_import_key(key: &UserAccessKey) -> bool {
+    is_operators_root_key(key)
+        && key.custom.as_ref().is_some_and(|custom| custom.id.as_str().starts_with(import::KEY_ID_PREFIX))
 }
 
 fn check_may_change(key: &UserAccessKey, manager: KeyManager) -> Result<(), OpError> {
@@ -275,13 +284,15 @@ impl IdentityEdit<'_> {
         keys.retain(|(_, key)| key.custom.is_some());
 
         if let Some(id) = &request.access_key_id {
-            if id.is_reserved() {
+            let is_import_key_id = id.as_str().starts_with(import::KEY_ID_PREFIX);
+            if id.is_reserved() || (is_import_key_id && manager == KeyManager::Tenant) {
                 return Err(invalid(format!("The access key id {id} has a form that is reserved. Choose another.")));
             }
 
             let may_choose_ids = manager == KeyManager::Operator
                 || keys
                     .iter()
+                    .filter(|(_, key)| !is_import_key(key))
                     .any(|(stored_id, key)| is_operators_root_key(key) && !key.public_id(stored_id).is_reserved());
             if !may_choose_ids {
                 let message = "This account cannot choose access key ids. Omit the id, or ask an operator for a root \

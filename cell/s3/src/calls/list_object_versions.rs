@@ -13,7 +13,7 @@ use crate::{
 use bulkhead_cell_index::{date::xml_date, list::ListedVersion, version::ClientVersionId};
 use bulkhead_cell_ops::{list_object_versions, version_id};
 
-pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+pub(super) fn parse_request(cx: &RequestContext) -> Result<(list_object_versions::Request, ListParameters), Error> {
     let query = &cx.head.query;
     let list_parameters = ListParameters::from_query(query, "max-keys")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
@@ -31,6 +31,13 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         version_marker: parse_version_id(version_marker.filter(|marker| !marker.is_empty()))?,
         entries_max: list_parameters.max_entries,
     };
+    Ok((request, list_parameters))
+}
+
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let (request, list_parameters) = parse_request(cx)?;
+    let key_marker = cx.head.query.get("key-marker").unwrap_or_default();
+    let version_marker = cx.head.query.get("version-id-marker");
 
     let list_object_versions::Response { page: listing, owner } =
         list_object_versions::run(cx.node(), &cx.caller()?, request).await?;

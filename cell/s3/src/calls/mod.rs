@@ -26,6 +26,8 @@ mod get_object;
 mod get_object_attributes;
 mod head_bucket;
 mod head_object;
+pub(crate) mod import;
+mod import_expirations;
 mod lifecycle;
 mod list_buckets;
 mod list_deleted_objects;

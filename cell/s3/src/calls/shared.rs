@@ -5,7 +5,7 @@ use crate::{
     context::RequestContext,
     error::{Code, Error},
     head::RequestHead,
-    headers::{checksum_text, checksum_type_name, with_version_headers},
+    headers::{VERSION_ID_HEADER, checksum_text, checksum_type_name},
     reply::Reply,
     xml::{Element, XmlWriter},
 };
@@ -55,7 +55,11 @@ pub async fn change_object(cx: &RequestContext, call: Call, change: ObjectChange
     let version = parse_version_id(cx.head.query.get("versionId"))?;
     let request = change_object::Request { call, bucket: cx.bucket(), key: cx.key(), version, change };
     let changed_version = change_object::run(cx.node(), &cx.caller()?, request).await?;
-    Ok(with_version_headers(Reply::empty(StatusCode::OK), changed_version, None))
+    let reply = Reply::empty(StatusCode::OK);
+    Ok(match changed_version {
+        Some(version) => reply.with_header(VERSION_ID_HEADER, version_id::format(version)),
+        None => reply,
+    })
 }
 
 /// Changes the status of a successful response to `204`.

@@ -385,7 +385,9 @@ impl AccessKeyResolver {
         };
 
         if let Some(key) = key.filter(|key| key.custom.is_some()) {
-            policies.bound_key = Some(Arc::new(BoundKey { stored_id: stored_id.clone(), expires_at: key.expires_at }));
+            let is_import_key = bulkhead_cell_ops::identities::custom_keys::is_import_key(&key);
+            policies.bound_key =
+                Some(Arc::new(BoundKey { stored_id: stored_id.clone(), expires_at: key.expires_at, is_import_key }));
             let policy = key.custom.and_then(|custom| custom.policy);
             policies.session_policy = policy.map(|policy| self.policy_cache.identity_policy(&policy)).transpose()?;
         }

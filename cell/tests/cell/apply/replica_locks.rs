@@ -32,7 +32,7 @@ impl DestinationBucket {
         let PutObject { len, etag, headers, layout, body, .. } =
             self.test_index.build_inline_put(self.bucket, "k", 1, 5);
         let modified_at = START_TIME;
-        let version = Some(Version { id: VersionId::new(START_TIME, 1), is_null: false });
+        let version = Some(Version { id: VersionId::new(START_TIME, 1), name: Default::default() });
         let checksum = None;
         let parts = Vec::new();
         let encryption = None;

@@ -91,7 +91,7 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
         let bucket = create_replicated_bucket(&mut test_index);
         for number in arrival_order {
             let PutObject { len, etag, headers, layout, body, .. } = test_index.build_inline_put(bucket, "a", 1, 5);
-            let version = Some(Version { id: version_id(number), is_null: false });
+            let version = Some(Version { id: version_id(number), name: Default::default() });
             let modified_at = version_id(number).written_at();
             let checksum = None;
             let parts = Vec::new();

@@ -56,7 +56,7 @@ impl UndoLogCoverage {
     pub fn may_have_replaced_unlogged_objects(&self, object: &Object) -> bool {
         let last_recovery_time =
             self.recovery_times.iter().filter(|recovery_time| **recovery_time <= object.modified_at).max();
-        object.version().is_null
+        object.version().is_null()
             && last_recovery_time
                 .is_some_and(|recovery_time| self.logged_since.is_none_or(|since| since > *recovery_time))
     }
@@ -89,7 +89,7 @@ pub(super) fn find_in_undo_log(
     let mut last_state = None;
     while let Some((_, record)) = entry_with_prefix(&*cursor, &prefix) {
         match decode_logged_object(record)? {
-            Some(object) if object.version().id == *id => last_state = object.version().is_null.then_some(object),
+            Some(object) if object.version().id == *id => last_state = object.version().is_null().then_some(object),
             _ if last_state.is_some() => break,
             Some(object) if object.modified_at > id.written_at() => break,
             Some(_) | None => {}

@@ -7,6 +7,7 @@
 //! later from the rows that a command wrote.
 
 mod attributes;
+mod foreign_versions;
 mod named_keys;
 mod page_import;
 pub(super) mod transitions;
@@ -29,7 +30,7 @@ use crate::{
     record::{BucketId, Object, Usage},
     replication::{ReplicationCandidate, ReplicationStatus},
     sharing::BlobReferences,
-    version::{ClientVersionId, DeleteMarker, VersionAttributes, VersionId, Versioning},
+    version::{ClientVersionId, Version, VersionAttributes, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
 };
 pub(super) use attributes::{LegalHoldPolicy, change_attributes, row_and_object, update_replica};
@@ -144,6 +145,10 @@ impl BucketWriter<'_, '_> {
 
         let current = self.transaction.get(&row)?;
         condition::check(condition, current.as_ref().map(|current| current.etag))?;
+        if let Some(origin) = self.transaction.version_origin.take() {
+            return self.put_imported(key, object, content, origin);
+        }
+
         let attributes = with_default_retention(&self.bucket_state, object.attributes, now)?;
         let NewVersion { version, removed_usage } =
             versions::prepare_new_version(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
@@ -227,18 +232,14 @@ impl BucketWriter<'_, '_> {
     }
 
     /// Adds a delete marker that is replicated from another bucket. The marker keeps its version id.
-    pub fn put_replica_delete_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
-        versions::prepare_version_with_given_id(
-            self.transaction,
-            &mut self.bucket_state,
-            ObjectRef { bucket: self.bucket, key },
-            id,
-        )?;
+    pub fn put_replica_delete_marker(&mut self, key: &str, version: Version) -> ApplyResult<()> {
+        let object_ref = ObjectRef { bucket: self.bucket, key };
+        versions::prepare_version_with_given_id(self.transaction, &mut self.bucket_state, object_ref, version.id)?;
 
         self.usage_change.add(Usage { bytes: 0, objects: 1 });
-        self.transaction.put(keys::versions::delete_marker(self.bucket, key, id), &DeleteMarker::default());
+        versions::store_delete_marker(self.transaction, object_ref, version, None);
         self.transaction.record_event(self.bucket, || {
-            ObjectEvent::for_version(Kind::MarkerCreated, key, Some(ClientVersionId::Id(id)))
+            ObjectEvent::for_version(Kind::MarkerCreated, key, Some(version.client_version_id()))
         });
         Ok(())
     }
@@ -274,10 +275,8 @@ impl BucketWriter<'_, '_> {
                 ReplicationCandidate::DeleteMarker { key },
             )?
         {
-            self.transaction.put(
-                keys::versions::delete_marker(self.bucket, key, id),
-                &DeleteMarker { is_null: false, replication_status: pending_status },
-            );
+            let version = Version { id, name: VersionName::Own };
+            versions::store_delete_marker(self.transaction, object_ref, version, pending_status);
         }
 
         self.usage_change.remove(removed_usage);
@@ -365,7 +364,10 @@ pub(super) fn with_version_id(versioning: Versioning, object: &Object, response:
         ClientVersionId::Id(version) if versioning != Versioning::Never => {
             CommandResponse::Versioned { version, response: Box::new(response) }
         }
-        ClientVersionId::Id(_) | ClientVersionId::Null => response,
+        version @ ClientVersionId::Foreign(_) if response == CommandResponse::Ok => {
+            CommandResponse::ImportedVersionChanged(version)
+        }
+        ClientVersionId::Id(_) | ClientVersionId::Null | ClientVersionId::Foreign(_) => response,
     }
 }
 

@@ -108,27 +108,25 @@ impl PageChanges<'_> {
             }
             _ => match versions::parse_key(row_key).map_err(decode_error_to_rejection)? {
                 (key, versions::VersionRowKind::DeleteMarker(id)) => (key, Some(id)),
-                (key, versions::VersionRowKind::Object(_) | versions::VersionRowKind::NullVersionPointer) => {
-                    (key, None)
-                }
+                (key, versions::VersionRowKind::Object(_) | versions::VersionRowKind::Pointer) => (key, None),
             },
         };
 
-        let (id, is_null, bytes) = match delete_marker_id {
-            Some(id) => (id, format::decode::<DeleteMarker>(value).map_err(decode_error_to_rejection)?.is_null, 0),
+        let (id, name, bytes) = match delete_marker_id {
+            Some(id) => (id, format::decode::<DeleteMarker>(value).map_err(decode_error_to_rejection)?.name, 0),
             None => {
                 let object: Object = format::decode(value).map_err(decode_error_to_rejection)?;
                 let origin_blob_ids = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
                 let source_blobs =
                     import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origin_blob_ids)?;
                 self.collect_blobs(is_new_value, &key, (&object.layout, source_blobs), origin_blob_ids.is_some());
-                (object.version().id, object.version().is_null, object.len)
+                (object.version().id, object.version().name, object.len)
             }
         };
 
         self.count_usage(Usage { bytes, objects: 1 }, is_new_value);
-        if is_null && family == versions::FAMILY {
-            update_null_version_row(transaction, self.bucket, &key, id, is_new_value)?;
+        if let Some(pointer) = versions::pointer(self.bucket, &key, name).filter(|_| family == versions::FAMILY) {
+            update_pointer(transaction, pointer, id, is_new_value)?;
         }
         Ok(())
     }
@@ -228,15 +226,13 @@ impl PageChanges<'_> {
     }
 }
 
-/// Maintains the row that records which of a key's noncurrent versions is the `null` version.
-fn update_null_version_row(
+/// Maintains the row by which a noncurrent version is found if it has a foreign id, or is the `null` version.
+fn update_pointer(
     transaction: &mut Transaction<'_>,
-    bucket: BucketId,
-    key: &str,
+    row: Row<VersionId>,
     id: VersionId,
     is_new_value: bool,
 ) -> ApplyResult<()> {
-    let row: Row<VersionId> = versions::null_version_pointer(bucket, key);
     if is_new_value {
         transaction.put(row, &id);
     } else if transaction.get(&row)? == Some(id) {

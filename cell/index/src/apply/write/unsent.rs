@@ -187,13 +187,14 @@ fn insert_into_history(
     unsent_metadata: UnsentMetadata,
     object: Object,
 ) -> ApplyResult<()> {
-    let UnsentMetadata { version: Version { id, .. }, modified_at, replica_status, .. } = unsent_metadata;
+    let UnsentMetadata { version: Version { id, name }, modified_at, replica_status, .. } = unsent_metadata;
     if unsent::find_version(&*writer.transaction, object_ref.bucket, object_ref.key, id)?.is_some() {
         return Err(Rejection::InvalidImport.into());
     }
 
     let attributes = with_default_retention(&writer.bucket_state, object.attributes, modified_at)?;
-    let mut object = Object { modified_at, version: Some(Version { id, is_null: false }), attributes, ..object };
+    let name = if name.is_foreign() { name } else { crate::version::VersionName::Own };
+    let mut object = Object { modified_at, version: Some(Version { id, name }), attributes, ..object };
     let replication_candidate = ReplicationCandidate::object(object_ref.key, &object);
     let mut pending_status =
         replication_status(writer.transaction, (object_ref.bucket, &writer.bucket_state), replication_candidate)?;
@@ -238,7 +239,7 @@ fn overwrite_if_older(
     object: Object,
     lost_periods: &[RangeInclusive<Timestamp>],
 ) -> ApplyResult<()> {
-    if !unsent_metadata.version.is_null {
+    if !unsent_metadata.version.is_null() {
         return Err(Rejection::NoSuchVersion.into());
     }
 

@@ -14,8 +14,9 @@ use crate::{
         versions::{self, VersionRowKind},
     },
     record::{Object, Usage},
+    replication::ReplicationStatus,
     restrictions::{ConfigItemKind, is_bucket_config_paused},
-    version::{ClientVersionId, DeleteMarker, Version, VersionId, Versioning},
+    version::{ClientVersionId, DeleteMarker, Version, VersionId, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
 };
 
@@ -46,7 +47,7 @@ pub(super) fn prepare_new_version(
         None if versioning == Versioning::Never => {
             return Ok(NewVersion { version: None, removed_usage: Usage::default() });
         }
-        Some(current) if versioning == Versioning::Suspended && current.version().is_null => {
+        Some(current) if versioning == Versioning::Suspended && current.version().is_null() => {
             check_locks_and_release(transaction, current, false)?
         }
         current => {
@@ -63,7 +64,8 @@ pub(super) fn prepare_new_version(
 
     state.version_counter += 1;
     let id = VersionId::new(transaction.time(), state.version_counter);
-    Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed_usage })
+    let name = if versioning == Versioning::Suspended { VersionName::Null } else { VersionName::Own };
+    Ok(NewVersion { version: Some(Version { id, name }), removed_usage })
 }
 
 /// Prepares a key for a version that already has an id (a replica or an unsent write), and ensures that later writes
@@ -103,10 +105,8 @@ pub(in crate::apply) fn newest_delete_marker(
     let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
     let Some(row) = transaction.first_key(versions::FAMILY, &key_prefix, &key_prefix)? else { return Ok(None) };
     let VersionRowKind::DeleteMarker(id) = versions::parse_key(&row)?.1 else { return Ok(None) };
-    let is_null = transaction
-        .get(&versions::delete_marker(object_ref.bucket, object_ref.key, id))?
-        .is_some_and(|marker| marker.is_null);
-    Ok(Some(Version { id, is_null }))
+    let marker = transaction.get(&versions::delete_marker(object_ref.bucket, object_ref.key, id))?;
+    Ok(Some(Version { id, name: marker.unwrap_or_default().name }))
 }
 
 /// Deletes like a DELETE without a version id: removes the object in a bucket without versioning, and otherwise adds a
@@ -123,14 +123,7 @@ pub(super) fn delete_current(
     }
 
     let Some(version) = version else { return Ok((DeleteResult::default(), 0, removed_usage)) };
-    transaction.put(
-        versions::delete_marker(object_ref.bucket, object_ref.key, version.id),
-        &DeleteMarker { is_null: version.is_null, replication_status: None },
-    );
-
-    if version.is_null {
-        transaction.put(versions::null_version_pointer(object_ref.bucket, object_ref.key), &version.id);
-    }
+    store_delete_marker(transaction, object_ref, version, None);
     Ok((DeleteResult { version: Some(version.client_version_id()), is_delete_marker: true }, 1, removed_usage))
 }
 
@@ -178,7 +171,7 @@ pub(super) fn delete_version(
             check_preconditions(Some(&object))?;
             let removed_usage = check_locks_and_release(transaction, &object, bypass_governance)?;
             transaction.delete(versions::object(object_ref.bucket, object_ref.key, object.version().id));
-            clear_null_version_pointer(transaction, object_ref, object.version());
+            remove_pointer(transaction, object_ref, object.version());
             Ok((delete_result(false), removed_usage))
         }
         Some(StoredVersion::DeleteMarker(version)) => {
@@ -196,7 +189,7 @@ fn remove_delete_marker(
     version: Version,
 ) -> ApplyResult<()> {
     transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, version.id));
-    clear_null_version_pointer(transaction, object_ref, version);
+    remove_pointer(transaction, object_ref, version);
     if transaction.get(&objects::row(object_ref.bucket, object_ref.key))?.is_none() {
         promote_to_current(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
     }
@@ -211,7 +204,7 @@ fn promote_to_current(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'
     let row = versions::object(object_ref.bucket, object_ref.key, id);
     if let Some(object) = transaction.get(&row)? {
         transaction.delete(row);
-        clear_null_version_pointer(transaction, object_ref, object.version());
+        remove_pointer(transaction, object_ref, object.version());
         transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     }
 
@@ -222,8 +215,23 @@ fn promote_to_current(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'
 pub(super) fn store_noncurrent(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, object: &Object) {
     let version = object.version();
     transaction.put(versions::object(object_ref.bucket, object_ref.key, version.id), object);
-    if version.is_null {
-        transaction.put(versions::null_version_pointer(object_ref.bucket, object_ref.key), &version.id);
+    store_pointer(transaction, object_ref, version);
+}
+
+pub(super) fn store_delete_marker(
+    transaction: &mut Transaction<'_>,
+    object_ref: ObjectRef<'_>,
+    version: Version,
+    replication_status: Option<ReplicationStatus>,
+) {
+    let marker = DeleteMarker { name: version.name, replication_status };
+    transaction.put(versions::delete_marker(object_ref.bucket, object_ref.key, version.id), &marker);
+    store_pointer(transaction, object_ref, version);
+}
+
+fn store_pointer(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
+    if let Some(row) = versions::pointer(object_ref.bucket, object_ref.key, version.name) {
+        transaction.put(row, &version.id);
     }
 }
 
@@ -246,9 +254,9 @@ fn remove_noncurrent_null_version(transaction: &mut Transaction<'_>, object_ref:
     }
 }
 
-fn clear_null_version_pointer(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
-    if version.is_null {
-        transaction.delete(versions::null_version_pointer(object_ref.bucket, object_ref.key));
+fn remove_pointer(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
+    if let Some(row) = versions::pointer(object_ref.bucket, object_ref.key, version.name) {
+        transaction.delete(row);
     }
 }
 

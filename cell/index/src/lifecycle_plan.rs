@@ -1,6 +1,6 @@
 //! Finds the items that lifecycle rules delete or transition, page by page in key order. Only reads the index.
 
-use bulkhead_cell_index::{
+use crate::{
     command::ExpirationTarget,
     format,
     lifecycle::{DayLength, FilterInput, Lifecycle, LifecycleRule},
@@ -13,9 +13,10 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{LIFECYCLE_ACTIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateReader, StoreError};
+use serde::{Deserialize, Serialize};
 
 /// The last version of a page. The next page starts after it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionPosition {
     key: String,
     version: VersionId,
@@ -179,8 +180,8 @@ pub fn plan_versions<R: StateReader>(
         };
 
         let is_noncurrent_object = matches!(encoded_version, EncodedVersion::Noncurrent(..));
-        let noncurrent_count =
-            newer_version.map_or(0, |newer_version| newer_version.noncurrent_count + u32::from(is_noncurrent_object));
+        let noncurrent_count = newer_version
+            .map_or(0, |newer_version| newer_version.noncurrent_count.saturating_add(u32::from(is_noncurrent_object)));
         last_position = Some(VersionPosition { key, version, noncurrent_count });
         cursor.advance()?;
     }
