@@ -92,12 +92,12 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, object: SourceObject<'_>, 
 impl Upload<'_> {
     /// Returns false if the bytes do not match the source's ETag.
     async fn run(&self) -> Result<bool> {
-        let etag = &self.object.object.etag;
+        let etag = self.object.object.etag.to_ascii_lowercase();
         let mut digests = Vec::new();
         if self.reads_twice {
             let whole_digest;
             (digests, whole_digest) = self.hash_parts().await?;
-            if self.checks_etag && *etag != multipart_etag(&digests) && *etag != hex::encode(whole_digest) {
+            if self.checks_etag && etag != multipart_etag(&digests) && etag != hex::encode(whole_digest) {
                 return Ok(false);
             }
         }
@@ -108,7 +108,7 @@ impl Upload<'_> {
         parts.sort_unstable();
 
         let part_digests: Vec<_> = parts.iter().map(|(_, digest)| *digest).collect();
-        if !self.reads_twice && *etag != multipart_etag(&part_digests) {
+        if !self.reads_twice && etag != multipart_etag(&part_digests) {
             return Ok(false);
         }
 

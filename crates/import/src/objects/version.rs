@@ -81,7 +81,7 @@ impl Version {
         self.id == copy.id
             && match (&self.object, &copy.object) {
                 (Some(ours), Some(theirs)) => {
-                    seconds == copy_seconds && ours.size == theirs.size && ours.etag == theirs.etag
+                    seconds == copy_seconds && ours.size == theirs.size && ours.etag.eq_ignore_ascii_case(&theirs.etag)
                 }
                 // The destination moves a marker's date forward to that of an older version.
                 (None, None) => self.id != NULL_ID || seconds <= copy_seconds,
