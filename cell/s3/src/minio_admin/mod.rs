@@ -116,6 +116,7 @@ async fn dispatch_identity_call(call: &AdminCall<'_>, method: &Method, name: &st
         ("DELETE", "remove-user") => users::remove(call).await,
         ("GET", "user-info") => users::info(call).await,
         ("GET", "list-users") => users::list(call).await,
+        ("GET", "group") => users::group_info(call).await,
         ("PUT", "add-service-account") => service_accounts::add(call).await,
         ("POST", "update-service-account") => service_accounts::update(call).await,
         ("DELETE", "delete-service-account") => service_accounts::remove(call).await,

@@ -4,7 +4,10 @@ use super::call::{AdminCall, check_same_case, exact_identity, invalid, json_obje
 use crate::{error::Error, query, reply::Reply};
 use bulkhead_cell_index::{
     date::xml_date,
-    identity::{Identity, IdentityKind::User},
+    identity::{
+        Identity,
+        IdentityKind::{Group, User},
+    },
     restrictions::RESTRICTIONS_POLICY_NAME,
 };
 use bulkhead_cell_ops::{
@@ -169,6 +172,27 @@ fn describe(call: &AdminCall<'_>, edit: &IdentityEdit<'_>, name: &str) -> Result
         ("memberOf", user.groups.into()),
         ("updatedAt", xml_date(key.map_or(user.created_at, |key| key.created_at)).into()),
     ]))
+}
+
+/// Describes a group. `mc admin user ls` and `info` make this call for each group of a user.
+pub(super) async fn group_info(call: &AdminCall<'_>) -> Result<Reply, Error> {
+    let name = call.parameter("group")?;
+    let read = call.commit(0, |edit| {
+        call.authorise(edit, &["GetGroup", "ListAttachedGroupPolicies"], &[("GroupName", name)])?;
+
+        let mut group = exact_identity(edit, Group, name)?;
+        group.attached_policies.sort_unstable();
+        let members: Vec<_> = edit.group_members(name)?.into_iter().map(|user| user.name).collect();
+        let is_disabled = group.inline_policies.iter().any(|policy| denies_everything(&policy.document));
+        Ok(json_object([
+            ("name", name.into()),
+            ("status", if is_disabled { "disabled" } else { "enabled" }.into()),
+            ("members", members.into()),
+            ("policy", group.attached_policies.join(",").into()),
+            ("updatedAt", xml_date(group.created_at).into()),
+        ]))
+    });
+    Ok(plain_reply(&read.await?))
 }
 
 /// Returns the user's key whose id is the user's name. A user who was created through IAM has none.
