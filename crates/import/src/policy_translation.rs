@@ -4,7 +4,7 @@
 use bulkhead_policy::minio;
 use serde_json::{Map, Value};
 
-pub const USERNAME_KEY: &str = "aws:username";
+const USERNAME_KEY: &str = "aws:username";
 
 /// Condition keys that both systems have, but with different values for the same request.
 const DIFFERING_KEYS: [&str; 5] = [
@@ -74,7 +74,7 @@ pub fn document(statements: Vec<Value>) -> String {
     object([("Version", Value::from("2012-10-17")), ("Statement", statements.into())]).to_string()
 }
 
-pub fn object<V: Into<Value>, const N: usize>(fields: [(&str, V); N]) -> Value {
+fn object<V: Into<Value>, const N: usize>(fields: [(&str, V); N]) -> Value {
     Value::from_iter(fields)
 }
 
@@ -99,10 +99,15 @@ pub fn translate_statement(statement: &Value, username: Option<&str>) -> Result<
         return Err(format!("it has a condition on {USERNAME_KEY}, and the user has another name in Bulkhead"));
     }
 
-    let translated = minio::translate(&document(vec![statement]));
-    let translated = translated.map_err(|reason| reason.trim_start_matches("statement 1: ").to_owned())?;
+    let translated = minio::translate(&document(vec![statement])).map_err(|reason| short_reason(&reason))?;
     let translated: Value = serde_json::from_str(&translated).map_err(|error| error.to_string())?;
     Ok(statements(&translated)?.to_vec())
+}
+
+/// Removes the number of a statement that was checked alone, and the long list of supported condition keys.
+pub fn short_reason(reason: &str) -> String {
+    let reason = reason.split_once("; supported keys").map_or(reason, |(start, _)| start);
+    reason.trim_start_matches("statement 1: ").to_owned()
 }
 
 /// Sorts lists, which MinIO exports in a different order each time, and replaces references to the caller's name.

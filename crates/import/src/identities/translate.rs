@@ -207,7 +207,11 @@ impl<'a> Translator<'a> {
         self.policies.insert(name.clone(), translation.as_ref().ok().map(|translation| translation.has_deny));
         let translation = translation.map_err(|reason| self.findings.skipped(&subject, reason)).ok()?;
 
-        self.report_new_name(&subject, source_name, &name);
+        if username.is_some() {
+            self.findings.warning(&subject, format_args!("is a copy named {name}, with the user's name in MinIO"));
+        } else {
+            self.report_new_name(&subject, source_name, &name);
+        }
         translation.dropped.iter().for_each(|message| self.findings.skipped(&subject, message));
         if mentions(document, "aws:sourceip") {
             self.findings.warning(&subject, SOURCE_IP_WARNING);

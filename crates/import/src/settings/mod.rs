@@ -136,10 +136,11 @@ impl Pass<'_> {
 
     /// The destination refuses rules whose queues do not exist, which only an attempt to store them reveals.
     async fn sync_notifications(&self) -> Result<()> {
-        let Some(desired) = self.read_source(&NOTIFICATIONS).await?.map(translate::with_rule_ids) else {
+        let Some(document) = self.read_source(&NOTIFICATIONS).await? else {
             return self.reconcile(&NOTIFICATIONS, None).await;
         };
 
+        let desired = translate::notification_rules(document, self.is_minio);
         let advice = translate::notification_advice(&desired, self.is_minio);
         let current = self.read_destination(&NOTIFICATIONS).await?;
         match self.mode {
@@ -151,7 +152,7 @@ impl Pass<'_> {
             }
             Mode::Apply(destination) => match NOTIFICATIONS.write(destination, self.bucket, Some(desired)).await {
                 Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) || error.is_not_implemented() => {
-                    self.skip(format_args!("its notification rules are not imported: {error}. {advice}"));
+                    self.skip(format_args!("its notification rules are not imported. {advice}. {error}"));
                     self.reconcile(&NOTIFICATIONS, None).await?;
                 }
                 result => result?,

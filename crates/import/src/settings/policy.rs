@@ -3,8 +3,8 @@
 use crate::{
     limits::BUCKET_POLICY_BYTES_MAX,
     policy_translation::{
-        SOURCE_IP_WARNING, document, dropped_message, mentions, one_or_many, statements, translate_statement,
-        uses_username,
+        SOURCE_IP_WARNING, document, dropped_message, mentions, one_or_many, short_reason, statements,
+        translate_statement, uses_username,
     },
 };
 use bulkhead_policy::Policy;
@@ -78,7 +78,7 @@ fn is_for_everyone(statement: &Value) -> bool {
 
 fn check(statement: &Value, bucket: &str) -> Result<(), String> {
     let policy = Policy::for_bucket(&document(vec![statement.clone()]), bucket);
-    policy.map(drop).map_err(|error| error.0.trim_start_matches("statement 1: ").to_owned())
+    policy.map(drop).map_err(|error| short_reason(&error.0))
 }
 
 fn from_s3(statement: &Value, bucket: &str) -> Result<Vec<Value>, String> {

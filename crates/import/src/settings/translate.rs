@@ -97,14 +97,26 @@ pub fn block_of_public_acls() -> Element {
     Element::parent(PUBLIC_ACCESS_BLOCK.root, flags)
 }
 
-/// Gives an id to each notification rule that has none. The destination would generate one, and then seem to differ.
-pub fn with_rule_ids(mut document: Element) -> Element {
+pub fn notification_rules(mut document: Element, is_minio: bool) -> Element {
+    if is_minio {
+        encode_filter_values(&mut document);
+    }
+
+    // The destination would generate missing ids, and then seem to differ.
     for (rule, number) in document.children.iter_mut().zip(1..) {
         if rule.text_of("Id").is_empty() {
             rule.set("Id", format!("imported-{number}"));
         }
     }
     document
+}
+
+/// The prefixes and suffixes of notification rules are URL-encoded in S3, but not in MinIO.
+fn encode_filter_values(element: &mut Element) {
+    if element.name == "Value" {
+        element.text = element.text.replace('%', "%25").replace('+', "%2B");
+    }
+    element.children.iter_mut().for_each(encode_filter_values);
 }
 
 pub fn notification_advice(document: &Element, is_minio: bool) -> String {
