@@ -179,6 +179,12 @@ pub struct BucketSettings {
     pub policy: Option<String>,
     #[serde(default)]
     pub quota: BucketQuota,
+    /// The service from which the bucket is or was imported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import_source: Option<String>,
+    /// Whether the import is unfinished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_importing: bool,
 }
 
 /// How long Object Lock protects new objects. Exactly one of `days` and `years` is set.

@@ -18,7 +18,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_model::api::usage::BucketQuota;
+use bulkhead_model::api::{import::BucketImport, usage::BucketQuota};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
@@ -173,6 +173,9 @@ async fn read_bucket(session: &mut RootSession, bucket: &str) -> Result<BucketSe
     let policy = session.send(&get("policy"), &["NoSuchBucketPolicy"]).await?.map(to_text);
     // A build without bucket quotas responds with a listing, which `max-keys` keeps empty.
     let quota = session.send(&get("bucket-quota").query("max-keys", "0"), &[]).await?.map(to_text).unwrap_or_default();
+    // A build without imports also responds with a listing, which is not JSON.
+    let import = session.send(&get("import-state").query("max-keys", "0"), &[]).await?;
+    let import = import.and_then(|document| serde_json::from_slice::<BucketImport>(&document).ok());
 
     Ok(BucketSettings {
         versioning: element_texts(&versioning, "Status") == ["Enabled"],
@@ -180,6 +183,8 @@ async fn read_bucket(session: &mut RootSession, bucket: &str) -> Result<BucketSe
         retention: object_lock.as_deref().and_then(parse_retention),
         policy,
         quota: parse_quota(&quota),
+        is_importing: import.as_ref().is_some_and(|import| import.is_open),
+        import_source: import.map(|import| import.source),
     })
 }
 
