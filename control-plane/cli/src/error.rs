@@ -73,6 +73,8 @@ pub enum CliError {
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Archive(#[from] bulkhead_archive::Error),
+    #[error(transparent)]
+    Import(#[from] bulkhead_import::Error),
 }
 
 /// Formats an error as one line of JSON.
@@ -101,6 +103,7 @@ impl CliError {
             | Self::Host(_)
             | Self::DevFleet(_)
             | Self::Snapshot(_)
+            | Self::Import(_)
             | Self::Bootstrap(_) => "other",
         }
     }

@@ -30,7 +30,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "recovery-file",
         ],
     ),
-    ("Manage tenants", &["account", "key", "user", "access", "backup"]),
+    ("Manage tenants", &["account", "key", "user", "access", "backup", "import"]),
     ("Sign in, and work with buckets", &["login", "logout", "archive", "dedup"]),
 ];
 

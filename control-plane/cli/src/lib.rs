@@ -36,6 +36,7 @@ pub mod fuzz;
 mod health;
 mod help;
 mod host;
+mod import;
 mod jobs;
 mod key;
 mod lifecycle;
@@ -176,6 +177,13 @@ enum Command {
     /// Backups are stored in a file system or in another S3 store.
     #[command(subcommand, after_help = "Example: bulkhead backup start --all")]
     Backup(Box<backup::Command>),
+    /// Import buckets and users from MinIO or another S3 service.
+    ///
+    /// The source is only read, and can stay in use. Its access key is taken from BULKHEAD_SOURCE_ACCESS_KEY_ID and
+    /// BULKHEAD_SOURCE_SECRET_ACCESS_KEY. The exit status is 1 after an error or a difference, and otherwise 3 if
+    /// something cannot be imported.
+    #[command(subcommand, after_help = "Example: bulkhead import plan http://minio.example.org:9000 --account team-a")]
+    Import(Box<import::Command>),
     /// Back up, recover and maintain the control plane.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
@@ -390,6 +398,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::ControlPlane(command) => command.run(options).await,
         Command::Rollout(command) => command.run(&options.connect()?).await,
         Command::Backup(command) => command.run(&options.connect()?).await,
+        Command::Import(command) => command.run(options.clone(), arguments.json).await,
         Command::Fleet => fleet::show(&options.connect()?).await,
         Command::Dns => dns::zone(&options.connect()?).await,
         Command::Operation(command) => command.run(&options.connect()?).await,

@@ -96,3 +96,9 @@ pub const CONCURRENT_UNSENT_MERGES_MAX: usize = 8;
 pub const KEY_CHARS_IN_FILE_NAME_MAX: usize = 180;
 /// The number of cells whose usage is fetched concurrently.
 pub const CONCURRENT_USAGE_FETCHES_MAX: usize = 16;
+/// Validity of an import key. It matters only if the command is killed, or runs for this long.
+pub const IMPORT_KEY_VALIDITY: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// How many findings of each kind the JSON output of `bulkhead import` contains.
+pub const IMPORT_JSON_FINDINGS_MAX: usize = 1_000;
+/// How often `bulkhead import` redraws its progress bar.
+pub const IMPORT_REDRAW_INTERVAL: Duration = Duration::from_millis(200);

@@ -117,7 +117,11 @@ impl Progress {
 
     /// Prints a line that stays above the bar.
     pub fn log(&self, at: Timestamp, line: &str) {
-        let print = || eprintln!("{}  {}", format_time(at), line.trim_end());
+        self.above_bar(|| eprintln!("{}  {}", format_time(at), line.trim_end()));
+    }
+
+    /// Hides the bar while `print` writes to the terminal.
+    pub fn above_bar(&self, print: impl FnOnce()) {
         match &self.bar {
             Some(bar) => bar.suspend(print),
             None => print(),

@@ -3,6 +3,7 @@
 //! The destination is the only state: each pass compares both sides, so an interrupted import resumes. The source is
 //! only read. An error, a timeout or a short listing is never taken as proof that something is absent.
 
+pub mod buckets;
 pub mod client;
 pub mod error;
 pub mod findings;
@@ -12,8 +13,11 @@ pub mod limits;
 pub mod minio_export;
 mod mode;
 pub mod objects;
+pub mod pass;
+pub mod plan;
 mod policy_translation;
 mod retries;
+pub mod selection;
 pub mod settings;
 mod xl_meta;
 mod xml;

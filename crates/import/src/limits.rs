@@ -83,3 +83,11 @@ pub const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
 pub const HIDDEN_KEYS_FILE_BYTES_MAX: u64 = 32 << 20;
 /// The size of the list of versions in one of MinIO's `xl.meta` files.
 pub const XL_META_BYTES_MAX: u64 = 64 << 20;
+
+/// The number of buckets whose state is looked up at once.
+pub const BUCKET_LOOKUPS_MAX: usize = 8;
+/// How often, and at which interval, a new import key is tried until the routers know it.
+pub const NEW_KEY_ATTEMPTS_MAX: usize = 75;
+pub const NEW_KEY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The plan warns if the clocks of the two sides differ by more than this.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);

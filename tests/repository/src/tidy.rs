@@ -15,7 +15,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 35] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),

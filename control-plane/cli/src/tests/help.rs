@@ -6,7 +6,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, error::ErrorKind};
 use std::path::Path;
 
 const TERMINAL_COLUMNS: usize = 120;
-const OVERVIEW_LINES_MAX: usize = 55;
+const OVERVIEW_LINES_MAX: usize = 56;
 const PAGE_LINES_MAX: usize = 40;
 
 /// Returns each command's path and its `--help` output. The first page is the overview, which `bulkhead --help` prints.

@@ -27,6 +27,8 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, mut listed: ListedKey, loc
 
     for (version, copy) in kept {
         let Some((object, copy)) = version.object.as_ref().zip(copy.object.as_ref()) else { continue };
+        pass.count(|totals| totals.kept_bytes += object.size);
+
         if object.tags != copy.tags {
             target.set_tags(key, &version.id, &object.tags).await?;
         }

@@ -17,6 +17,8 @@ pub struct Totals {
     /// The versions and delete markers that were added to the destination.
     pub copied_versions: u64,
     pub copied_bytes: u64,
+    /// The size of the versions that did not need to be copied.
+    pub kept_bytes: u64,
     /// The versions whose tags or locks were changed in the destination.
     pub updated_versions: u64,
     /// The versions and delete markers that were deleted from the destination.

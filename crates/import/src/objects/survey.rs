@@ -9,8 +9,9 @@ use super::{
     version::Version,
 };
 use crate::{Result, Source, limits};
-use bulkhead_s3_client::responses::Listing;
+use bulkhead_s3_client::responses::{Listing, decode_key};
 use futures::{FutureExt as _, future::join_all};
+use http::StatusCode;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
@@ -19,8 +20,6 @@ use std::{sync::Arc, time::Duration};
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Survey {
     pub totals: Totals,
-    /// Counted in the first page of the list, which has at least 1,000.
-    pub open_uploads: u64,
     /// The time for a pass that finds nothing to copy.
     pub listing_time: Duration,
     /// The time for the first copy, estimated from a short sample of reads and from the bandwidth limit.
@@ -41,8 +40,6 @@ pub async fn survey(source: &Source, bucket: &str, options: &Options) -> Result<
     let listing_time = clock.now() - started_at;
     let totals = pass.totals();
 
-    let open_uploads = count_open_uploads(source, bucket).await?;
-
     // A copy takes a read and a write, which is assumed to be twice as slow.
     let sample = std::mem::take(&mut *sample.lock());
     let (latency, _) = read_sample(&pass, &sample, 1).await;
@@ -54,14 +51,24 @@ pub async fn survey(source: &Source, bucket: &str, options: &Options) -> Result<
 
     let seconds = (request_seconds + byte_seconds).max(limit_seconds);
     let estimated_copy_time = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(listing_time);
-    Ok(Survey { totals, open_uploads, listing_time, estimated_copy_time })
+    Ok(Survey { totals, listing_time, estimated_copy_time })
 }
 
 /// Counts the first page of the list of uploads.
 pub async fn count_open_uploads(source: &Source, bucket: &str) -> Result<u64> {
-    let uploads = source.get(bucket, "").query("uploads", "").query("encoding-type", "url");
-    let listing = Listing::parse(uploads.send().await?.body());
-    Ok(listing.ok_or_else(|| uploads.invalid_response("expected a list of uploads"))?.entries.len() as u64)
+    let call = source.get(bucket, "").query("uploads", "").query("encoding-type", "url");
+    let listing = Listing::parse(call.send().await?.body());
+    let listing = listing.ok_or_else(|| call.invalid_response("expected a list of uploads"))?;
+
+    // MinIO lists the uploads of all buckets.
+    let mut count = 0;
+    for upload in listing.entries {
+        let key = decode_key(&upload.key).ok_or_else(|| call.invalid_response("a key is not UTF-8"))?;
+        let parts = source.get(bucket, &key).query("uploadId", &upload.upload_id).query("max-parts", "1");
+        count += u64::from(parts.send_for_any_status().await?.status() != StatusCode::NOT_FOUND);
+    }
+
+    Ok(count)
 }
 
 async fn survey_key(pass: Arc<Pass>, sample: Arc<Mutex<Sample>>, mut listed: ListedKey) -> Result<()> {

@@ -1,0 +1,310 @@
+//! Runs an import command, from its confirmation to the deletion of its import key.
+
+use super::{
+    DestinationOptions, ImportOptions,
+    destination::Target,
+    display::Display,
+    keys::AccountKeys,
+    plan,
+    summary::{Summary, format_expirations, has_failed},
+};
+use crate::{CliError, GlobalOptions, Output, error::format_json_error, prompt::TypedConfirmation};
+use bulkhead_import::{
+    Findings,
+    buckets::{self, BucketState},
+    hidden_keys::HiddenKeys,
+    objects,
+    pass::{Import, PassReport, Step},
+};
+use bulkhead_model::text::{format_bytes, format_count};
+use bulkhead_service::{Env, shutdown::wait_for_signal};
+use futures::{FutureExt as _, future::LocalBoxFuture};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// As a shell reports for SIGINT.
+const INTERRUPTED_EXIT_STATUS: u8 = 130;
+
+#[derive(Debug, Clone, Copy)]
+pub enum Action {
+    Plan,
+    Run { locks: bool, yes: TypedConfirmation },
+    Verify { bytes: bool },
+    Finish { accept_skipped: bool, yes: TypedConfirmation },
+}
+
+/// How a command treats import keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyUse {
+    None,
+    Shared,
+    /// Deletes the keys of other commands first.
+    Exclusive,
+}
+
+struct Session {
+    target: Target,
+    /// The account as the operator wrote it, which is also the text that confirms a prompt.
+    account_name: String,
+    display: Arc<Display>,
+    options: objects::Options,
+    json: bool,
+}
+
+pub async fn run(
+    global: &GlobalOptions,
+    json: bool,
+    options: &ImportOptions,
+    action: Action,
+) -> Result<Output, CliError> {
+    let env = Env::system();
+    let mut session = Session::new(global, json, &options.destination, &env).await?;
+    session.options.parallel = options.parallel;
+    session.options.bytes_per_second = options.bandwidth;
+    session.options.hidden_keys = options.hidden_keys.as_deref().map(HiddenKeys::load).transpose()?.map(Arc::new);
+
+    let selection = options.select_buckets(&env).await?;
+    if selection.is_minio && options.hidden_keys.is_none() {
+        session.options.findings.warning(
+            "hidden keys",
+            "MinIO does not list the key a/b if the key a exists too, so such objects would be lost. Run `bulkhead \
+             import scan-drives` on its servers, and pass the output as --hidden-keys",
+        );
+    }
+
+    let Target { api, account, .. } = &session.target;
+    let import = Import {
+        selection: &selection,
+        operator: &AccountKeys { api, account: account.account_id },
+        with_identities: (options.identities || options.no_identities).then_some(options.identities),
+        options: &session.options,
+        on_step: &|step| session.display.set_step(step),
+    };
+
+    let (key_use, work) = match action {
+        Action::Plan => (KeyUse::None, plan::run(&session.target, &import).boxed_local()),
+        Action::Run { locks, yes } => {
+            if locks {
+                let warning = "This copies retention and legal holds. Nobody can delete a version under COMPLIANCE \
+                               retention, so `bulkhead import cancel` can no longer delete its bucket.";
+                yes.confirm(warning, &session.account_name)?;
+            }
+            (KeyUse::Exclusive, session.copy(&import, locks).boxed_local())
+        }
+        Action::Verify { bytes } => (KeyUse::Shared, session.verify(&import, bytes).boxed_local()),
+        Action::Finish { accept_skipped, yes } => {
+            (KeyUse::Exclusive, session.finish(&import, accept_skipped, yes).boxed_local())
+        }
+    };
+
+    session.execute(key_use, Some(selection.source_name.clone()), work).await
+}
+
+pub async fn cancel(
+    global: &GlobalOptions,
+    json: bool,
+    destination: &DestinationOptions,
+    names: &BTreeSet<String>,
+    keep_objects: bool,
+    yes: TypedConfirmation,
+) -> Result<Output, CliError> {
+    let session = Session::new(global, json, destination, &Env::system()).await?;
+    let list = names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let warning = if keep_objects {
+        format!("This allows writes to {list}, and enables lifecycle rules. The import cannot be resumed afterwards.")
+    } else {
+        format!("This deletes {list} from account {}, with all imported objects.", session.account_name)
+    };
+    yes.confirm(&warning, &session.account_name)?;
+
+    let work = async {
+        session.display.set_step(Step { description: format!("Cancelling the import of {list}"), ..Step::default() });
+        let buckets = buckets::cancel(&session.target.destination, names, keep_objects, &session.options).await?;
+
+        let report = PassReport { buckets, identities: None };
+        let (verb, state) =
+            if keep_objects { ("Closed", BucketState::Finished) } else { ("Deleted", BucketState::Deleted) };
+        let count = format_count(report.buckets_in(state).count(), "bucket");
+        let conclusion = format!("{verb} {count}. Imported users and keys were kept.");
+        Ok(Summary { shows_changes: true, ..Summary::new(report, conclusion) })
+    };
+    session.execute(KeyUse::Exclusive, None, work.boxed_local()).await
+}
+
+impl Session {
+    async fn new(
+        global: &GlobalOptions,
+        json: bool,
+        options: &DestinationOptions,
+        env: &Env,
+    ) -> Result<Self, CliError> {
+        let target = Target::find(global, options, env).await?;
+        let display = Arc::new(Display::new(json));
+        let display_for_findings = display.clone();
+        let findings = Findings::new(move |finding| display_for_findings.add_finding(finding));
+
+        let account_name = options.account.to_string();
+        Ok(Self { target, account_name, display, options: objects::Options::new(findings), json })
+    }
+
+    /// Runs `work` until it is done or a signal arrives, and then deletes the import key.
+    async fn execute(
+        &self,
+        key_use: KeyUse,
+        source: Option<String>,
+        work: LocalBoxFuture<'_, Result<Summary, CliError>>,
+    ) -> Result<Output, CliError> {
+        let mut has_key = false;
+        let work_with_key = async {
+            if key_use == KeyUse::Exclusive {
+                self.target.delete_other_keys().await?;
+            }
+            if key_use != KeyUse::None {
+                self.target.create_key().await?;
+                has_key = true;
+            }
+            work.await
+        };
+
+        let outcome = tokio::select! {
+            biased;
+            Ok(()) = wait_for_signal() => None,
+            result = self.display.follow(&self.options.progress, work_with_key) => Some(result),
+        };
+        self.display.clear_bar();
+
+        // The key may exist although its creation failed or was interrupted.
+        let was_key_gone = key_use != KeyUse::None && self.delete_key().await == Some(false);
+        let Some(result) = outcome else {
+            let message = "interrupted; run the command again to continue";
+            eprintln!(
+                "{}",
+                if self.json { format_json_error("other", message) } else { format!("\nbulkhead: {message}") }
+            );
+            return Ok(Output::already_printed().with_exit_status(INTERRUPTED_EXIT_STATUS));
+        };
+
+        let counts = self.options.findings.counts();
+        if has_key && was_key_gone && (result.is_err() || counts.errors > 0) {
+            return Err(CliError::Failed(
+                "stopped, because the import key was deleted, probably by another import command for this account.\n\
+                 Run one such command at a time."
+                    .into(),
+            ));
+        }
+
+        let totals = self.options.progress.totals();
+        let summary = Summary { source, ..result? };
+        Ok(summary.into_output(self.target.account.account_id, totals, counts, self.display.take_findings()))
+    }
+
+    /// Returns whether the key existed, or `None` if it could not be deleted.
+    async fn delete_key(&self) -> Option<bool> {
+        let result = tokio::select! {
+            result = self.target.delete_key() => result,
+            Ok(()) = wait_for_signal() => Err(CliError::Failed("interrupted".into())),
+        };
+
+        let command = self.target.key_deletion_command();
+        let warn = |error: &CliError| {
+            self.options.findings.warning("import key", format!("may still exist; run `{command}` ({error})"));
+        };
+        result.inspect_err(warn).ok()
+    }
+
+    async fn copy(&self, import: &Import<'_, AccountKeys<'_>>, locks: bool) -> Result<Summary, CliError> {
+        let report = import.run(&self.target.destination, locks).await?;
+
+        let totals = self.options.progress.totals();
+        let copied =
+            format!("{} ({})", format_count(totals.copied_versions, "version"), format_bytes(totals.copied_bytes));
+        let next_step = if self.options.findings.counts().errors > 0 {
+            "The copy is incomplete. Fix the errors above, and run the command again.".to_owned()
+        } else if report.buckets_in(BucketState::Open).next().is_none() {
+            "No bucket is left to import. Finished buckets are never changed.".to_owned()
+        } else if !locks && totals.locked_versions > 0 {
+            let versions = format_count(totals.locked_versions, "version");
+            format!("The source has locks on {versions}. To copy them, add --locks after any rehearsal.")
+        } else {
+            "To cut over, stop writes to the source, repeat this command, and run `bulkhead import finish`.".to_owned()
+        };
+
+        Ok(Summary { shows_changes: true, ..Summary::new(report, format!("Copied {copied}.\n{next_step}")) })
+    }
+
+    async fn verify(&self, import: &Import<'_, AccountKeys<'_>>, bytes: bool) -> Result<Summary, CliError> {
+        let report = import.verify(&self.target.destination, bytes).await?;
+
+        let counts = self.options.findings.counts();
+        let mut conclusion = if counts.errors > 0 {
+            "The comparison is incomplete. Fix the errors above, and run the command again.".to_owned()
+        } else if counts.differences > 0 {
+            format!("The two sides differ. To fix that, run `{}`.", self.run_command())
+        } else {
+            let buckets = format_count(report.buckets_in(BucketState::Open).count(), "bucket");
+            let exception = if counts.skipped > 0 { ", except for what cannot be imported" } else { "" };
+            let extent = if bytes { "Every byte was compared." } else { "To compare the data too, add --bytes." };
+            format!("Found no difference in {buckets}{exception}. {extent}")
+        };
+        if report.buckets_in(BucketState::Finished).next().is_some() {
+            conclusion += "\nFinished buckets were not compared.";
+        }
+
+        Ok(Summary::new(report, conclusion))
+    }
+
+    async fn finish(
+        &self,
+        import: &Import<'_, AccountKeys<'_>>,
+        accept_skipped: bool,
+        yes: TypedConfirmation,
+    ) -> Result<Summary, CliError> {
+        let destination = &self.target.destination;
+        let mut report = import.verify_exclusively(destination).await?;
+
+        let counts = self.options.findings.counts();
+        let refusal = if counts.errors > 0 {
+            Some("of the errors above. Fix them, and run the command again.".to_owned())
+        } else if has_failed(counts) {
+            Some(format!(
+                "the two sides differ. Stop all writes to the source, and run `{}` first.",
+                self.run_command()
+            ))
+        } else if counts.skipped > 0 && !accept_skipped {
+            Some("some things cannot be imported. To finish without them, add --accept-skipped.".to_owned())
+        } else {
+            None
+        };
+        if let Some(reason) = refusal {
+            return Ok(Summary { is_refused: true, ..Summary::new(report, format!("Not finished, because {reason}")) });
+        }
+
+        let open_count = report.buckets_in(BucketState::Open).count();
+        if open_count == 0 {
+            return Ok(Summary::new(report, "No bucket is left to finish.".into()));
+        }
+
+        let expirations = import.preview_expirations(destination, &report).await?;
+        self.display.print(&format_expirations(&expirations));
+
+        let buckets = format_count(open_count, "bucket");
+        let warning = format!(
+            "Found no difference. This allows writes to {buckets}, and enables lifecycle rules. Later changes in the \
+             source cannot be imported."
+        );
+        self.display.confirm(yes, warning, self.account_name.clone()).await?;
+        import.close(destination, &mut report).await;
+
+        let conclusion = if report.buckets_in(BucketState::Open).next().is_some() {
+            "Some buckets are still open. Run the command again.".to_owned()
+        } else {
+            format!("Finished {buckets}. You can now point your applications at Bulkhead.")
+        };
+        Ok(Summary { expirations: Some(expirations), ..Summary::new(report, conclusion) })
+    }
+
+    /// The command that fixes differences.
+    fn run_command(&self) -> &'static str {
+        let has_locks = self.options.progress.totals().locked_versions > 0;
+        if has_locks { "bulkhead import run --locks" } else { "bulkhead import run" }
+    }
+}

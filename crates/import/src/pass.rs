@@ -1,0 +1,280 @@
+//! The order of the steps of `run`, `verify` and `finish`.
+//!
+//! No step changes a finished bucket, because applications may have written to it since.
+
+use crate::{
+    Destination, Error, Mode, Result,
+    buckets::{self, BucketReport, BucketState, Occupant},
+    identities::{Identities, IdentityCounts, Operator},
+    objects,
+    selection::Selection,
+    settings::Settings,
+};
+use bulkhead_model::{api::import::RuleExpirations, text::format_count};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// What lifecycle rules would delete, by bucket and rule id.
+pub type Expirations = BTreeMap<String, BTreeMap<String, RuleExpirations>>;
+
+/// What a command is doing, for a progress display.
+#[derive(Debug, Clone, Default)]
+pub struct Step {
+    pub description: String,
+    /// The approximate size of all buckets of the pass.
+    pub total_bytes: Option<u64>,
+    /// Whether the step reads the data of versions, and not only listings.
+    pub reads_data: bool,
+}
+
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct PassReport {
+    /// Ordered by name.
+    pub buckets: Vec<BucketReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identities: Option<IdentityCounts>,
+}
+
+impl PassReport {
+    pub fn buckets_in(&self, state: BucketState) -> impl Iterator<Item = &BucketReport> {
+        self.buckets.iter().filter(move |bucket| bucket.state == state)
+    }
+}
+
+/// The import of a source into an account.
+pub struct Import<'a, O> {
+    pub selection: &'a Selection,
+    pub operator: &'a O,
+    /// Whether to include users and keys. By default they are included until a bucket of this source is finished.
+    pub with_identities: Option<bool>,
+    pub options: &'a objects::Options,
+    pub on_step: &'a (dyn Fn(Step) + Send + Sync),
+}
+
+impl<O: Operator> Import<'_, O> {
+    /// Claims and opens all buckets, and then makes one pass that copies the differences.
+    pub async fn run(&self, destination: &Destination, locks: bool) -> Result<PassReport> {
+        let occupants = self.inspect(destination).await?;
+        let mut report = self.classify(&occupants);
+
+        for bucket in &mut report.buckets {
+            if matches!(bucket.state, BucketState::New | BucketState::Open) {
+                self.open(destination, bucket, !occupants.contains_key(&bucket.name)).await?;
+            }
+        }
+
+        self.pass(destination, &occupants, &mut report, objects::Mode::Copy { locks }).await;
+        Ok(report)
+    }
+
+    /// Makes one pass that changes nothing.
+    pub async fn verify(&self, destination: &Destination, bytes: bool) -> Result<PassReport> {
+        let occupants = self.inspect(destination).await?;
+        let mut report = self.classify(&occupants);
+
+        self.pass(destination, &occupants, &mut report, objects::Mode::Verify { locks: true, bytes }).await;
+        Ok(report)
+    }
+
+    /// Like [`Import::verify`], but first takes over the open buckets, so that nobody can change them afterwards.
+    pub async fn verify_exclusively(&self, destination: &Destination) -> Result<PassReport> {
+        let occupants = self.inspect(destination).await?;
+        let mut report = self.classify(&occupants);
+
+        for bucket in report.buckets.iter_mut().filter(|bucket| bucket.state == BucketState::Open) {
+            self.open(destination, bucket, false).await?;
+        }
+
+        self.pass(destination, &occupants, &mut report, objects::Mode::Verify { locks: true, bytes: false }).await;
+
+        if self.options.findings.counts().errors == 0 {
+            self.warn_about_uploads(&report).await?;
+        }
+        Ok(report)
+    }
+
+    pub async fn preview_expirations(&self, destination: &Destination, report: &PassReport) -> Result<Expirations> {
+        let mut expirations = Expirations::new();
+        for bucket in report.buckets.iter().filter(|bucket| bucket.state == BucketState::Open) {
+            self.announce(format!("Evaluating the lifecycle rules of {}", bucket.name), None);
+            expirations.insert(bucket.name.clone(), buckets::preview_expirations(destination, &bucket.name).await?);
+        }
+
+        expirations.retain(|_, rules| !rules.is_empty());
+        Ok(expirations)
+    }
+
+    /// Finishes the open buckets. Stops at the first failure.
+    pub async fn close(&self, destination: &Destination, report: &mut PassReport) {
+        for bucket in report.buckets.iter_mut().filter(|bucket| bucket.state == BucketState::Open) {
+            self.announce(format!("Finishing {}", bucket.name), None);
+            match buckets::close(destination, &bucket.name, &self.selection.source_name).await {
+                Ok(()) => bucket.state = BucketState::Finished,
+                Err(error) => return self.options.findings.error(&bucket.name, error),
+            }
+        }
+    }
+
+    async fn inspect(&self, destination: &Destination) -> Result<BTreeMap<String, Occupant>> {
+        self.announce("Looking up the buckets".into(), None);
+        buckets::inspect(destination, &self.selection.buckets).await
+    }
+
+    /// Reports the buckets that cannot be imported, and the open ones that the source no longer lists.
+    pub(crate) fn classify(&self, occupants: &BTreeMap<String, Occupant>) -> PassReport {
+        let Selection { source_name, buckets: names, has_all_buckets, .. } = self.selection;
+        let findings = &self.options.findings;
+
+        let mut reports = Vec::new();
+        for name in names {
+            let state = buckets::classify(name, occupants.get(name), source_name);
+            let state = state.inspect_err(|reason| findings.error(name, reason)).unwrap_or(BucketState::Blocked);
+            reports.push(BucketReport::new(name, state));
+        }
+
+        for (name, occupant) in occupants.iter().filter(|(name, _)| *has_all_buckets && !names.contains(*name)) {
+            if buckets::classify(name, Some(occupant), source_name) == Ok(BucketState::Open) {
+                findings.error(
+                    name,
+                    "the source no longer lists this bucket. Delete the copy with `bulkhead import cancel`, or add \
+                     --keep-objects to that command to keep it",
+                );
+                reports.push(BucketReport::new(name, BucketState::Blocked));
+            }
+        }
+
+        reports.sort_by(|left, right| left.name.cmp(&right.name));
+        PassReport { buckets: reports, identities: None }
+    }
+
+    async fn open(&self, destination: &Destination, bucket: &mut BucketReport, is_missing: bool) -> Result<()> {
+        self.announce(format!("Opening {}", bucket.name), None);
+        let mut result = if is_missing { buckets::create(destination, &bucket.name).await } else { Ok(()) };
+        if result.is_ok() {
+            result = buckets::open(destination, &bucket.name, &self.selection.source_name).await;
+        }
+
+        match result {
+            Ok(()) => bucket.state = BucketState::Open,
+            Err(error) if affects_all_buckets(&error) => return Err(error),
+            Err(error) => {
+                self.options.findings.error(&bucket.name, error);
+                bucket.state = BucketState::Blocked;
+            }
+        }
+        Ok(())
+    }
+
+    async fn pass(
+        &self,
+        destination: &Destination,
+        occupants: &BTreeMap<String, Occupant>,
+        report: &mut PassReport,
+        mode: objects::Mode,
+    ) {
+        let findings = &self.options.findings;
+        let (verb, access_mode) = match mode {
+            objects::Mode::Copy { .. } => ("Copying", Mode::Apply(destination)),
+            objects::Mode::Verify { .. } => ("Comparing", Mode::Compare(destination)),
+        };
+
+        for bucket in report.buckets_in(BucketState::New) {
+            findings.difference(&bucket.name, "the bucket has not been imported");
+        }
+
+        self.sync_identities(occupants, report, access_mode).await;
+
+        let sizes = self.selection.approximate_sizes().await;
+        let reads_data = !matches!(mode, objects::Mode::Verify { bytes: false, .. });
+        let total_bytes = report.buckets_in(BucketState::Open).filter_map(|bucket| sizes.get(&bucket.name)).sum();
+        for bucket in report.buckets.iter_mut().filter(|bucket| bucket.state == BucketState::Open) {
+            let description = format!("{verb} {}", bucket.name);
+            (self.on_step)(Step { description, total_bytes: Some(total_bytes), reads_data });
+
+            let Err(error) = self.pass_over_bucket(destination, bucket, mode, access_mode).await else { continue };
+            if affects_all_buckets(&error) {
+                return findings.error(&bucket.name, format!("{error}. The pass ended here"));
+            }
+            findings.error(&bucket.name, error);
+        }
+    }
+
+    async fn pass_over_bucket(
+        &self,
+        destination: &Destination,
+        bucket: &mut BucketReport,
+        mode: objects::Mode,
+        access_mode: Mode<'_>,
+    ) -> Result<()> {
+        let settings = self.settings();
+        settings.sync(&bucket.name, access_mode).await?;
+
+        bucket.totals =
+            objects::run_pass(&self.selection.source, destination, &bucket.name, mode, self.options).await?;
+
+        // The source's bucket may be larger than its quota, so the quota comes last.
+        if matches!(mode, objects::Mode::Copy { .. }) {
+            settings.apply_quota(&bucket.name, destination).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn sync_identities(
+        &self,
+        occupants: &BTreeMap<String, Occupant>,
+        report: &mut PassReport,
+        mode: Mode<'_>,
+    ) {
+        let Selection { source, source_name, is_minio, .. } = self.selection;
+        let findings = &self.options.findings;
+
+        let is_finished = |(name, occupant): (&String, _)| {
+            buckets::classify(name, Some(occupant), source_name) == Ok(BucketState::Finished)
+        };
+        let blocked_count = report.buckets_in(BucketState::Blocked).count();
+        let reason_to_omit = match self.with_identities {
+            Some(false) => return,
+            Some(true) | None if !is_minio => Some("only those of MinIO can be imported"),
+            Some(true) => None,
+            None if occupants.iter().any(is_finished) => {
+                Some("a finished bucket shows that they may have changed here. To include them, add --identities")
+            }
+            // The account or the URL is probably wrong.
+            None if blocked_count > 0 && blocked_count == report.buckets.len() => Some("no bucket can be imported"),
+            None => None,
+        };
+        if let Some(reason) = reason_to_omit {
+            return findings.warning("users and keys", format!("left out, because {reason}"));
+        }
+
+        self.announce("Reading users and keys".into(), None);
+        match (Identities { source, source_name, operator: self.operator, findings }).sync(mode).await {
+            Ok(counts) => report.identities = Some(counts),
+            Err(error) => findings.error("users and keys", error),
+        }
+    }
+
+    pub(crate) async fn warn_about_uploads(&self, report: &PassReport) -> Result<()> {
+        for bucket in report.buckets_in(BucketState::New).chain(report.buckets_in(BucketState::Open)) {
+            let count = objects::count_open_uploads(&self.selection.source, &bucket.name).await?;
+            if count > 0 {
+                let uploads = format_count(count, "unfinished multipart upload");
+                self.options.findings.warning(&bucket.name, format!("{uploads} will not be copied"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn settings(&self) -> Settings<'_> {
+        Settings { source: &self.selection.source, is_minio: self.selection.is_minio, findings: &self.options.findings }
+    }
+
+    pub(crate) fn announce(&self, description: String, total_bytes: Option<u64>) {
+        (self.on_step)(Step { description, total_bytes, reads_data: false });
+    }
+}
+
+/// Whether a side is down despite all retries, or no longer accepts its key.
+pub(crate) fn affects_all_buckets(error: &Error) -> bool {
+    matches!(error, Error::Connection { .. }) || error.code() == Some("InvalidAccessKeyId")
+}
