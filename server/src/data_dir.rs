@@ -41,7 +41,7 @@ pub fn check(dir: &Path) -> anyhow::Result<()> {
     if contains(".minio.sys") {
         bail!(
             "{name} holds MinIO's data, which Bulkhead cannot open. Nothing was changed. Start Bulkhead with an empty \
-             directory, and copy the data as docs/tenants/from-minio.md describes"
+             directory, and copy the data as docs/operators/from-minio.md describes"
         );
     }
     if contains("dev.env") {
