@@ -102,7 +102,8 @@ pub async fn list(destination: &Destination) -> Result<BTreeSet<String>> {
     }
 
     Err(Error::Usage(
-        "the destination does not know the import key.\nCheck --endpoint-url, which must be the S3 address of this fleet."
+        "the destination does not know the import key.\nCheck --endpoint-url, which must be the S3 address of this \
+         fleet."
             .into(),
     ))
 }
