@@ -119,6 +119,29 @@ pub fn find_version(
     }
 }
 
+/// Returns the object in a bucket that has the identity of an unsent version. A version that was imported again after
+/// the failover has another internal id, and its old internal id may belong to a different version.
+pub fn find_same_version(
+    rows: &impl RowReader,
+    bucket: BucketId,
+    key: &str,
+    metadata: &UnsentMetadata,
+) -> Result<Option<Object>, StoreError> {
+    let version = metadata.version;
+    let same_internal_id = find_version(rows, bucket, key, version.id)?
+        .filter(|object| !version.name.is_foreign() && !object.version().name.is_foreign());
+    if same_internal_id.is_some() {
+        return Ok(same_internal_id);
+    }
+
+    let version_id = version.client_version_id();
+    let object = version_lookup::find_version(rows, bucket, key, version_id)?.and_then(StoredVersion::into_object);
+    Ok(object.filter(|object| {
+        object.version().client_version_id() == version_id
+            && (!version.is_null() || object.modified_at == metadata.modified_at)
+    }))
+}
+
 /// Returns the stored objects that may be the same version as `unsent`: the one in its original bucket, and those
 /// already in the hidden bucket.
 pub fn find_possible_duplicates(
@@ -130,7 +153,7 @@ pub fn find_possible_duplicates(
     if let Some(original_bucket) =
         buckets::by_name(&unsent.bucket).get(view)?.filter(|original_bucket| original_bucket.owner == account)
     {
-        candidates.extend(find_version(view, original_bucket.id, &unsent.key, unsent.metadata.version.id)?);
+        candidates.extend(find_same_version(view, original_bucket.id, &unsent.key, &unsent.metadata)?);
     }
 
     if let Some(bucket_record) = hidden_bucket(view, account)? {

@@ -12,6 +12,7 @@ use super::{
 };
 use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
+    bucket_import::{BucketImportAction, BucketImportCommand},
     command::{
         Command, CommandResponse, DeleteObject, ExpirationTarget, LifecycleActionOutcome, ObjectChange, Rejection,
     },
@@ -24,7 +25,7 @@ use bulkhead_cell_index::{
     rewind,
     testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag},
     unsent::{self, UnsentMetadata, UnsentVersion},
-    version::{ClientVersionId, Retention, RetentionMode, VersionAttributes},
+    version::{ClientVersionId, Retention, RetentionMode, Version, VersionAttributes, VersionId},
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::{Epoch, Timestamp};
@@ -312,5 +313,46 @@ fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
             .collect();
         let result = serving.run_ok(Command::ExpireByLifecycle { bucket, revision: rules.revision, items });
         assert_eq!(result, CommandResponse::LifecycleActionsApplied(expected.to_vec()));
+    }
+}
+
+#[test]
+fn imported_versions_are_merged_by_their_foreign_ids_after_the_import() {
+    let mut serving = TestIndex::new();
+    let template_bucket = create_object_lock_bucket(&mut serving, "template", 1);
+    let template = write(&mut serving, template_bucket, "key", 1);
+    let bucket = create_object_lock_bucket(&mut serving, "one", 1);
+    let foreign_id = |letter: &str| ClientVersionId::parse(&letter.repeat(36)).expect("a valid id");
+    let store = |serving: &mut TestIndex, letter, number, etag_byte| {
+        let version = Version { id: VersionId::new(Timestamp(1), number), name: foreign_id(letter).to_name() };
+        let object = Object { version: Some(version), etag: etag(etag_byte), ..template.clone() };
+        store_unsent_version(serving, ("one", "key"), &object, None)
+    };
+    let set_open = |is_open| {
+        let action = BucketImportAction::SetState { bucket, source: "minio".into(), is_open };
+        let key = "bulkhead-import-1".parse().expect("a valid id");
+        Command::BucketImport(Box::new(BucketImportCommand { key, action }))
+    };
+
+    serving.run_ok(set_open(true));
+    let merge = store(&mut serving, "a", 1, 1);
+    assert_eq!(serving.run(merge.clone()), Err(Rejection::BucketImportInProgress));
+    serving.run_ok(set_open(false));
+    serving.run_ok(merge);
+
+    // The same version with another internal id, and another version with the same internal id.
+    for (letter, number) in [("a", 2), ("b", 1)] {
+        let merge = store(&mut serving, letter, number, 1);
+        serving.run_ok(merge);
+    }
+
+    let merge_other_content = store(&mut serving, "a", 3, 2);
+    assert_eq!(serving.run(merge_other_content), Err(Rejection::InvalidImport));
+
+    let state = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists");
+    assert_eq!(state.usage.objects, 2);
+    for letter in ["a", "b"] {
+        let version = version_lookup::find_version(&serving.store, bucket, "key", foreign_id(letter));
+        assert!(version.expect("in-memory read").is_some(), "{letter}");
     }
 }

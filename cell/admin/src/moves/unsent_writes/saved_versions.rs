@@ -61,11 +61,11 @@ impl TransferService {
             .get(view.reader())?
             .filter(|target_bucket| target_bucket.owner == account);
         let is_absent_from_bucket = match &target_bucket {
-            Some(target_bucket) => unsent::find_version(
+            Some(target_bucket) => unsent::find_same_version(
                 view.reader(),
                 target_bucket.id,
                 &unsent_version.key,
-                unsent_version.metadata.version.id,
+                &unsent_version.metadata,
             )?
             .is_none(),
             None => false,
@@ -252,6 +252,7 @@ fn explain_merge_rejection(rejection: &Rejection) -> Option<&'static str> {
             "merging would replace an object that may be newer, or that the other cell never had; enable versioning, \
              or download the version",
         ),
+        (Rejection::BucketImportInProgress, "the bucket is being imported; finish the import first"),
         (Rejection::NoSuchVersion, "the object has a version id; enable versioning on the bucket first"),
         (Rejection::InvalidImport, "another object has the same version id; download the version instead"),
     ];

@@ -13,6 +13,7 @@ use crate::{
         ApplyResult, blobs, buckets, ref_counts, restrictions, scheduled_deletions, transaction::Transaction, usage,
     },
     bookkeeping::{BlobState, BucketState},
+    bucket_import,
     command::{BucketChange, ObjectChange, Rejection, WriteCondition},
     encryption::BucketEncryption,
     format::V15,
@@ -22,7 +23,8 @@ use crate::{
     replication::ReplicationCandidate,
     restrictions::{lost_periods_before, replication_history::ReplicationHistory},
     unsent::{self, UnsentMetadata, UnsentVersion, VersionLocks},
-    version::{BucketMode, ObjectLockConfig, Version, Versioning},
+    version::{BucketMode, ObjectLockConfig, Version, VersionId, VersionName, Versioning},
+    version_lookup,
 };
 use bulkhead_cell_limits::moves::UNSENT_RETENTION_DAYS;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
@@ -104,6 +106,11 @@ pub(in crate::apply) fn merge(
         .get(&keys::buckets::by_name(&bucket))?
         .filter(|original_bucket| original_bucket.owner == state.owner);
     let original_bucket = original_bucket.ok_or(Rejection::NoSuchBucket)?;
+    // The importer would delete a version that its source does not have.
+    if bucket_import::is_open(transaction.view_before_command(), original_bucket.id)? {
+        return Err(Rejection::BucketImportInProgress.into());
+    }
+
     restrictions::objects::inherit_earlier_bucket_denials(transaction, &bucket, unsent_metadata.modified_at)?;
     scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
 
@@ -116,7 +123,11 @@ pub(in crate::apply) fn merge(
         Ok(())
     })?;
 
-    let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, unsent_metadata.version.id)?;
+    let existing = if transaction.cell_format >= V15 {
+        unsent::find_same_version(&*transaction, object_ref.bucket, &key, &unsent_metadata)?
+    } else {
+        unsent::find_version(&*transaction, object_ref.bucket, &key, unsent_metadata.version.id)?
+    };
     if let Some(existing) = existing.filter(|existing| existing.etag == object.etag) {
         // Keep the version in the hidden bucket if its KMS key was lost, because it may be the only copy that can still
         // be decrypted.
@@ -187,18 +198,24 @@ fn insert_into_history(
     unsent_metadata: UnsentMetadata,
     object: Object,
 ) -> ApplyResult<()> {
-    let UnsentMetadata { version: Version { id, name }, modified_at, replica_status, .. } = unsent_metadata;
-    if unsent::find_version(&*writer.transaction, object_ref.bucket, object_ref.key, id)?.is_some() {
-        return Err(Rejection::InvalidImport.into());
+    let UnsentMetadata { modified_at, replica_status, .. } = unsent_metadata;
+    let version = merged_version(writer, object_ref, unsent_metadata.version)?;
+    let id = version.id;
+
+    // The bucket's default retention does not apply to imported versions.
+    let accepted_at = bucket_import::replication_time(writer.transaction.view_before_command(), object_ref.bucket, id)?;
+    let is_imported = version.name.is_foreign() || accepted_at > id.written_at();
+    let original_retention = object.attributes.retention;
+    let mut attributes = with_default_retention(&writer.bucket_state, object.attributes, modified_at)?;
+    if is_imported {
+        attributes.retention = original_retention;
     }
 
-    let attributes = with_default_retention(&writer.bucket_state, object.attributes, modified_at)?;
-    let name = if name.is_foreign() { name } else { crate::version::VersionName::Own };
-    let mut object = Object { modified_at, version: Some(Version { id, name }), attributes, ..object };
+    let mut object = Object { modified_at, version: Some(version), attributes, ..object };
     let replication_candidate = ReplicationCandidate::object(object_ref.key, &object);
     let mut pending_status =
         replication_status(writer.transaction, (object_ref.bucket, &writer.bucket_state), replication_candidate)?;
-    if pending_status.is_some() && !had_replication_destination(writer, replication_candidate, id.written_at())? {
+    if pending_status.is_some() && !had_replication_destination(writer, replication_candidate, accepted_at)? {
         pending_status = None;
     }
 
@@ -213,6 +230,29 @@ fn insert_into_history(
     }
 
     Ok(())
+}
+
+/// Returns the version that an unsent write gets in its bucket. Rejects it if clients already see another version of
+/// the key under the same id.
+fn merged_version(writer: &BucketWriter<'_, '_>, object_ref: ObjectRef<'_>, version: Version) -> ApplyResult<Version> {
+    let ObjectRef { bucket, key } = object_ref;
+    let rows = &*writer.transaction;
+    let version = if version.is_null() { Version { name: VersionName::Own, ..version } } else { version };
+    if rows.cell_format >= V15
+        && version_lookup::find_version(rows, bucket, key, version.client_version_id())?.is_some()
+    {
+        return Err(Rejection::InvalidImport.into());
+    }
+
+    let has_object = unsent::find_version(rows, bucket, key, version.id)?.is_some();
+    if !version.name.is_foreign() {
+        return if has_object { Err(Rejection::InvalidImport.into()) } else { Ok(version) };
+    }
+
+    // Both cells may have given the same internal id to different imported versions with the same date.
+    let is_id_taken = has_object || version_lookup::find_noncurrent(rows, bucket, key, version.id)?.is_some();
+    let new_id = VersionId::new(version.id.written_at(), writer.bucket_state.version_counter + 1);
+    Ok(if is_id_taken { Version { id: new_id, ..version } } else { version })
 }
 
 /// Whether one of the bucket's current replication destinations already applied when the version was written.
