@@ -43,8 +43,8 @@ pub fn export_value(view: &dyn StateReader, change: &RowChange) -> Result<Option
 }
 
 /// Returns the rows of the feed entry that must be exported together with a change to an object's current version.
-/// These are the row that now holds the replaced version, the row that the new current version was moved out of, and a
-/// changed delete marker.
+/// These are the row that now holds the replaced version, the row that the new current version was moved out of, an
+/// added delete marker, and the rows of a removed version, whose id the new version may have taken over.
 pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
     if row.family_index != objects::FAMILY.index || feed_entry_rows.len() == 1 {
         return Ok(Vec::new());
@@ -57,6 +57,7 @@ pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Re
     let first_index =
         feed_entry_rows.partition_point(|other| (other.family_index, &other.key[..]) < (family, &prefix[..]));
     let [mut replaced_version_row, mut promoted_version_row, mut delete_marker_row] = [None; 3];
+    let [mut removed_version_row, mut removed_marker_row] = [None; 2];
 
     for other in feed_entry_rows[first_index..]
         .iter()
@@ -65,11 +66,14 @@ pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Re
         let matching_row = match (versions::parse_key(&other.key)?.1, &other.value) {
             (VersionRowKind::Object(_), Some(_)) => &mut replaced_version_row,
             (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut promoted_version_row,
-            (VersionRowKind::DeleteMarker(_), _) => &mut delete_marker_row,
-            (VersionRowKind::Object(_) | VersionRowKind::Pointer, _) => continue,
+            (VersionRowKind::Object(_), None) => &mut removed_version_row,
+            (VersionRowKind::DeleteMarker(_), Some(_)) => &mut delete_marker_row,
+            (VersionRowKind::DeleteMarker(_), None) => &mut removed_marker_row,
+            (VersionRowKind::Pointer, _) => continue,
         };
         matching_row.get_or_insert(other);
     }
 
-    Ok([replaced_version_row, promoted_version_row, delete_marker_row].into_iter().flatten().collect())
+    let rows = [replaced_version_row, promoted_version_row, delete_marker_row, removed_version_row, removed_marker_row];
+    Ok(rows.into_iter().flatten().collect())
 }
