@@ -6,6 +6,7 @@
 //! compares each item's earlier and current values again when it applies the page.
 
 use super::{
+    bucket_import,
     encryption::NamedKeyId,
     format,
     keys::{
@@ -312,6 +313,12 @@ pub fn plan_page(
 
             let next = RewindPosition::Objects { bucket: name.clone(), from: scope.prefix.clone().unwrap_or_default() };
             let effect = match past_and_current_bucket(view, account, &name, scope.target_time)? {
+                [_, Some(current)] if bucket_import::is_open(view, current.id)? => {
+                    let mut skipped = empty_page(RewindPosition::after_bucket(&name));
+                    skipped.page.action =
+                        RewindPageAction::RecordFailure(format!("bucket {name}: it is being imported"));
+                    return Ok(skipped);
+                }
                 [None, None] => return Ok(empty_page(RewindPosition::after_bucket(&name))),
                 [Some(_), None] => RewindEffect::Recreate,
                 [Some(_), Some(current)] if scope.prefix.is_none() => {

@@ -7,6 +7,7 @@
 use super::{TransferService, encode_response, error::TransferError, objects::IncomingObject, origins};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
+    bucket_import,
     command::Rejection,
     encryption::EncryptionKeyKind,
     format::{self, V14, V15},
@@ -164,6 +165,10 @@ impl TransferService {
         }
 
         let bucket = view.bucket(&bucket)?.filter(|bucket| bucket.owner == account).ok_or(Rejection::NoSuchBucket)?;
+        if bucket_import::is_open(view.reader(), bucket.id)? {
+            return Ok(RestoreObjectOutcome::Skipped("the bucket is being imported".into()));
+        }
+
         let (current, last_write_at) = match view.version(&bucket, &key, None)? {
             Some(StoredVersion::Current(current)) => (Some(current.clone()), Some(current.modified_at)),
             Some(StoredVersion::DeleteMarker(marker)) => (None, Some(marker.id.written_at())),
