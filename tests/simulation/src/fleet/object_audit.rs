@@ -3,7 +3,7 @@
 //! Every write has a unique size, which identifies it in listings.
 
 use super::{
-    features::{Invariant, VersionExpectation},
+    features::{Invariant, VersionExpectation, imports},
     history::{CLOCK_SKEW_MS, ObjectWrite, Outcome},
     oracle::{self, exemptions},
     run::Fleet,
@@ -34,7 +34,7 @@ pub async fn verify_all_objects(fleet: &Fleet) {
             fleet.require(list_buckets_reply.is_success(), Invariant::OperationsFinish, || {
                 format!("{} gets {list_buckets_reply}", fleet.account_id(account))
             });
-            for bucket in xml_elements(list_buckets_reply.text(), "Name").filter(|name| !name.starts_with("replicas")) {
+            for bucket in xml_elements(list_buckets_reply.text(), "Name").filter(|name| is_audited(name)) {
                 found_versions.extend(read_versions(fleet, account, bucket).await);
             }
 
@@ -59,6 +59,11 @@ pub async fn verify_all_objects(fleet: &Fleet) {
             }
         }
     }
+}
+
+/// Whether the history lists the writes to this bucket. Replicas and imported buckets have their own checks.
+fn is_audited(bucket: &str) -> bool {
+    !bucket.starts_with("replicas") && !bucket.starts_with(imports::BUCKET_PREFIX)
 }
 
 fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<ObjectWrite> {
@@ -107,15 +112,28 @@ async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found
     found_versions
 }
 
-async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> {
+/// Downloads the account's unsent writes, and returns the entries of the command's report.
+async fn download_unsent_writes(fleet: &Fleet, account: usize) -> Vec<Value> {
     if fleet.history().rollbacks(account).next().is_none() {
         return Vec::new();
     }
 
     let command = format!("account unsent {} --download unsent --allow-sse-s3", fleet.account_id(account));
     let report: Value = fleet.query_cli_with_retries(&command).await;
+    report["versions"].as_array().expect("a list").clone()
+}
+
+fn is_download_of(entry: &Value, write: &ObjectWrite) -> bool {
+    entry["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|bytes| bytes == write.body()))
+}
+
+pub async fn has_readable_unsent_write(fleet: &Fleet, write: &ObjectWrite) -> bool {
+    download_unsent_writes(fleet, write.account).await.iter().any(|entry| is_download_of(entry, write))
+}
+
+async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> {
     let read_entry = |entry: &Value| {
-        let bucket = entry["bucket"].as_str().filter(|name| !name.starts_with("replicas"))?;
+        let bucket = entry["bucket"].as_str().filter(|name| is_audited(name))?;
         let write = find_write(
             fleet,
             account,
@@ -123,14 +141,13 @@ async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> 
             entry["size"].as_u64()? as usize,
         )?;
 
-        let is_readable =
-            entry["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|bytes| bytes == write.body()));
+        let is_readable = is_download_of(entry, &write);
         fleet.log(format!("# left behind: {} {}", write.label(), entry["skipped"].as_str().unwrap_or_default()));
         fleet.increment_counter("versions left behind".into());
         Some(FoundVersion { write, version_id: None, is_readable })
     };
 
-    report["versions"].as_array().expect("a list").iter().filter_map(read_entry).collect()
+    download_unsent_writes(fleet, account).await.iter().filter_map(read_entry).collect()
 }
 
 pub fn version_expectation(fleet: &Fleet, write: &ObjectWrite) -> VersionExpectation {

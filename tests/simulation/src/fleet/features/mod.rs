@@ -20,6 +20,7 @@ pub mod disasters;
 mod disks;
 pub mod endpoints;
 mod health;
+pub mod imports;
 mod inline_cap;
 mod kms;
 mod large_cells;
@@ -84,6 +85,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(workers::Workers),
         Box::<disasters::Disasters>::default(),
         Box::new(standalone::Standalone),
+        Box::<imports::Imports>::default(),
     ]
 }
 
@@ -256,6 +258,7 @@ pub enum Invariant {
     SurvivingObjectsRecovered,
     RevokedStaysRevoked,
     LossesReported,
+    ImportsPreserved,
 }
 
 impl fmt::Display for Invariant {
@@ -279,6 +282,7 @@ impl fmt::Display for Invariant {
             Self::SurvivingObjectsRecovered => "exactly the objects whose bytes survive a disaster are recovered",
             Self::RevokedStaysRevoked => "a revocation holds while any record of it survives",
             Self::LossesReported => "a command or health reports every loss",
+            Self::ImportsPreserved => "only the importer changes an open bucket, and its versions keep their identity",
         };
 
         write!(f, "rule {} ({text})", *self as u8)

@@ -1,7 +1,7 @@
 //! Shared data in the fleet simulation: tenants copy objects and ranges, and upload overlapping bodies to deduplicating
 //! buckets. The other features treat the results like any other object.
 
-use super::{Action, Actor, Feature, Invariant, leaks, objects};
+use super::{Action, Actor, Feature, Invariant, imports, leaks, objects};
 use crate::{
     fleet::{
         history::{DAY_MS, ObjectWrite, Outcome},
@@ -160,6 +160,9 @@ impl Feature for DataSharing {
         for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
             for bucket in xml_elements(buckets.text(), "Name") {
+                if bucket.starts_with(imports::BUCKET_PREFIX) {
+                    imports::close_bucket(fleet, account).await;
+                }
                 empty_bucket(fleet, account, bucket).await;
             }
             let_unsent_writes_expire(fleet, account).await;
