@@ -32,7 +32,7 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARG
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-standalone certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-import bench-standalone certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 .PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills
 
 help: ## list all commands
@@ -128,6 +128,10 @@ bench-standalone: SECONDS = 2
 bench-standalone: $(if $(PROGRAMS),,build) ## compare `bulkhead server` with a single-drive MinIO: start, memory, disk and rates (PROGRAMS=DIR ROUNDS=3 SECONDS=2 DISK=DIR)
 	@.ci/clients
 	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/standalone.py $(or $(PROGRAMS),$(BIN)) --rounds $(ROUNDS) --seconds $(SECONDS) $(if $(DISK),--disk $(DISK))
+
+bench-import: $(if $(PROGRAMS),,build) ## compare `bulkhead import` with `rclone copy` from MinIO, and measure its memory (PROGRAMS=DIR; OPTIONS=--help lists the sizes)
+	@.ci/clients
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/imports.py $(or $(PROGRAMS),$(BIN)) $(OPTIONS)
 
 bench-disks: build ## measure throughput with one and six throttled disks per node, and the effect of a hung and a lost disk
 	@$(LOADTEST) disks
