@@ -17,8 +17,8 @@ pub struct BucketImportRecord {
     pub source: String,
     /// The stored id of the import key that last opened the bucket.
     pub key: AccessKeyId,
-    /// When the empty bucket was opened.
-    pub started_at: Timestamp,
+    /// When the bucket was last opened, or when the import was finished.
+    pub changed_at: Timestamp,
     pub is_open: bool,
 }
 
@@ -51,8 +51,8 @@ pub fn is_open(reader: &dyn StateReader, bucket: BucketId) -> Result<bool, Store
 }
 
 /// Returns the time as of which the bucket's replication rules apply to a version. For an imported version, that is
-/// the start of the import and not its original date.
+/// the end of the import and not its original date.
 pub fn replication_time(reader: &dyn StateReader, bucket: BucketId, id: VersionId) -> Result<Timestamp, StoreError> {
     let record = keys::buckets::import(bucket).get(reader)?;
-    Ok(record.map_or(id.written_at(), |record| record.started_at.max(id.written_at())))
+    Ok(record.map_or(id.written_at(), |record| record.changed_at.max(id.written_at())))
 }

@@ -89,6 +89,7 @@ impl LogDelivery {
                 | OpError::Rejected(
                     Rejection::NoSuchBucket
                     | Rejection::NoSuchAccount
+                    | Rejection::BucketImportInProgress
                     | Rejection::AccountQuotaExceeded { .. }
                     | Rejection::BucketQuotaExceeded { .. },
                 )),

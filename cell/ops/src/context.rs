@@ -245,7 +245,13 @@ impl NodeContext {
             RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_account_and_epoch };
         let command = super::bucket_import::wrap_command(caller, command);
         if command.has_foreign_version_id() {
-            super::upgrade::require_data_format(self, caller, V15, "An imported version id").await?;
+            match super::upgrade::require_data_format(self, caller, V15, "An imported version id").await {
+                Err(OpError::UpgradeRequired(_)) => {
+                    let reason = "Invalid version id specified";
+                    return Err(OpError::InvalidArgument { name: "versionId", value: String::new(), reason });
+                }
+                result => result?,
+            }
         }
 
         // Attach the details of the request for event notifications even if the bucket seems to have no notification

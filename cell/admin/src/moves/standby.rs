@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
     queue::MessagePlacement,
     record::Object,
     unsent::is_hidden_bucket,
-    version::ClientVersionId,
+    version::{ClientVersionId, DeleteMarker, Version, VersionId, VersionName},
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_WRITES_PER_CALL};
 use bulkhead_cell_ops::{encryption::Secret, range::chunk_id, version_id};
@@ -308,6 +308,10 @@ fn describe_message(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) 
 /// The kind of a bucket's row, its object key (or the name of the bucket setting), and its version id.
 type BucketRowDescription = (String, Option<String>, Option<ClientVersionId>);
 
+fn displayed_id(id: VersionId, name: Option<VersionName>) -> ClientVersionId {
+    Version { id, name: name.filter(|name| name.is_foreign()).unwrap_or_default() }.client_version_id()
+}
+
 fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<BucketRowDescription>, StoreError> {
     let family = keys::family_by_index(row.family_index)?;
     let (description, bucket, key, version) = match family {
@@ -318,9 +322,14 @@ fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<Buck
         }
         versions::FAMILY => match keys::parse_version_row(family, &row.key)? {
             (bucket, key, Some(VersionRowKind::DeleteMarker(id))) => {
-                ("delete marker", bucket, key, Some(ClientVersionId::Id(id)))
+                let marker = row.value.as_deref().map(format::decode::<DeleteMarker>).transpose()?;
+                ("delete marker", bucket, key, Some(displayed_id(id, marker.map(|marker| marker.name))))
             }
-            (bucket, key, kind) => ("version", bucket, key, kind.and_then(VersionRowKind::id).map(ClientVersionId::Id)),
+            (bucket, key, Some(VersionRowKind::Object(id))) => {
+                let object = row.value.as_deref().map(format::decode::<Object>).transpose()?;
+                ("version", bucket, key, Some(displayed_id(id, object.map(|object| object.version().name))))
+            }
+            (bucket, key, Some(VersionRowKind::Pointer) | None) => ("version", bucket, key, None),
         },
         uploads::FAMILY | parts::FAMILY => {
             let upload = if family == parts::FAMILY { parts::upload_key(&row.key) } else { &row.key };

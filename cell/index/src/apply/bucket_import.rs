@@ -46,22 +46,21 @@ fn set_state(
 ) -> ApplyResult {
     let state = usage::load_bucket_state(transaction, bucket)?;
     let row = keys::buckets::import(bucket);
-    let started_at = match transaction.get(&row)? {
+    match transaction.get(&row)? {
         Some(record) if record.is_open => {
             if record.source != source || (!is_open && record.key != key) {
                 return Err(Rejection::BucketImportInProgress.into());
             }
-            record.started_at
         }
         Some(record) if !is_open && record.source == source => return Ok(CommandResponse::Ok),
         Some(_) | None if !is_open => return Err(Rejection::NoBucketImport.into()),
         Some(_) | None if state.usage.objects > 0 || state.upload_count > 0 => {
             return Err(Rejection::BucketNotEmpty.into());
         }
-        Some(_) | None => transaction.time(),
-    };
+        Some(_) | None => {}
+    }
 
-    transaction.put(row, &BucketImportRecord { source, key, started_at, is_open });
+    transaction.put(row, &BucketImportRecord { source, key, changed_at: transaction.time(), is_open });
     Ok(CommandResponse::Ok)
 }
 

@@ -20,7 +20,7 @@ use crate::{
     },
     resend::ResendVersions,
     restrictions::ConfigItemKind,
-    unsent::VersionLocks,
+    unsent::{self, VersionLocks},
     version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId, VersionName},
     version_lookup,
 };
@@ -119,9 +119,12 @@ fn store_replica(
         Some(stored_version) => {
             write::update_replica(transaction, (object_ref, &state), stored_version, object, legal_hold_policy)
         }
-        None => write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-            writer.put_replica(object_ref.key, object, body, legal_hold_policy)
-        }),
+        None => {
+            reject_if_internal_id_is_taken(transaction, object_ref, version)?;
+            write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+                writer.put_replica(object_ref.key, object, body, legal_hold_policy)
+            })
+        }
     }
 }
 
@@ -134,9 +137,23 @@ fn store_delete_marker(
     if version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?.is_some() {
         return Ok(());
     }
+
+    reject_if_internal_id_is_taken(transaction, object_ref, version)?;
     write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::AccountQuotaAndCapacity, |writer| {
         writer.put_replica_delete_marker(object_ref.key, version)
     })
+}
+
+/// Two imports can give the same internal id to different versions of a key that have the same date.
+fn reject_if_internal_id_is_taken(
+    transaction: &Transaction<'_>,
+    ObjectRef { bucket, key }: ObjectRef<'_>,
+    version: Version,
+) -> ApplyResult<()> {
+    let is_taken = version.name.is_foreign()
+        && (unsent::find_version(transaction, bucket, key, version.id)?.is_some()
+            || version_lookup::find_noncurrent(transaction, bucket, key, version.id)?.is_some());
+    if is_taken { Err(Rejection::InvalidImport.into()) } else { Ok(()) }
 }
 
 fn store_restored(

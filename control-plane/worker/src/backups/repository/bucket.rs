@@ -108,7 +108,7 @@ impl BucketStore {
         let key = name.map(|name| format!("{}{name}", self.prefix)).unwrap_or_default();
         let request = Request::new(method, self.bucket_path.trim_start_matches('/'), &key).body(body);
         let request = query.iter().fold(request, |request, (name, value)| request.query(name, value));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
 
         let mut attempts = 1;
         loop {

@@ -1,0 +1,46 @@
+//! Golden tests for bucket imports and foreign version ids, which format 15 adds.
+
+use super::GoldenLines;
+use crate::{
+    bucket_import::{BucketImportAction, BucketImportCommand, BucketImportRecord, VersionOrigin},
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
+    keys,
+    record::BucketId,
+    testing::delete_objects,
+    version::{ClientVersionId, DeleteMarker},
+};
+use bulkhead_model::{AccessKeyId, Timestamp};
+
+#[test]
+fn bucket_import_matches_golden_bytes() {
+    let bucket = BucketId(1);
+    let key: AccessKeyId = "key".parse().expect("valid");
+    let version_id = ClientVersionId::parse("aaaaaaaaaaaaaaaaaaaa").expect("valid");
+    let origin = Some(VersionOrigin { version_id, modified_at: Timestamp(2), etag: None });
+    let envelope = |action| CommandEnvelope {
+        proposed_at: Timestamp(3),
+        request_id: None,
+        routed_account_and_epoch: None,
+        request_details: None,
+        command: Command::BucketImport(Box::new(BucketImportCommand { key: key.clone(), action })),
+    };
+
+    let mut lines = GoldenLines(Vec::new());
+    lines.add(
+        "Record",
+        &BucketImportRecord { source: "s".into(), key: key.clone(), changed_at: Timestamp(2), is_open: true },
+    );
+    lines.add("Marker", &DeleteMarker { name: version_id.to_name(), replication_status: None });
+    lines.add("Open", &envelope(BucketImportAction::SetState { bucket, source: "s".into(), is_open: true }));
+    lines.add(
+        "Write",
+        &envelope(BucketImportAction::Write { origin, command: Box::new(delete_objects(bucket, &["k"])) }),
+    );
+    lines.add("Changed", &Outcome::Ok(CommandResponse::ImportedVersionChanged(version_id)));
+    lines.add("InProgress", &Outcome::Err(Rejection::BucketImportInProgress));
+
+    assert_eq!(lines.0, ["GOLD"]);
+    assert_eq!(hex::encode(keys::buckets::import(bucket).key), "110000000000000001");
+    let pointer = keys::versions::pointer(bucket, "k", version_id.to_name()).expect("the id is foreign");
+    assert_eq!(pointer.key, [keys::versions::null_version_pointer(bucket, "k").key, vec![b'a'; 20]].concat());
+}
