@@ -1,12 +1,23 @@
 //! Makes the first requests to the source, and finds the buckets to import. A wrong URL or key fails here, before
 //! anything is changed.
 
-use crate::{Error, Result, Source, limits, minio_export};
+use crate::{
+    Error, Result, Source, limits,
+    minio_export::{self, IamExport},
+};
 use bulkhead_model::api::import::{BucketImport, SOURCE_BYTES_MAX};
 use bulkhead_s3_client::responses;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, de::IgnoredAny};
 use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceKind {
+    /// MinIO with its root key, from which no policy can hide anything.
+    MinioAsRoot,
+    Minio,
+    Other,
+}
 
 /// A source, and those of its buckets that a command is about.
 pub struct Selection {
@@ -43,6 +54,17 @@ impl Selection {
         }
 
         Ok(Self { source, source_name, is_minio, buckets, has_all_buckets })
+    }
+
+    /// A key that cannot be shown to be MinIO's root key is taken for another one, which only costs more requests.
+    pub async fn source_kind(&self) -> SourceKind {
+        if !self.is_minio {
+            return SourceKind::Other;
+        }
+
+        let key = &self.source.endpoint().access_key_id;
+        let is_root = |export: IamExport| !export.users.contains_key(key) && !export.service_accounts.contains_key(key);
+        if IamExport::read(&self.source).await.is_ok_and(is_root) { SourceKind::MinioAsRoot } else { SourceKind::Minio }
     }
 
     /// The sizes that MinIO's scanner last measured. They only scale a progress bar, so a failure gives no sizes.

@@ -63,6 +63,7 @@ pub async fn run(
     session.options.hidden_keys = options.hidden_keys.as_deref().map(HiddenKeys::load).transpose()?.map(Arc::new);
 
     let selection = options.select_buckets(&env).await?;
+    session.options.source_kind = selection.source_kind().await;
     if selection.is_minio && options.hidden_keys.is_none() {
         session.options.findings.warning(
             "hidden keys",

@@ -24,7 +24,7 @@ mod version;
 pub use progress::{Progress, Totals};
 pub use survey::{Survey, count_open_uploads, survey};
 
-use crate::{Destination, Findings, Result, Source, hidden_keys::HiddenKeys, limits};
+use crate::{Destination, Findings, Result, Source, hidden_keys::HiddenKeys, limits, selection::SourceKind};
 use futures::{FutureExt as _, TryStreamExt as _, stream};
 use listing::{Listing, Side};
 use pass::Pass;
@@ -41,6 +41,7 @@ pub enum Mode {
 
 #[derive(Clone)]
 pub struct Options {
+    pub source_kind: SourceKind,
     /// The number of transfers that run at once, up to [`limits::PARALLEL_MAX`].
     pub parallel: usize,
     /// The limit for all reads from the source together.
@@ -54,7 +55,14 @@ pub struct Options {
 impl Options {
     pub fn new(findings: Findings) -> Self {
         let parallel = limits::PARALLEL_DEFAULT;
-        Self { parallel, bytes_per_second: None, hidden_keys: None, findings, progress: Arc::default() }
+        Self {
+            source_kind: SourceKind::Other,
+            parallel,
+            bytes_per_second: None,
+            hidden_keys: None,
+            findings,
+            progress: Arc::default(),
+        }
     }
 
     fn parallel_keys(&self) -> usize {

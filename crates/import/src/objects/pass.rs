@@ -99,7 +99,6 @@ impl Pass {
         let mut destination = target.map(|target| Listing::new(Side::Destination(target)));
         let no_keys = BucketKeys::new();
         let mut hidden = self.hidden_keys().unwrap_or(&no_keys).keys().peekable();
-        let mut is_access_proven = false;
 
         loop {
             let next_copy = match &mut destination {
@@ -119,11 +118,6 @@ impl Pass {
                 self.findings().skipped(format!("{}/{key}", self.source.name), message);
                 continue;
             };
-
-            let readable = versions.iter().find(|version| version.object.is_some() && version.skip_reason.is_none());
-            if let Some(version) = readable.filter(|_| !is_access_proven) {
-                is_access_proven = self.source.prove_access(&key, &version.id).await?;
-            }
 
             let weight = (versions.len() + copies.len()).min(limits::QUEUED_VERSIONS_MAX) as u32;
             let permit = memory.acquire_many(weight).await.expect("the semaphore is never closed");

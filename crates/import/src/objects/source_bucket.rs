@@ -5,6 +5,7 @@ use super::{
     version::{CUSTOMER_KEY_REASON, NULL_ID, Version, header},
 };
 use crate::{Error, Result, Source, client::Call};
+use bulkhead_model::api::import::ObjectDetails;
 use bulkhead_s3_client::responses::parse_error;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -12,6 +13,7 @@ use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
+use tokio::sync::OnceCell;
 
 pub struct SourceBucket {
     pub source: Source,
@@ -19,6 +21,7 @@ pub struct SourceBucket {
     /// These become false when the source answers `NotImplemented`.
     has_versions: AtomicBool,
     has_tags: AtomicBool,
+    has_object_lock: OnceCell<bool>,
 }
 
 /// The answer to a HEAD request.
@@ -33,7 +36,13 @@ pub enum Presence {
 
 impl SourceBucket {
     pub fn new(source: &Source, name: &str) -> Self {
-        Self { source: source.clone(), name: name.into(), has_versions: true.into(), has_tags: true.into() }
+        Self {
+            source: source.clone(),
+            name: name.into(),
+            has_versions: true.into(),
+            has_tags: true.into(),
+            has_object_lock: OnceCell::new(),
+        }
     }
 
     /// With a prefix, the listing has no details, because MinIO omits them for hidden keys.
@@ -129,7 +138,8 @@ impl SourceBucket {
         let Some(tags) = self.read_tags(key, &version.id).await? else { return Ok(false) };
         object.tags = tags;
 
-        Ok(header(&headers, "etag").map(|etag| etag.trim_matches('"')) == Some(&object.etag))
+        let is_same_write = header(&headers, "etag").map(|etag| etag.trim_matches('"')) == Some(&object.etag);
+        Ok(is_same_write && self.confirm_absent_locks(key, &version.id, object).await?)
     }
 
     /// Returns `None` if the version is gone.
@@ -145,32 +155,41 @@ impl SourceBucket {
                 Ok(Some(BTreeMap::new()))
             }
             Err(error) if is_gone(&error) => Ok(None),
-            Err(error) => Err(error),
+            Err(error) => Err(with_permission_advice(error)),
         }
     }
 
-    /// Proves with one version that the source's key may read tags and locks. Without these permissions, listings and
-    /// HEAD silently omit them. Returns false if the version proves nothing, for example because it is gone.
-    pub async fn prove_access(&self, key: &str, id: &str) -> Result<bool> {
-        let lock_configuration = self.source.get(&self.name, "").query("object-lock", "");
-        let no_locks = ["ObjectLockConfigurationNotFoundError", "NotImplemented"];
-        let has_locks = lock_configuration.send_optional(&no_locks).await?.is_some();
+    /// Fails if the source's key may not read the locks of a version, because listings and HEAD then silently omit
+    /// them. Returns false if the version is gone.
+    async fn confirm_absent_locks(&self, key: &str, id: &str, object: &ObjectDetails) -> Result<bool> {
+        let read_configuration = || async {
+            let call = self.source.get(&self.name, "").query("object-lock", "");
+            let response = call.send_optional(&["ObjectLockConfigurationNotFoundError", "NotImplemented"]).await?;
+            Ok::<_, Error>(response.is_some())
+        };
+        if !*self.has_object_lock.get_or_try_init(read_configuration).await? {
+            return Ok(true);
+        }
 
-        for subresource in ["tagging", "retention", "legal-hold"].into_iter().take(if has_locks { 3 } else { 1 }) {
+        let locks = [("retention", object.retention.is_some()), ("legal-hold", object.has_legal_hold)];
+        for (subresource, _) in locks.into_iter().filter(|(_, is_present)| !is_present) {
             let call = self.get(key, Some(id)).query(subresource, "");
-            match call.send_optional(&["NoSuchObjectLockConfiguration", "NotImplemented"]).await {
+            match call.send_optional(&["NoSuchObjectLockConfiguration"]).await {
                 Ok(_) => {}
-                Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {
-                    let advice = "Use a source key that may read tags, retention and legal holds";
-                    return Err(Error::Usage(format!("{error}. {advice}")));
-                }
                 Err(error) if is_gone(&error) => return Ok(false),
-                Err(error) => return Err(error),
+                Err(error) => return Err(with_permission_advice(error)),
             }
         }
 
         Ok(true)
     }
+}
+
+fn with_permission_advice(error: Error) -> Error {
+    if error.code() != Some("AccessDenied") {
+        return error;
+    }
+    Error::Usage(format!("{error}. Use a source key that may read tags, retention and legal holds"))
 }
 
 async fn read_page(call: &Call<'_>, root: &str) -> Result<Page> {

@@ -7,7 +7,7 @@ use super::{
     unlisted,
     version::{NULL_ID, Version},
 };
-use crate::{Error, Result, limits};
+use crate::{Error, Result, limits, selection::SourceKind};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::collections::{HashMap, HashSet};
 
@@ -68,7 +68,9 @@ async fn add_details(pass: &Pass, key: &str, versions: Vec<Version>, copies: &[V
         // A listing can spell a header differently from HEAD, and the copy has the spelling of HEAD.
         let copy = copies.get(version.id.as_str());
         let is_doubtful = copy.is_some_and(|copy| version.is_same_write(copy) && !version.has_same_headers(copy));
-        let needs_details = version.skip_reason.is_none() && (is_doubtful || !version.has_details);
+        // A listing silently omits the tags and locks that a policy hides from the source's key.
+        let is_complete = version.has_details && pass.options.source_kind == SourceKind::MinioAsRoot;
+        let needs_details = version.object.is_some() && version.skip_reason.is_none() && (is_doubtful || !is_complete);
 
         async move {
             if needs_details && !pass.source.read_details(key, &mut version).await? {
@@ -121,6 +123,10 @@ fn count_and_report_skipped(pass: &Pass, key: &str, versions: &[Version]) {
 
         if let Some(reason) = version.skip_reason {
             pass.findings().skipped(pass.subject(key, version), format!("cannot be imported, because {reason}"));
+        } else if version.uses_kms && pass.options.source_kind == SourceKind::Other {
+            // MinIO does not check who may use a key, so nobody gains access without it.
+            let message = "its KMS key is not imported, so permission to read the object is enough to read its copy";
+            pass.findings().skipped(pass.subject(key, version), message);
         }
     }
 }

@@ -29,13 +29,14 @@ pub struct Version {
     pub object: Option<ObjectDetails>,
     /// Whether the headers, tags and locks of `object` are known. A plain listing has only the size and the ETag.
     pub has_details: bool,
+    pub uses_kms: bool,
     /// Why the version cannot be imported.
     pub skip_reason: Option<&'static str>,
 }
 
 impl Version {
     pub fn new(id: String, modified_at: Timestamp, object: Option<ObjectDetails>) -> Self {
-        Self { id, modified_at, has_details: object.is_none(), object, skip_reason: None }
+        Self { id, modified_at, has_details: object.is_none(), object, uses_kms: false, skip_reason: None }
     }
 
     /// Sets the headers and locks from a response, or from the metadata in MinIO's listing.
@@ -55,6 +56,8 @@ impl Version {
         if all.contains_key("x-amz-server-side-encryption-customer-algorithm") {
             self.skip_reason = Some(CUSTOMER_KEY_REASON);
         }
+
+        self.uses_kms = all.get("x-amz-server-side-encryption").is_some_and(|name| name.starts_with("aws:kms"));
 
         let mode = all.remove("x-amz-object-lock-mode").filter(|mode| !mode.is_empty());
         let until = all.get("x-amz-object-lock-retain-until-date").and_then(|date| parse_date(date));

@@ -31,6 +31,7 @@ settings! {
     NOTIFICATIONS: "notification configuration", "notification", "NotificationConfiguration", None;
     OBJECT_LOCK: "Object Lock configuration", "object-lock", "ObjectLockConfiguration",
         Some("ObjectLockConfigurationNotFoundError");
+    OWNERSHIP: "ownership controls", "ownershipControls", "OwnershipControls", Some("OwnershipControlsNotFoundError");
     PUBLIC_ACCESS_BLOCK: "public access block", "publicAccessBlock", "PublicAccessBlockConfiguration",
         Some("NoSuchPublicAccessBlockConfiguration");
     QUOTA: "quota", "bucket-quota", "QuotaConfiguration", None;

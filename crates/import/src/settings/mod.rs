@@ -7,8 +7,8 @@ mod translate;
 
 use crate::{Destination, Error, Findings, Mode, Result, Source, minio_export, xml::Element};
 use document::{
-    ACL, CORS, ENCRYPTION, LIFECYCLE, LOGGING, NOTIFICATIONS, OBJECT_LOCK, PUBLIC_ACCESS_BLOCK, QUOTA, REPLICATION,
-    Setting, TAGS, VERSIONING, WEBSITE, is_same,
+    ACL, CORS, ENCRYPTION, LIFECYCLE, LOGGING, NOTIFICATIONS, OBJECT_LOCK, OWNERSHIP, PUBLIC_ACCESS_BLOCK, QUOTA,
+    REPLICATION, Setting, TAGS, VERSIONING, WEBSITE, is_same,
 };
 use http::{Method, StatusCode};
 use std::fmt::Display;
@@ -34,6 +34,9 @@ impl Settings<'_> {
         let mut results = vec![pass.sync_policy().await, pass.sync_notifications().await, pass.sync_quota().await];
         for setting in [&TAGS, &CORS, &WEBSITE, &ENCRYPTION, &LIFECYCLE, &REPLICATION, &LOGGING, &ACL] {
             results.push(pass.sync_setting(setting).await);
+        }
+        if !self.is_minio {
+            results.push(pass.report_object_acls().await);
         }
         results.into_iter().filter_map(Result::err).for_each(|error| self.findings.error(pass.subject(), error));
         Ok(())
@@ -157,6 +160,15 @@ impl Pass<'_> {
                 }
                 result => result?,
             },
+        }
+        Ok(())
+    }
+
+    async fn report_object_acls(&self) -> Result<()> {
+        let controls = self.read_source(&OWNERSHIP).await?;
+        let rule = controls.as_ref().and_then(|controls| controls.child("Rule"));
+        if rule.is_some_and(|rule| rule.text_of("ObjectOwnership") != "BucketOwnerEnforced") {
+            self.skip("the ACLs of its objects are not imported. Use a bucket policy after the import");
         }
         Ok(())
     }
