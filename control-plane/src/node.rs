@@ -22,7 +22,10 @@ use crate::{
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
     machine::DirectoryMachine,
-    membership::controller::FormGroupJob,
+    membership::{
+        controller::FormGroupJob,
+        outdated_copy::{OutdatedCopyDetector, OutdatedCopyError},
+    },
     monitoring::{
         api::gauges::with_fleet_gauges,
         controller::{CellObserverJob, HealthCheckJob, probes::ProbeController},
@@ -85,6 +88,8 @@ pub enum StartError {
     Listen { address: SocketAddr, reason: std::io::Error },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
+    #[error(transparent)]
+    OutdatedCopy(#[from] OutdatedCopyError),
 }
 
 /// The disk and the provisioners that replace the real ones when a node runs in a simulation.
@@ -99,6 +104,7 @@ pub struct Node {
     env: Env,
     replica: Replica,
     metrics: Metrics,
+    outdated_copy_detector: OutdatedCopyDetector,
     /// The HTTP servers, in the order in which they are shut down.
     servers: Vec<ServerHandle>,
 }
@@ -142,14 +148,8 @@ impl Node {
             return Err(BootstrapError::NoData { data_dir: config.data }.into());
         }
 
-        let peer_server = http::serve(
-            &env,
-            config.peer,
-            ListenerOptions::new("peer").with_transport_security(&transport),
-            replica.peer_api(),
-        );
-
-        let peer_server = peer_server.await.map_err(listen_error(config.peer))?;
+        let outdated_copy_detector = OutdatedCopyDetector::new(&config);
+        let peer_server = start_peer_server(&config, &replica, &outdated_copy_detector, &transport, &env).await?;
         let voters = match config.voters() {
             // Do not form the group if it exists or this node is joining one. Its members may have changed since the
             // configuration was written.
@@ -228,6 +228,7 @@ impl Node {
             env,
             replica,
             metrics,
+            outdated_copy_detector,
             servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect(),
         })
     }
@@ -239,7 +240,10 @@ impl Node {
 
     /// Waits until the node can no longer run, and returns the reason.
     pub async fn wait_for_failure(&self) -> String {
-        self.replica.wait_for_fatal_error().await
+        tokio::select! {
+            reason = self.replica.wait_for_fatal_error() => reason,
+            error = self.outdated_copy_detector.wait_for_detection() => error.to_string(),
+        }
     }
 
     /// Serves until the process is asked to stop or the directory fails, then shuts down gracefully.
@@ -312,6 +316,24 @@ fn api_listener_options() -> ListenerOptions {
         connections_per_source_max: API_CONNECTIONS_MAX,
         ..ListenerOptions::new("api")
     }
+}
+
+async fn start_peer_server(
+    config: &Config,
+    replica: &Replica,
+    outdated_copy_detector: &OutdatedCopyDetector,
+    transport: &TransportSecurity,
+    env: &Env,
+) -> Result<ServerHandle, StartError> {
+    let options = ListenerOptions::new("peer").with_transport_security(transport);
+    let routes = outdated_copy_detector.guard(replica.peer_api());
+    let server = http::serve(env, config.peer, options, routes).await.map_err(listen_error(config.peer))?;
+
+    if let Err(error) = outdated_copy_detector.check_at_start().await {
+        replica.shutdown().await;
+        return Err(error.into());
+    }
+    Ok(server)
 }
 
 /// Starts the listener through which new hosts join the fleet, if the fleet runs on hosts.

@@ -21,12 +21,12 @@ use bulkhead_hosting::{
     protocol::{
         CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, HostReport, MachineHardware, NodeAction,
         NodeRef, ProcessReport, ROUTER_PROCESS, RegisterServerRequest, RegisterServerResponse, ReportResponse,
-        RunningProcess, Secret, ports,
+        RunningProcess, Secret,
     },
 };
 use bulkhead_service::{
     Env, build,
-    client::{Client, ClientError},
+    client::{Client, ClientError, FailoverClient},
     config,
     tls::TransportSecurity,
 };
@@ -104,9 +104,10 @@ impl<'a> Agent<'a> {
         let mut last_warning = None;
         loop {
             let mut result = self.register_if_changed().await?;
+            let host_apis = self.layout.host_api_addresses()?;
             // A server that was removed cannot register, and learns of its removal only from the other hosts.
-            if result.is_ok() || self.api_addresses().len() > 1 {
-                result = self.send_report().await;
+            if result.is_ok() || !host_apis.is_empty() {
+                result = self.send_report(&host_apis).await;
             }
 
             let Err(reason) = result else {
@@ -117,7 +118,7 @@ impl<'a> Agent<'a> {
             };
 
             let elapsed = self.env.clock.now() - started_at;
-            if self.registered_capacity.is_none() && self.api_addresses().len() == 1 && elapsed > PART_READY_TIMEOUT {
+            if self.registered_capacity.is_none() && host_apis.is_empty() && elapsed > PART_READY_TIMEOUT {
                 bail!("the control plane is not ready: {reason}");
             }
             if elapsed > WAIT_LOG_INTERVAL && last_warning.replace(reason.clone()).as_ref() != Some(&reason) {
@@ -133,19 +134,9 @@ impl<'a> Agent<'a> {
         matches!(timeout(NEW_CONFIGURATION_TIMEOUT, self.next_instruction()).await, Ok(Ok(Instruction::Restart)))
     }
 
-    /// The server's own control plane node, followed by those of the other hosts.
-    fn api_addresses(&self) -> Vec<SocketAddr> {
-        let own = self.layout.internal.api;
-        // A single address is that of this server, although it may be an earlier one.
-        let all_ips = self.desired_state.iter().map(|desired_state| &desired_state.control_plane_addresses);
-        let other_ips = all_ips.filter(|ips| ips.len() > 1).flatten().filter(|ip| **ip != own.ip());
-        let others = other_ips.map(|ip| SocketAddr::new(*ip, ports::CONTROL_PLANE_API));
-        [own].into_iter().chain(others).collect()
-    }
-
     /// Registers after each start, and when the disk has changed its size. The inner error is temporary.
     async fn register_if_changed(&mut self) -> anyhow::Result<Result<(), String>> {
-        let Layout { host_dir, identity, node, internal, .. } = self.layout;
+        let Layout { host_dir, identity, node, .. } = self.layout;
         let (_, capacity_bytes) = machine::free_and_total_bytes(&host_dir.dir)?;
         let is_similar =
             |registered: u64| registered.abs_diff(capacity_bytes) <= registered / 1000 * CAPACITY_CHANGE_PERMILLE_MIN;
@@ -171,7 +162,8 @@ impl<'a> Agent<'a> {
 
         let spec = REGISTER_SERVER.spec;
         let timeout = bulkhead_agent::report::LONG_POLL_TIMEOUT;
-        let call = self.admin_client.call_json(spec.method.clone(), internal.api, spec.path, Some(&request), timeout);
+        let client = FailoverClient::new(self.admin_client.clone(), &self.layout.api_addresses()?);
+        let call = client.call_json(spec.method.clone(), spec.path, Some(&request), timeout);
         let response: RegisterServerResponse = match call.await {
             Ok(response) => response,
             Err(ClientError::Rejected { status, error }) if status.is_client_error() => {
@@ -189,11 +181,13 @@ impl<'a> Agent<'a> {
     }
 
     /// Sends a report, and saves the desired state from the response. Waits for a while if that state is unchanged.
-    async fn send_report(&mut self) -> Result<(), String> {
+    async fn send_report(&mut self, host_apis: &[SocketAddr]) -> Result<(), String> {
+        let own_api = self.layout.has_control_plane.then_some(self.layout.internal.api);
+        let apis = [own_api.as_slice(), host_apis].concat();
         let report = self.build_report().map_err(|error| format!("{error:#}"))?;
         let mut response = None;
         let on_response = |received: ReportResponse| response = Some(received);
-        let result = self.host_client.send_report(&self.api_addresses(), &report, || false, on_response).await;
+        let result = self.host_client.send_report(&apis, &report, || false, on_response).await;
         let Some(response) = response else {
             return Err(result.and_then(Result::err).unwrap_or_else(|| "there was no response".into()));
         };
@@ -218,8 +212,8 @@ impl<'a> Agent<'a> {
             is_ready: true,
             ..ProcessReport::default()
         };
-        let part_names = [CONTROL_PLANE_PROCESS, ROUTER_PROCESS].map(String::from);
-        let part_names = part_names.into_iter().chain(self.has_node.then(|| node.name()));
+        let control_plane_name = self.layout.has_control_plane.then(|| CONTROL_PLANE_PROCESS.to_owned());
+        let part_names = [control_plane_name, Some(ROUTER_PROCESS.to_owned()), self.has_node.then(|| node.name())];
 
         let disks = disks::report(host_dir)?;
         let overrides = self.layout.overrides();
@@ -237,7 +231,7 @@ impl<'a> Agent<'a> {
             agent_build: Some(build.into()),
             config_changed_at: overrides.changed_at()?,
             override_digests: overrides.local_digests(),
-            processes: part_names.map(describe_part).collect(),
+            processes: part_names.into_iter().flatten().map(describe_part).collect(),
             router_serves_only_plain_http: bulkhead_agent::router_serves_only_plain_http(host_dir),
             errors: self.errors.clone(),
             certificate_expires_at: certificate_expires_at(host_dir),

@@ -11,6 +11,7 @@ use bulkhead_hosting::{
     host_dir::{HostDir, HostIdentity},
     protocol::{HostDesiredState, NodeRef},
     server_state::InternalAddresses,
+    takeover,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{build, config};
@@ -27,6 +28,8 @@ pub struct Layout {
     pub node: NodeRef,
     pub internal: InternalAddresses,
     pub public: PublicAddresses,
+    /// False if the server has lost its control plane data after the hosts took over.
+    pub has_control_plane: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +69,16 @@ impl Layout {
         Overrides::new(&self.host_dir, self.host_dir.file_path("host.d"))
     }
 
+    /// The API addresses of the other hosts' control plane nodes. There are none before the takeover.
+    pub fn host_api_addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
+        Ok(takeover::host_api_addresses(&self.host_dir, self.internal.api.ip())?)
+    }
+
+    /// The control plane nodes that the server's parts call. Its own node stays in the group as long as they run.
+    pub fn api_addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
+        if self.has_control_plane { Ok(vec![self.internal.api]) } else { self.host_api_addresses() }
+    }
+
     pub fn generate_configs(&self) -> anyhow::Result<Configs> {
         let desired_state = HostDesiredState { default_build: build::current_build().into(), ..Default::default() };
         let generator = ConfigGenerator {
@@ -75,29 +88,28 @@ impl Layout {
             overrides: &self.overrides(),
         };
 
-        // The node and the router call only this control plane node, which stays in its group as long as they run.
-        let own_api = Value::from(vec![self.internal.api.to_string()]);
+        let apis = Value::from(self.api_addresses()?.iter().map(ToString::to_string).collect::<Vec<_>>());
 
         let process = generator.control_plane(NodeId(1))?;
         let mut table: Table = process.config.parse()?;
         set_address(&mut table, "api", self.internal.api);
         set_address(&mut table, "peer", self.internal.control_plane_peer);
         set_address(subtable(subtable(&mut table, "provision")?, "hosts")?, "enrolment", self.internal.enrolment);
-        table.insert("apis".into(), own_api.clone());
+        table.insert("apis".into(), vec![self.internal.api.to_string()].into());
         // Probes would keep an idle disk busy.
         table.entry("probe_seconds").or_insert(Value::Integer(0));
         let control_plane = ConfigFile::new(&process, &table);
 
         let process = generator.node(&self.node, &self.identity.region)?;
         let mut table: Table = process.config.parse()?;
-        table.insert("control_plane".into(), own_api.clone());
+        table.insert("control_plane".into(), apis.clone());
         let node = ConfigFile::new(&process, &table);
 
         let process = generator.router()?;
         let mut table: Table = process.config.parse()?;
         set_address(&mut table, "s3", self.public.s3);
         set_address(&mut table, "admin", self.internal.router_admin);
-        table.insert("control_plane".into(), own_api);
+        table.insert("control_plane".into(), apis);
         self.configure_console(&mut table)?;
         Ok(Configs { control_plane, node, router: ConfigFile::new(&process, &table) })
     }

@@ -6,7 +6,7 @@ use bulkhead_api::CellNode;
 use bulkhead_cli::fleet_secrets;
 use bulkhead_control_plane::{limits::hosts::TLS_CERTIFICATE_RENEWAL_MARGIN, provision::tokens::derive_cell_secret};
 use bulkhead_hosting::{
-    bootstrap::{self, BootstrapMode},
+    bootstrap::BootstrapMode,
     files::{create_private_dir, to_toml, write_if_changed, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
     protocol::{
@@ -61,19 +61,6 @@ pub fn check(dir: &Path) -> anyhow::Result<()> {
         );
         tracing::warn!("the directory {entry_name} does not become a bucket; list it in BULKHEAD_DEFAULT_BUCKETS");
     }
-    Ok(())
-}
-
-/// Refuses a server that has lost its control plane data after hosts took over. The usual recovery would create a
-/// second control plane, and the hosts do not accept a node that has lost its log.
-pub fn check_can_rejoin(host_dir: &HostDir) -> anyhow::Result<()> {
-    let database_dir = bootstrap::database_path(&host_dir.file_path(CONTROL_PLANE_PROCESS));
-    ensure!(
-        database_dir.try_exists()?,
-        "{} is missing, and this server cannot rejoin its hosts without it. Put it back if you can. Otherwise, keep \
-         the data directory, and follow \"If the server is lost\" in docs/operators/growing.md",
-        database_dir.display()
-    );
     Ok(())
 }
 
@@ -164,17 +151,6 @@ pub fn prepare_node(host_dir: &HostDir, node: &NodeRef) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn server_rejoins_only_with_its_control_plane_data() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let host_dir = HostDir::new(dir.path()).expect("a valid path");
-        let error = check_can_rejoin(&host_dir).expect_err("the data is missing").to_string();
-        assert!(error.contains("growing.md"), "{error}");
-
-        fs::create_dir_all(dir.path().join("control-plane/directory")).expect("writable");
-        check_can_rejoin(&host_dir).expect("the data exists");
-    }
 
     #[test]
     fn directory_with_other_data_is_refused() {

@@ -14,10 +14,12 @@ use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
 use bulkhead_cli::{GlobalOptions, server::ServerOptions};
 use bulkhead_hosting::{
+    bootstrap,
     files::write_atomically,
     host_dir::{self, HostDir},
-    protocol::{HostMode, NodeAction},
+    protocol::{CONTROL_PLANE_PROCESS, HostMode, NodeAction},
     server_state::ServerState,
+    takeover,
 };
 use bulkhead_model::api::control_plane::AccountState;
 use bulkhead_router::console::ConsoleFactory;
@@ -28,12 +30,13 @@ use bulkhead_service::{
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
 };
 use futures::FutureExt as _;
-use std::{fs, pin::pin, sync::Arc};
+use std::{fs, path::Path, pin::pin, sync::Arc};
 use tokio::{sync::watch, time::timeout};
 
 /// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
-const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info,\
-    bulkhead_control_plane::context::cell_monitor=error";
+const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info";
+/// Before the takeover, the only cell is in this process, and would be reported as unreachable at every start.
+const SINGLE_SERVER_LOG_FILTER: &str = "bulkhead_control_plane::context::cell_monitor=error";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
@@ -49,7 +52,7 @@ struct Server {
     console_factory: ConsoleFactory,
     env: Env,
     has_node: bool,
-    /// Whether other hosts have joined the control plane.
+    /// Whether other hosts vote in the control plane.
     is_in_fleet: bool,
 }
 
@@ -59,7 +62,7 @@ pub async fn run(
     console_factory: ConsoleFactory,
 ) -> anyhow::Result<StopReason> {
     let env = Env::system();
-    let log = options.log.clone().unwrap_or_else(|| DEFAULT_LOG_FILTER.into());
+    let log = options.log.clone().unwrap_or_else(|| default_log_filter(&options.dir));
     let format = if logs_json { LogFormat::Json } else { LogFormat::Text };
     let mut logging = TelemetryConfig { log, format, ..TelemetryConfig::default() };
     logging.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
@@ -103,6 +106,14 @@ pub async fn run(
     Ok(if has_late_signal { StopReason::Signal } else { reason })
 }
 
+fn default_log_filter(dir: &Path) -> String {
+    // A directory that cannot be read is reported once logging has started.
+    match HostDir::new(dir).and_then(|host_dir| takeover::has_begun(&host_dir)) {
+        Ok(true) => DEFAULT_LOG_FILTER.into(),
+        Ok(false) | Err(_) => format!("{DEFAULT_LOG_FILTER},{SINGLE_SERVER_LOG_FILTER}"),
+    }
+}
+
 impl Server {
     fn prepare(
         options: ServerOptions,
@@ -122,9 +133,11 @@ impl Server {
         );
 
         let saved_ip = saved_addresses.map(|addresses| addresses.api.ip());
-        let is_in_fleet = desired_state.control_plane_addresses.len() > 1;
-        if is_in_fleet {
-            data_dir::check_can_rejoin(&host_dir)?;
+        let is_in_fleet = takeover::has_begun(&host_dir)?;
+        let database_dir = bootstrap::database_path(&host_dir.file_path(CONTROL_PLANE_PROCESS));
+        let has_control_plane = !is_in_fleet || database_dir.try_exists()?;
+        if !has_control_plane {
+            tracing::warn!("{} is missing, so this server uses the hosts' control plane", database_dir.display());
         }
         let fleet_address = addresses::fleet_address(options.fleet_address, saved_ip.filter(|_| is_in_fleet))?;
 
@@ -153,13 +166,19 @@ impl Server {
         }
 
         let identity = data_dir::update_identity(&host_dir, internal.api.ip(), is_new, &env.clock)?;
-        let layout = Layout { host_dir, identity, node, internal, public };
+        let layout = Layout { host_dir, identity, node, internal, public, has_control_plane };
         Ok((Self { options, environment, layout, console_factory, env, has_node, is_in_fleet }, state))
     }
 
     async fn serve(&self, state: ServerState, parts: &mut Parts) -> anyhow::Result<StopReason> {
         let configs = self.layout.generate_configs()?;
-        parts.start_storage(&configs, self.has_node).await?;
+        if self.layout.has_control_plane {
+            // The node calls the control plane while it starts.
+            parts.start_control_plane(&configs.control_plane).await?;
+        }
+        if self.has_node {
+            parts.start_node(&configs.node).await?;
+        }
         if let Some(node) = parts.node.as_ref().filter(|_| !state.is_set_up) {
             node.form_standalone_group().await?;
             wait_for_node(node).await?;
@@ -182,7 +201,9 @@ impl Server {
                 None => {
                     agent.client_addresses = match self.open_to_clients(parts, &configs.router).await {
                         Ok(addresses) => addresses,
-                        Err(_) if self.is_in_fleet && agent.receives_new_configuration().await => {
+                        Err(error) if self.is_in_fleet && agent.receives_new_configuration().await => {
+                            tracing::warn!("{error:#}");
+                            tracing::info!("Restarting with a new configuration.");
                             return Ok(StopReason::Reconfigured);
                         }
                         Err(error) => return Err(error),

@@ -1,7 +1,7 @@
 //! Starts and stops the control plane node, the cell node and the router. Each has its own tasks, so that they can stop
 //! in order.
 
-use crate::configs::{ConfigFile, Configs};
+use crate::configs::ConfigFile;
 use anyhow::{Context as _, anyhow};
 use bulkhead_router::{RunningRouter, console::ConsoleFactory};
 use bulkhead_service::{Env, config, telemetry::Metrics};
@@ -29,19 +29,19 @@ impl Parts {
         env
     }
 
-    /// Starts the control plane first, because the node calls it while it starts.
-    pub async fn start_storage(&mut self, configs: &Configs, has_node: bool) -> anyhow::Result<()> {
-        let config = config::load(configs.control_plane.write()?)?;
+    pub async fn start_control_plane(&mut self, file: &ConfigFile) -> anyhow::Result<()> {
+        let config = config::load(file.write()?)?;
         let start = bulkhead_control_plane::node::Node::start(config, self.new_env(), self.metrics.clone());
         let control_plane = self.control_plane.insert(start.await.context("the control plane failed to start")?);
         self.metrics = control_plane.metrics();
+        Ok(())
+    }
 
-        if has_node {
-            let config = bulkhead_cell::config::Config::load(configs.node.write()?)?;
-            self.node_address = Some(config.file.s3);
-            let start = bulkhead_cell::node::Node::start(config, self.new_env(), self.metrics.clone());
-            self.node = Some(start.await.context("the node failed to start")?);
-        }
+    pub async fn start_node(&mut self, file: &ConfigFile) -> anyhow::Result<()> {
+        let config = bulkhead_cell::config::Config::load(file.write()?)?;
+        self.node_address = Some(config.file.s3);
+        let start = bulkhead_cell::node::Node::start(config, self.new_env(), self.metrics.clone());
+        self.node = Some(start.await.context("the node failed to start")?);
         Ok(())
     }
 

@@ -22,6 +22,7 @@ use bulkhead_hosting::{
     process_record::ProcessRole,
     protocol::ports,
     server_state::ServerState,
+    takeover,
 };
 use bulkhead_model::{
     AccountId,
@@ -195,11 +196,9 @@ impl GlobalOptions {
     fn local_api_addresses(&self) -> Result<Vec<SocketAddr>, CliError> {
         let host_dir = HostDir::new(&self.data)?;
         if let Some(server) = ServerState::load(&host_dir)? {
-            let has_other_hosts =
-                host_dir.load_desired_state()?.is_some_and(|state| state.control_plane_addresses.len() > 1);
-            if !has_other_hosts {
-                return Ok(vec![server.addresses.api]);
-            }
+            let mut addresses = takeover::host_api_addresses(&host_dir, server.addresses.api.ip())?;
+            addresses.push(server.addresses.api);
+            return Ok(addresses);
         }
         if let Some(identity) = host_dir.load_identity()? {
             return Ok(host_dir

@@ -20,3 +20,4 @@ pub mod protocol;
 pub mod readiness;
 pub mod restart_backoff;
 pub mod server_state;
+pub mod takeover;

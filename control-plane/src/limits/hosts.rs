@@ -18,6 +18,9 @@ pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
+/// How long a starting standalone server listens for a leader among the hosts. It is longer than an election.
+pub const OUTDATED_COPY_WAIT: Duration = Duration::from_secs(3);
+
 /// The highest number in `NAME-old2`, which is the name of a replaced host whose successor has taken `NAME`.
 pub const FORMER_NAME_SUFFIX_MAX: u8 = 9;
 

@@ -1,4 +1,5 @@
 """Grows a standalone server into three hosts while a client writes, and then reads everything from those hosts.
+On the way, an outdated copy of the server is started, and the server loses its control plane data.
 
 Usage: grow_server.py PROGRAMS DIRECTORY. Run it as root in new mount, network and process namespaces, which also end the
 processes that it starts. Each machine is a network namespace on one bridge.
@@ -7,11 +8,12 @@ processes that it starts. Each machine is a network namespace on one bridge.
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from support.fleet import Account, CommandFailed, compliance, read, wait
+from support.fleet import DEADLINE_SECONDS, Account, CommandFailed, compliance, read, wait
 from support.logs import find_logs, last_warnings
 from support.standalone import ROOT_PASSWORD, ROOT_USER, ROOT_VARIABLES
 from support.tools import REPOSITORY
@@ -147,13 +149,53 @@ def assert_denied(s3, call, **arguments):
     assert status == 403, f"{call}: {status}"
 
 
-def start_server(server, *options):
+def spawn_server(server, *options):
     READY_FILE.unlink(missing_ok=True)
     options += ("--address", f"{server.address}:9000", "--ready-file", READY_FILE)
-    process = server.spawn("bulkhead", "server", server.data, *options, variables=ROOT_VARIABLES)
+    return server.spawn("bulkhead", "server", server.data, *options, variables=ROOT_VARIABLES)
+
+
+def start_server(server, *options):
+    process = spawn_server(server, *options)
     wait("the server to be ready", lambda: READY_FILE.exists() or process.poll() is not None)
     assert process.poll() is None
     return process
+
+
+def stop_server(process):
+    process.terminate()
+    assert process.wait() == 0
+
+
+def assert_outdated_copy_stops(server, copy):
+    """Starts a copy from before the first invitation at the server's address."""
+    current_disk, server.disk = server.disk, copy
+    log = DIRECTORY / "server.log"
+
+    def assert_stops(process):
+        """Returns what the copy has logged."""
+        assert process.wait(DEADLINE_SECONDS) != 0
+        output = log.read_text()[log_length:]
+        assert "directory is an outdated copy" in output, output
+        return output
+
+    log_length = len(log.read_text())
+    assert "Bulkhead is ready" not in assert_stops(spawn_server(server, "--fleet-address", server.address))
+
+    # Without a network, the copy cannot know. It stops once the hosts reach it.
+    log_length = len(log.read_text())
+    shell("ip link set to-server nomaster")
+    process = start_server(server, "--fleet-address", server.address)
+    shell("ip link set to-server master switch")
+    assert_stops(process)
+    server.disk = current_disk
+
+
+def lose_control_plane_data(server, earlier_copy):
+    """Also takes the saved desired state back to before the takeover, as if no report had been answered since."""
+    shutil.rmtree(server.disk / "control-plane")
+    shutil.copy(earlier_copy / "orders.json", server.disk)
+    server.refuses("has moved", "control-plane", "recover", "--from-cells")
 
 
 def start_backups(server):
@@ -187,8 +229,9 @@ def grow(server, hosts):
     tenant = Tenant(server)
     start_backups(server)
     server.refuses("--fleet-address", "host", "invite", "--az", "a")
-    process.terminate()
-    assert process.wait() == 0
+    stop_server(process)
+    copy = DIRECTORY / "copy"
+    shell(f"cp -a {server.disk} {copy}")
 
     process = start_server(server, "--fleet-address", server.address)
     name = server.json("host", "list")[0]["name"]
@@ -202,10 +245,23 @@ def grow(server, hosts):
 
         # A fitted cell would have to reach rates that these machines, which share their cores, cannot promise.
         assert "cell c1" in server.run("cell", "replace", "standalone", "--blueprint", "fit", "--dry-run")
+        wait("the server to stop voting", lambda: 1 not in hosts[0].json("status")["nodes"])
+        tenant.root.bucket("after-the-takeover")
+        tenant.write_more()
+
+    stop_server(process)
+    assert_outdated_copy_stops(server, copy)
+    lose_control_plane_data(server, copy)
+    process = start_server(server)
+    assert not (server.disk / "control-plane").exists()
+
+    with repeating(tenant.write):
+        tenant.write_more()
+        assert server.json("account", "show", "root")["cell"] == "standalone"
         hosts[0].run("cell", "replace", "standalone", "--blueprint", BLUEPRINT, "--yes")
         assert hosts[0].json("account", "show", "root")["cell"] == "c1"
 
-        # The server no longer votes, but still serves clients and assigns bucket names.
+        # The server has no cell, but still serves clients and assigns bucket names.
         tenant.root.bucket("after-the-move")
         tenant.write_more()
         tenant.root = tenant.root.on(hosts[0])

@@ -24,6 +24,7 @@ use bulkhead_hosting::{
     process_record::{ProcessRecord, ProcessRole},
     protocol::CONTROL_PLANE_PROCESS,
     server_state::ServerState,
+    takeover,
 };
 use bulkhead_model::{
     FleetId,
@@ -136,10 +137,10 @@ impl Recover {
         if bootstrap::database_path(&data_dir).exists() {
             return Err(BootstrapError::HasData { data_dir }.into());
         }
-        if host_dir.load_desired_state()?.is_some_and(|state| state.control_plane_addresses.len() > 1) {
+        if takeover::has_begun(host_dir)? {
             return Err(CliError::Failed(
-                "nothing was changed, because the control plane has moved from this server to three hosts; see \
-                 \"If the server is lost\" in docs/operators/growing.md"
+                "nothing was changed, because the control plane has moved from this server to three hosts. Start the \
+                 server as usual, and see \"If the server is lost\" in docs/operators/growing.md"
                     .into(),
             ));
         }

@@ -4,19 +4,22 @@ use crate::{
     context::Context,
     directory::read,
     hosts::rules::membership::{MembershipChange, next_change, standalone_node},
-    provision::hosts::{
-        HostProvisioner,
-        rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost},
+    provision::{
+        ProvisionError,
+        hosts::{
+            HostProvisioner,
+            rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost},
+        },
     },
 };
-use bulkhead_hosting::{protocol::ports, readiness};
+use bulkhead_hosting::{protocol::ports, readiness, takeover};
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::StoreError;
 use futures::future::join_all;
 use std::net::SocketAddr;
 
 /// Makes at most one change. A change that fails is decided again in the next pass.
-pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisioner) -> Result<(), StoreError> {
+pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisioner) -> Result<(), ProvisionError> {
     let replica = cx.directory.raft_replica();
     let hosts = control_plane_hosts(cx, host_provisioner)?;
     let Some(change) = plan_change(cx, &hosts)? else { return Ok(()) };
@@ -24,7 +27,14 @@ pub(super) async fn sync_membership(cx: &Context, host_provisioner: &HostProvisi
 
     let result = match &change {
         MembershipChange::AddLearner(learner) => replica.add_learner(learner).await,
-        MembershipChange::SetVoters(ids) => replica.set_members_with_learner(ids, server).await,
+        MembershipChange::SetVoters(ids) => {
+            if server == Some(cx.node_id) && *ids != [cx.node_id] {
+                let voters = hosts.iter().filter(|host| host.record.is_voter_candidate());
+                let addresses: Vec<_> = voters.map(|host| host.record.address).collect();
+                takeover::record(&host_provisioner.config.host_dir(), &addresses)?;
+            }
+            replica.set_members_with_learner(ids, server).await
+        }
         MembershipChange::ShrinkTo(voters) => {
             // Query the nodes directly, because the last report of a host that has just failed still counts as current.
             let client = cx.cell_admin.s3_client();
