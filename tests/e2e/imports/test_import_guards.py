@@ -247,7 +247,8 @@ def test_lifecycle_events_and_default_retention_wait_for_finish(fleet, account, 
     bucket.s3.put_object_lock_configuration(Bucket="data", ObjectLockConfiguration=lock)
     bucket.s3.put_bucket_lifecycle_configuration(Bucket="data", **rules)
     events = {"QueueArn": f"arn:minio:sqs::{WEBHOOK_NAME}:webhook", "Events": ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"]}
-    bucket.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={"QueueConfigurations": [events]})
+    notifications = {"QueueConfigurations": [events]}
+    bucket.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration=notifications)
 
     announced = create_event_queue(account)
     account.bucket("witness")

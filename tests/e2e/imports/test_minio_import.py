@@ -64,11 +64,12 @@ class BusyImport:
         self.importer = importer
         self.minio = minio
         self.writer = writer
-        # The victims by the number of the download at which they are killed.
+        # The victims by the size of `downloaded` at which they are killed.
         self.kills = kills
         self.nodes = processes(importer.fleet, cell=importer.account.cell())
         self.lock = threading.Lock()
-        self.downloads = 0
+        # The versions that the importer has requested, except those of the writer.
+        self.downloaded = set()
         self.writes_left = 0
         self.process = None
         self.dead_node = None
@@ -77,12 +78,13 @@ class BusyImport:
         if not request.is_download:
             return
         with self.lock:
-            self.downloads += 1
+            if request.key not in WRITER_KEYS:
+                self.downloaded.add((request.bucket, request.key, *request.query.get("versionId", [])))
             if self.writes_left:
                 self.writes_left -= 1
                 self.writer.step()
-            if victim := self.kills.pop(self.downloads, None):
-                print(f"killing the {victim} at download {self.downloads}")
+            if victim := self.kills.pop(len(self.downloaded), None):
+                print(f"killing the {victim} at {request.bucket}/{request.key}")
                 self.kill(victim)
 
     def kill(self, victim):
