@@ -16,7 +16,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -39,7 +39,7 @@ pub struct Source(Arc<Client>);
 impl Source {
     /// Sends no request.
     pub fn new(endpoint: Endpoint, env: Env) -> Result<Self> {
-        Client::new("source", endpoint, env).map(Self)
+        Client::new("source", endpoint, &[], env).map(Self)
     }
 
     /// Starts a GET. An empty `key` addresses the bucket, and an empty `bucket` the service. MinIO's admin API is
@@ -66,9 +66,9 @@ impl Source {
 pub struct Destination(Arc<Client>);
 
 impl Destination {
-    /// Sends no request.
-    pub fn new(endpoint: Endpoint, env: Env) -> Result<Self> {
-        Client::new("destination", endpoint, env).map(Self)
+    /// Sends no request. After a failed connection, the client changes to the next of `other_urls`.
+    pub fn new(endpoint: Endpoint, other_urls: &[String], env: Env) -> Result<Self> {
+        Client::new("destination", endpoint, other_urls, env).map(Self)
     }
 
     /// Starts an S3 request. An empty `key` addresses the bucket, and an empty `bucket` the service.
@@ -92,6 +92,9 @@ impl Destination {
 struct Client {
     side: &'static str,
     endpoint: Endpoint,
+    /// The endpoint's URL, and its alternatives.
+    urls: Vec<String>,
+    url_index: AtomicUsize,
     signer: Signer,
     pool: Pool<Body>,
     env: Env,
@@ -99,7 +102,7 @@ struct Client {
 }
 
 impl Client {
-    fn new(side: &'static str, mut endpoint: Endpoint, env: Env) -> Result<Arc<Self>> {
+    fn new(side: &'static str, mut endpoint: Endpoint, other_urls: &[String], env: Env) -> Result<Arc<Self>> {
         endpoint.url.truncate(endpoint.url.trim_end_matches('/').len());
         let host = endpoint.url.strip_prefix("https://").or(endpoint.url.strip_prefix("http://"));
         if host.is_none_or(|host| host.is_empty() || host.contains(['/', '?', '#', '@'])) {
@@ -116,7 +119,19 @@ impl Client {
 
         let Endpoint { region, access_key_id, secret_access_key, .. } = endpoint.clone();
         let signer = Signer { region, access_key_id, secret_access_key };
-        Ok(Arc::new(Self { side, endpoint, signer, pool, env, has_responded: AtomicBool::new(false) }))
+
+        let has_same_scheme = |url: &&String| url.starts_with("https:") == endpoint.url.starts_with("https:");
+        let urls = [&endpoint.url].into_iter().chain(other_urls.iter().filter(has_same_scheme)).cloned().collect();
+        Ok(Arc::new(Self {
+            side,
+            endpoint,
+            urls,
+            url_index: AtomicUsize::new(0),
+            signer,
+            pool,
+            env,
+            has_responded: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -227,8 +242,9 @@ impl Call<'_> {
     }
 
     async fn start(&self, stream: Option<(Body, u64)>) -> Result<Response<Body>> {
-        let Client { endpoint, signer, pool, env, has_responded, .. } = self.client;
-        let signed = self.request.sign(signer, &endpoint.url, env.clock.wall_time());
+        let Client { urls, url_index, signer, pool, env, has_responded, .. } = self.client;
+        let index = url_index.load(Relaxed);
+        let signed = self.request.sign(signer, &urls[index % urls.len()], env.clock.wall_time());
         let (mut head, bytes) = signed.map_err(|cause| self.connection_error(cause))?.into_parts();
 
         let (body, size) = stream.unwrap_or_else(|| (full_body(bytes.clone()), bytes.len() as u64));
@@ -238,6 +254,7 @@ impl Call<'_> {
 
         let response = pool.send(http::Request::from_parts(head, body)).await;
         has_responded.fetch_or(response.is_ok(), Relaxed);
+        url_index.fetch_max(index + usize::from(response.is_err()), Relaxed);
         response.map_err(|cause| self.connection_error(cause))
     }
 

@@ -105,13 +105,13 @@ class BusyImport:
             self.dead_node = None
 
     def run_pass(self):
-        """A pass may report errors, because the source changes and fails. It must not crash."""
+        """A pass must succeed unless it is killed, although the source changes and both sides fail."""
         with self.lock:
             for _ in range(WRITES_PER_PASS):
                 self.writer.step()
             self.writes_left = WRITES_PER_PASS
             self.process = self.importer.spawn("run", "--parallel", 4)
-        assert self.importer.wait(self.process) in (0, 1, -signal.SIGKILL)
+        assert self.importer.wait(self.process) in (0, -signal.SIGKILL)
 
 
 def assert_same_permissions(minio, fleet):
@@ -141,7 +141,7 @@ def test_import_from_a_busy_minio_survives_kills_and_changes_no_answer(fleet, ac
     source = minio.root().s3
     buckets, hidden = fill_minio(minio)
     permissions.add_identities(minio)
-    importer = Importer(account, proxy.url, minio.key, "--endpoint-url", fleet.s3_url)
+    importer = Importer(account, proxy.url, minio.key)
     importer.scan_drives(minio.data)
 
     # Every object with a body must be downloaded, so each of these points is reached.

@@ -52,7 +52,8 @@ impl Target {
             secret_access_key: secret.clone(),
             ca_bundle: options.ca_bundle.clone(),
         };
-        let destination = Destination::new(endpoint, env.clone())?;
+        let other_urls = account.endpoints.get(1..).filter(|_| options.endpoint_url.is_none());
+        let destination = Destination::new(endpoint, other_urls.unwrap_or_default(), env.clone())?;
 
         let key_id: AccessKeyId = key_id.parse().expect("the prefix and hex digits form a valid id");
         let key_request = SetKey {

@@ -41,8 +41,11 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, mut listed: ListedKey, loc
     }
 
     for (version, replaced) in appended {
-        if let Some(replaced) = replaced {
-            target.unlock(key, replaced).await?;
+        match replaced {
+            // A standby could receive a marker before the removal of the version that it replaces.
+            Some(replaced) if version.object.is_none() => target.delete(key, replaced).await?,
+            Some(replaced) => target.unlock(key, replaced).await?,
+            None => {}
         }
 
         let Some(object) = &version.object else {
