@@ -18,6 +18,12 @@ pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
 /// The text of [`TransferErrorCode::TicketRevoked`].
 pub const TICKET_REVOKED_MESSAGE: &str = "the ticket was revoked because a newer job has begun";
 
+/// Whether another S3 service's `400` for a plain GET says that the object needs its owner's key (SSE-C). Services have
+/// no error code for that.
+pub fn is_missing_customer_key(message: &str) -> bool {
+    message.to_ascii_lowercase().contains("encrypt")
+}
+
 /// The cause of a failed transfer, for the causes that a caller acts on. The numbers are sent between processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]

@@ -39,7 +39,17 @@ fn bucket_import_matches_golden_bytes() {
     lines.add("Changed", &Outcome::Ok(CommandResponse::ImportedVersionChanged(version_id)));
     lines.add("InProgress", &Outcome::Err(Rejection::BucketImportInProgress));
 
-    assert_eq!(lines.0, ["GOLD"]);
+    assert_eq!(
+        lines.0,
+        [
+            "Record 0f0173036b65790201",
+            "Marker 0f0214616161616161616161616161616161616161616100",
+            "Open 0f03000035036b65790001017301",
+            "Write 0f03000035036b657901010214616161616161616161616161616161616161616102001a0101016b000000000000",
+            "Changed 0f001102146161616161616161616161616161616161616161",
+            "InProgress 0f012f"
+        ]
+    );
     assert_eq!(hex::encode(keys::buckets::import(bucket).key), "110000000000000001");
     let pointer = keys::versions::pointer(bucket, "k", version_id.to_name()).expect("the id is foreign");
     assert_eq!(pointer.key, [keys::versions::null_version_pointer(bucket, "k").key, vec![b'a'; 20]].concat());

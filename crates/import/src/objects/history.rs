@@ -53,7 +53,7 @@ mod tests {
     /// Each letter is a version id. An upper-case letter is another write with that id, and `!` skips the version.
     fn history(text: &str) -> Vec<Version> {
         let parse = |word: &str| {
-            let object = ObjectDetails { etag: word[..1].into(), ..ObjectDetails::default() };
+            let object = ObjectDetails { etag: hex::encode(&word[..1]), ..ObjectDetails::default() };
             let version = Version::new(word[..1].to_lowercase(), Timestamp(0), Some(object));
             Version { skip_reason: word.ends_with('!').then_some("skipped"), ..version }
         };

@@ -5,7 +5,7 @@ use super::{
     version::{CUSTOMER_KEY_REASON, NULL_ID, Version, header},
 };
 use crate::{Error, Result, Source, client::Call};
-use bulkhead_model::api::import::ObjectDetails;
+use bulkhead_model::{api::import::ObjectDetails, error_text::is_missing_customer_key};
 use bulkhead_s3_client::responses::parse_error;
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
@@ -113,10 +113,9 @@ impl SourceBucket {
         }
 
         let error = parse_error(response.body());
-        let message = error.message.to_ascii_lowercase();
         match response.status() {
             StatusCode::NOT_FOUND if is_absent_code(&error.code) => Ok(Presence::Absent),
-            StatusCode::BAD_REQUEST if message.contains("encrypt") => Ok(Presence::CustomerEncrypted),
+            StatusCode::BAD_REQUEST if is_missing_customer_key(&error.message) => Ok(Presence::CustomerEncrypted),
             _ => Err(Error::rejected(call.describe(), &response)),
         }
     }
