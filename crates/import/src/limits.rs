@@ -79,8 +79,8 @@ pub const SAMPLE_OBJECTS_MAX: usize = 32;
 pub const SAMPLE_OBJECT_BYTES_MAX: u64 = 16 << 20;
 pub const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The size of a file of hidden keys, which is held in memory. This is enough for about 200,000 keys.
-pub const HIDDEN_KEYS_FILE_BYTES_MAX: u64 = 32 << 20;
+/// The versions of all hidden keys, which are held in memory.
+pub const HIDDEN_VERSIONS_MAX: usize = 250_000;
 /// The size of the list of versions in one of MinIO's `xl.meta` files.
 pub const XL_META_BYTES_MAX: u64 = 64 << 20;
 

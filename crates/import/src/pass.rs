@@ -12,7 +12,7 @@ use crate::{
 };
 use bulkhead_model::{api::import::RuleExpirations, text::format_count};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 /// What lifecycle rules would delete, by bucket and rule id.
 pub type Expirations = BTreeMap<String, BTreeMap<String, RuleExpirations>>;
@@ -87,10 +87,21 @@ impl<O: Operator> Import<'_, O> {
 
         self.pass(destination, &occupants, &mut report, objects::Mode::Verify { locks: true, bytes: false }).await;
 
+        self.report_outdated_scan();
         if self.options.findings.counts().errors == 0 {
-            self.warn_about_uploads(&report).await?;
+            self.warn_about_uploads(&report).await;
         }
         Ok(report)
+    }
+
+    /// A key that was written after the scan could be hidden, and nothing else would reveal it.
+    fn report_outdated_scan(&self) {
+        let scanned_at = self.options.hidden_keys.as_ref().and_then(|keys| keys.scanned_at);
+        if scanned_at.is_some_and(|scanned_at| scanned_at.0 < self.options.newest_write.load(Relaxed)) {
+            let message = "the source was written after its drives were scanned. Stop all writes, run `bulkhead import \
+                scan-drives` again, and then `bulkhead import run`";
+            self.options.findings.error("hidden keys", message);
+        }
     }
 
     pub async fn preview_expirations(&self, destination: &Destination, report: &PassReport) -> Result<Expirations> {
@@ -231,11 +242,18 @@ impl<O: Operator> Import<'_, O> {
         let is_finished = |(name, occupant): (&String, _)| {
             buckets::classify(name, Some(occupant), source_name) == Ok(BucketState::Finished)
         };
+        let is_unfinished = |bucket: &BucketReport| matches!(bucket.state, BucketState::New | BucketState::Open);
         let blocked_count = report.buckets_in(BucketState::Blocked).count();
         let reason_to_omit = match self.with_identities {
             Some(false) => return,
             Some(true) | None if !is_minio => Some("only those of MinIO can be imported"),
             Some(true) => None,
+            // The source may have withdrawn access to the buckets that are still being imported.
+            None if occupants.iter().any(is_finished) && report.buckets.iter().any(is_unfinished) => {
+                let message = "left out, because a finished bucket shows that they may have changed here. Choose \
+                    --identities or --no-identities";
+                return findings.skipped("users and keys", message);
+            }
             None if occupants.iter().any(is_finished) => {
                 Some("a finished bucket shows that they may have changed here. To include them, add --identities")
             }
@@ -254,15 +272,15 @@ impl<O: Operator> Import<'_, O> {
         }
     }
 
-    pub(crate) async fn warn_about_uploads(&self, report: &PassReport) -> Result<()> {
+    pub(crate) async fn warn_about_uploads(&self, report: &PassReport) {
         for bucket in report.buckets_in(BucketState::New).chain(report.buckets_in(BucketState::Open)) {
-            let count = objects::count_open_uploads(&self.selection.source, &bucket.name).await?;
-            if count > 0 {
-                let uploads = format_count(count, "unfinished multipart upload");
-                self.options.findings.warning(&bucket.name, format!("{uploads} will not be copied"));
-            }
+            let message = match objects::count_open_uploads(&self.selection.source, &bucket.name).await {
+                Ok(0) => continue,
+                Ok(count) => format!("{} will not be copied", format_count(count, "unfinished multipart upload")),
+                Err(error) => format!("unfinished multipart uploads are not copied, and cannot be counted: {error}"),
+            };
+            self.options.findings.warning(&bucket.name, message);
         }
-        Ok(())
     }
 
     pub(crate) fn settings(&self) -> Settings<'_> {

@@ -76,7 +76,8 @@ class Importer:
         """Passes the hidden keys of a MinIO drive to all later commands."""
         file = Path(self.fleet.dir, "hidden-keys")
         file.write_text(self.fleet.run("import", "scan-drives", directory).stdout)
-        self.options += ["--hidden-keys", file]
+        if file not in self.options:
+            self.options += ["--hidden-keys", file]
 
     def complete(self):
         """Runs the commands of a cutover. All of them must succeed."""

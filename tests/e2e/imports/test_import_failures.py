@@ -207,3 +207,47 @@ def test_bandwidth_limit_slows_the_copy(root, minio, importer):
 
     # The limit may allow a burst of one second.
     assert time.monotonic() - started_at >= 3
+
+
+def test_finish_refuses_a_scan_that_is_older_than_a_write(root, minio, importer):
+    bucket = Bucket(minio.root(), "data")
+    importer.scan_drives(minio.data)
+    bucket.put("a")
+    bucket.put("a/hidden")
+    importer("run")
+    assert importer("finish", "--yes", status=FAILED).subjects("error") == "hidden keys"
+
+    importer.scan_drives(minio.data)
+    importer.complete()
+    assert read(root.s3, "data", "a/hidden") == read(bucket.s3, "data", "a/hidden")
+
+
+def test_object_that_only_seems_to_be_replaced_is_an_error(minio, proxy, importer):
+    Bucket(minio.root(), "data").put("file")
+
+    proxy.after = lambda request, response: request.is_download and response.fail(412, "PreconditionFailed")
+    assert importer("run", status=FAILED).subjects("error") == "data/file"
+
+
+def test_locks_that_a_policy_hides_below_one_prefix_are_an_error(root, minio):
+    bucket = Bucket(minio.root(), "data", lock=True)
+    bucket.put("open")
+    bucket.put("secret/held", ObjectLockLegalHoldStatus="ON")
+    admin = {"Effect": "Allow", "Action": ["admin:*"]}
+    hide_holds = deny(["s3:GetObjectLegalHold"], ["arn:aws:s3:::data/secret/*"])
+    policies = {"no-holds": [admin, allow(["s3:*"], permissions.EVERYTHING), hide_holds]}
+    permissions.load_identities(minio, policies, {"importer": ["no-holds"]})
+    key = {"access_key_id": "importer", "secret_access_key": permissions.secret_of("importer")}
+    importer = Importer(root, minio.s3_url, key, "--no-identities")
+
+    assert importer("run", "--locks", "--yes", status=FAILED).subjects("error") == "data/secret/held"
+
+
+def test_identities_need_a_choice_once_only_some_buckets_are_finished(minio, importer):
+    for name in ("first", "second"):
+        Bucket(minio.root(), name)
+    importer("run")
+    importer("finish", "--bucket", "first", "--yes")
+
+    assert importer("finish", "--yes", status=FAILED).subjects("skipped") == "users and keys"
+    assert importer("finish", "--yes", "--identities").states() == {"first": "finished", "second": "finished"}

@@ -160,6 +160,7 @@ def test_import_from_a_busy_minio_survives_kills_and_changes_no_answer(fleet, ac
 
     # These keys were imported while they still worked.
     permissions.revoke_some_access(minio.mc())
+    importer.scan_drives(minio.data)
     assert set(importer.complete().states().values()) == {"finished"}
     assert "bulkhead-import-" not in fleet.run("key", "list", account.id).stdout
 

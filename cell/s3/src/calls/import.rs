@@ -68,6 +68,7 @@ fn object_details(object: Object) -> ObjectDetails {
     ObjectDetails {
         size: object.len,
         etag: etag::format(&object.etag),
+        part_count: object.parts.len() as u64,
         headers: headers.chain(user_metadata).collect(),
         tags: object.attributes.tags.into_iter().collect(),
         retention,

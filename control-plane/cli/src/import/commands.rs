@@ -15,6 +15,7 @@ use bulkhead_import::{
     hidden_keys::HiddenKeys,
     objects,
     pass::{Import, PassReport, Step},
+    selection::SourceKind,
 };
 use bulkhead_model::text::{format_bytes, format_count};
 use bulkhead_service::{Env, shutdown::wait_for_signal};
@@ -60,10 +61,15 @@ pub async fn run(
     let mut session = Session::new(global, json, &options.destination, &env).await?;
     session.options.parallel = options.parallel;
     session.options.bytes_per_second = options.bandwidth;
-    session.options.hidden_keys = options.hidden_keys.as_deref().map(HiddenKeys::load).transpose()?.map(Arc::new);
+    let hidden_keys = options.hidden_keys.as_deref().map(|file| HiddenKeys::load(file, &options.buckets));
+    session.options.hidden_keys = hidden_keys.transpose()?.map(Arc::new);
 
     let selection = options.select_buckets(&env).await?;
     session.options.source_kind = selection.source_kind().await;
+    if selection.has_all_buckets && session.options.source_kind == SourceKind::Minio {
+        let message = "MinIO lists only the buckets that this key may use. To be sure of all, use the root credentials";
+        session.options.findings.warning("buckets", message);
+    }
     if selection.is_minio && options.hidden_keys.is_none() {
         session.options.findings.warning(
             "hidden keys",

@@ -201,9 +201,10 @@ fn parallel_parser() -> RangedU64ValueParser<usize> {
 
 fn scan_drives(drives: &[PathBuf]) -> Result<Output, CliError> {
     let mut output = BufWriter::new(io::stdout());
-    let count = hidden_keys::scan_drives(drives, &mut output)?;
+    let count = hidden_keys::scan_drives(drives, Env::system().clock.wall_time(), &mut output)?;
     output.flush().map_err(|error| CliError::Failed(format!("cannot print the keys: {error}")))?;
 
-    eprintln!("Found {}.", format_count(count, "hidden key"));
+    let per_drive = if drives.len() > 1 { ", counting each once per drive" } else { "" };
+    eprintln!("Found {}{per_drive}.", format_count(count, "hidden key"));
     Ok(Output::already_printed())
 }

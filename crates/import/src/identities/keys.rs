@@ -201,7 +201,7 @@ impl<O: Operator> Identities<'_, O> {
         if root_name(export, &endpoint.access_key_id) != Some(&endpoint.access_key_id) {
             let message = "is not imported, because MinIO does not export it. If applications use it, import with the \
                 root credentials";
-            self.findings.warning("root key", message);
+            self.findings.skipped("root key", message);
             return Ok(None);
         }
 

@@ -7,10 +7,10 @@
 use super::{
     multipart,
     pass::Pass,
-    source_bucket::is_gone,
+    source_bucket::{Presence, is_gone},
     target_bucket::TargetBucket,
     transfer::SourceObject,
-    version::{header, parse_etag},
+    version::{NULL_ID, header, parse_etag, parse_http_date},
 };
 use crate::{Error, Result, client::Call, limits, retries::Retries};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
@@ -47,10 +47,10 @@ pub async fn copy_object(pass: &Pass, target: &TargetBucket, object: SourceObjec
             copy_whole(pass, target, object, trusts_etag.then_some(md5)).await
         };
 
-        match result {
+        match result.or_else(|error| if is_gone(&error) { Ok(Outcome::Vanished) } else { Err(error) }) {
             // Old releases of MinIO gave random ETags that end in `-1` to unencrypted objects too.
             Ok(Outcome::Mismatch { is_encrypted }) => trusts_etag &= !is_encrypted && part_count != Some(1),
-            Err(error) if is_gone(&error) => return Ok(Outcome::Vanished),
+            Ok(Outcome::Vanished) if !has_vanished(pass, object).await? => {}
             // The response to the completion was lost, or reported an error after its status.
             Err(error) if error.code() == Some("NoSuchUpload") => {}
             Err(error) if error.status().is_some_and(|status| status.is_success()) => {}
@@ -58,7 +58,21 @@ pub async fn copy_object(pass: &Pass, target: &TargetBucket, object: SourceObjec
         }
     }
 
-    Err(invalid_response("its bytes do not match its ETag or checksum, or its upload was lost repeatedly"))
+    Err(invalid_response("it repeatedly did not match its ETag or checksum, or its upload was lost"))
+}
+
+/// A proxy or a faulty source can make a version that still exists look deleted or replaced.
+async fn has_vanished(pass: &Pass, object: SourceObject<'_>) -> Result<bool> {
+    let Presence::Object(headers) = pass.source.find(object.key, Some(&object.version.id)).await? else {
+        return Ok(true);
+    };
+
+    // Only `null` can be replaced by another write.
+    let etag = header(&headers, "etag").map(|etag| etag.trim_matches('"'));
+    let is_other_write = etag.is_some_and(|etag| parse_etag(etag).is_some() && etag != object.object.etag);
+    let date = header(&headers, "last-modified").and_then(parse_http_date);
+    let is_newer = date.is_some_and(|date| date.unix_seconds() > object.version.modified_at.unix_seconds());
+    Ok(object.version.id == NULL_ID && (is_other_write || is_newer))
 }
 
 /// Copies with one GET and one PUT, if `md5` is given.

@@ -3,12 +3,13 @@
 use super::{
     copy::{self, Outcome},
     history::{self, Changes},
+    multipart::LOST_PARTS_MESSAGE,
     pass::Pass,
     source_bucket::is_gone,
     source_history::{ListedKey, read_history},
     target_bucket::TargetBucket,
     transfer::SourceObject,
-    version::Version,
+    version::{Version, parse_etag},
 };
 use crate::Result;
 use bulkhead_model::api::import::ObjectDetails;
@@ -27,6 +28,7 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, mut listed: ListedKey, loc
 
     for (version, copy) in kept {
         let Some((object, copy)) = version.object.as_ref().zip(copy.object.as_ref()) else { continue };
+        report_lost_parts(pass, key, version, copy);
         pass.count(|totals| totals.kept_bytes += object.size);
 
         if object.tags != copy.tags {
@@ -64,6 +66,12 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, mut listed: ListedKey, loc
     }
 
     Ok(())
+}
+
+fn report_lost_parts(pass: &Pass, key: &str, version: &Version, copy: &ObjectDetails) {
+    if parse_etag(&copy.etag).and_then(|(_, count)| count).is_some_and(|count| count != copy.part_count) {
+        pass.findings().skipped(pass.subject(key, version), LOST_PARTS_MESSAGE);
+    }
 }
 
 fn has_same_locks(object: &ObjectDetails, copy: &ObjectDetails) -> bool {
@@ -108,6 +116,7 @@ pub async fn verify(pass: &Pass, target: &TargetBucket, mut listed: ListedKey, l
 
     for (version, copy) in kept {
         let Some((object, copy)) = version.object.as_ref().zip(copy.object.as_ref()) else { continue };
+        report_lost_parts(pass, key, version, copy);
         if object.tags != copy.tags {
             report(version, "has other tags");
         }

@@ -28,7 +28,7 @@ use crate::{Destination, Findings, Result, Source, hidden_keys::HiddenKeys, limi
 use futures::{FutureExt as _, TryStreamExt as _, stream};
 use listing::{Listing, Side};
 use pass::Pass;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 use target_bucket::TargetBucket;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub struct Options {
     pub findings: Findings,
     /// Can be shared by the passes over several buckets.
     pub progress: Arc<Progress>,
+    /// The date of the newest version that a pass has seen in the source, in milliseconds since 1970.
+    pub newest_write: Arc<AtomicU64>,
 }
 
 impl Options {
@@ -62,6 +64,7 @@ impl Options {
             hidden_keys: None,
             findings,
             progress: Arc::default(),
+            newest_write: Arc::default(),
         }
     }
 

@@ -19,6 +19,9 @@ use md5::{Digest as _, Md5};
 use serde::{Deserialize, de::IgnoredAny};
 use std::ops::Range;
 
+pub const LOST_PARTS_MESSAGE: &str =
+    "was copied with other part boundaries, and without a checksum of its parts, because the source does not tell them";
+
 type Digest = [u8; 16];
 
 struct Upload<'u> {
@@ -76,7 +79,7 @@ pub async fn copy(pass: &Pass, target: &TargetBucket, object: SourceObject<'_>, 
     let result = match upload.run().await {
         Ok(true) => {
             if part_count.is_some() && !keeps_parts {
-                pass.findings().warning(pass.subject(key, version), "was copied with other part boundaries");
+                pass.findings().skipped(pass.subject(key, version), LOST_PARTS_MESSAGE);
             }
             return Ok(Outcome::Copied);
         }

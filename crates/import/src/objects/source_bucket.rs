@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{Error, Result, Source, client::Call};
 use bulkhead_model::{api::import::ObjectDetails, error_text::is_missing_customer_key};
-use bulkhead_s3_client::responses::parse_error;
+use bulkhead_s3_client::responses::{parse_error, parse_xml};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use std::{
@@ -174,6 +174,9 @@ impl SourceBucket {
         for (subresource, _) in locks.into_iter().filter(|(_, is_present)| !is_present) {
             let call = self.get(key, Some(id)).query(subresource, "");
             match call.send_optional(&["NoSuchObjectLockConfiguration"]).await {
+                Ok(Some(response)) if !parse_xml::<Lock>(response.body()).is_some_and(Lock::is_absent) => {
+                    return Err(call.invalid_response("the version has a lock that HEAD did not show"));
+                }
                 Ok(_) => {}
                 Err(error) if is_gone(&error) => return Ok(false),
                 Err(error) => return Err(with_permission_advice(error)),
@@ -202,6 +205,20 @@ fn is_absent_code(code: &str) -> bool {
 /// Whether a GET failed because the object was deleted, or was replaced by another object or by a delete marker.
 pub fn is_gone(error: &Error) -> bool {
     error.code().is_some_and(|code| is_absent_code(code) || matches!(code, "PreconditionFailed" | "MethodNotAllowed"))
+}
+
+/// A retention or a legal hold.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Lock {
+    mode: String,
+    status: String,
+}
+
+impl Lock {
+    fn is_absent(self) -> bool {
+        self.mode.is_empty() && !self.status.eq_ignore_ascii_case("ON")
+    }
 }
 
 #[derive(Deserialize)]

@@ -9,7 +9,10 @@ use super::{
 };
 use crate::{Error, Result, limits, selection::SourceKind};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::atomic::Ordering::Relaxed,
+};
 
 const SCAN_ADVICE: &str =
     "If the source is MinIO, run `bulkhead import scan-drives` now and pass its output as --hidden-keys";
@@ -111,6 +114,7 @@ fn count_and_report_skipped(pass: &Pass, key: &str, versions: &[Version]) {
     pass.count(|totals| totals.keys += u64::from(!versions.is_empty()));
 
     for version in versions {
+        pass.options.newest_write.fetch_max(version.modified_at.0, Relaxed);
         pass.count(|totals| {
             totals.skipped_versions += u64::from(version.skip_reason.is_some());
             totals.delete_markers += u64::from(version.object.is_none());

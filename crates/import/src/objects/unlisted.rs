@@ -3,12 +3,11 @@
 use super::{
     listing::{Listing, Side},
     source_bucket::{Presence, SourceBucket},
-    version::{NULL_ID, Version, header, to_timestamp, unquote_etag},
+    version::{NULL_ID, Version, header, parse_http_date, unquote_etag},
 };
 use crate::{Error, Result, hidden_keys::HiddenVersion};
 use bulkhead_model::{Timestamp, api::import::ObjectDetails};
 use http::HeaderMap;
-use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
 /// Returns the versions of a key, oldest first, or `None` if the key exists but its history is unknown.
 ///
@@ -52,7 +51,7 @@ fn parse_object(id: &str, scanned_date: Timestamp, headers: &HeaderMap) -> Resul
     let parse = || {
         let size = header(headers, "content-length")?.parse().ok()?;
         let etag = unquote_etag(header(headers, "etag")?);
-        let date = to_timestamp(OffsetDateTime::parse(header(headers, "last-modified")?, &Rfc2822).ok()?)?;
+        let date = parse_http_date(header(headers, "last-modified")?)?;
 
         // The scan has the more precise date, unless the version has been overwritten since.
         let date = if date.unix_seconds() == scanned_date.unix_seconds() { scanned_date } else { date };

@@ -8,7 +8,10 @@ use bulkhead_model::{
 };
 use http::HeaderMap;
 use std::collections::BTreeMap;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use time::{
+    OffsetDateTime,
+    format_description::well_known::{Rfc2822, Rfc3339},
+};
 
 pub const NULL_ID: &str = "null";
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
@@ -180,7 +183,11 @@ pub fn parse_date(text: &str) -> Option<Timestamp> {
     to_timestamp(OffsetDateTime::parse(text, &Rfc3339).ok()?)
 }
 
-pub fn to_timestamp(date: OffsetDateTime) -> Option<Timestamp> {
+pub fn parse_http_date(text: &str) -> Option<Timestamp> {
+    to_timestamp(OffsetDateTime::parse(text, &Rfc2822).ok()?)
+}
+
+fn to_timestamp(date: OffsetDateTime) -> Option<Timestamp> {
     u64::try_from(date.unix_timestamp_nanos() / 1_000_000).ok().map(Timestamp)
 }
 

@@ -26,10 +26,16 @@ impl Settings<'_> {
     /// may exceed it. [`Settings::apply_quota`] sets it afterwards.
     ///
     /// # Errors
-    /// Fails if versioning or Object Lock may be wrong, so that no object must be copied. Other failures are findings.
+    /// Fails if versioning, Object Lock or the ACL may be wrong, so that no object must be copied. Other failures are findings.
     pub async fn sync(&self, bucket: &str, mode: Mode<'_>) -> Result<()> {
         let pass = Pass { source: self.source, is_minio: self.is_minio, findings: self.findings, bucket, mode };
         pass.sync_versioning_and_lock().await?;
+        if pass.read_destination(&ACL).await?.is_some_and(|acl| translate::grants_others_access(&acl)) {
+            return Err(Error::Usage(
+                "the destination's bucket has an ACL that gives others access. Delete the bucket with `bulkhead import \
+                 cancel`, and import it again".into(),
+            ));
+        }
 
         let mut results = vec![pass.sync_policy().await, pass.sync_notifications().await, pass.sync_quota().await];
         for setting in [&TAGS, &CORS, &WEBSITE, &ENCRYPTION, &LIFECYCLE, &REPLICATION, &LOGGING, &ACL] {

@@ -64,15 +64,18 @@ impl Pass<'_> {
             return self.skip(format_args!("its {} is not imported. Set it up after the import", setting.description));
         }
 
-        let owner = document.child("Owner").map_or("", |owner| owner.text_of("ID"));
-        let grants = document.all("AccessControlList").flat_map(|list| &list.children);
-        let is_other = |grantee: &Element| {
-            !grantee.text_of("URI").is_empty() || (!owner.is_empty() && grantee.text_of("ID") != owner)
-        };
-        if grants.filter_map(|grant| grant.child("Grantee")).any(is_other) {
+        if grants_others_access(document) {
             self.skip("its ACL gives others access, and is not imported. Use a bucket policy after the import");
         }
     }
+}
+
+pub fn grants_others_access(document: &Element) -> bool {
+    let owner = document.child("Owner").map_or("", |owner| owner.text_of("ID"));
+    let grants = document.all("AccessControlList").flat_map(|list| &list.children);
+    let is_other =
+        |grantee: &Element| !grantee.text_of("URI").is_empty() || (!owner.is_empty() && grantee.text_of("ID") != owner);
+    grants.filter_map(|grant| grant.child("Grantee")).any(is_other)
 }
 
 /// The rule that `bulkhead server` gives new buckets, because MinIO allows requests from any origin.

@@ -67,6 +67,8 @@ pub struct ObjectDetails {
     pub size: u64,
     /// Without quotes.
     pub etag: String,
+    /// The number of parts in which the object is stored, or 0 if it was not uploaded in parts.
+    pub part_count: u64,
     /// The stored headers by their lower-case names, such as `content-type` and `x-amz-meta-colour`. Includes
     /// `x-amz-storage-class` unless it is `STANDARD`.
     pub headers: BTreeMap<String, String>,
