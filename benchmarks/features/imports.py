@@ -138,7 +138,7 @@ def parse():
     parser.add_argument("programs", type=Path, help="directory with the programs to measure")
     parser.add_argument("--rounds", type=int, default=4, help="measurements of each program for each size")
     parser.add_argument("--small-objects", type=int, default=5000, help="number of 4 KiB objects; 0 skips them")
-    parser.add_argument("--large-objects", type=int, default=12, help="number of large objects; 0 skips them")
+    parser.add_argument("--large-objects", type=int, default=32, help="number of large objects; 0 skips them")
     parser.add_argument("--large-mib", type=int, default=64, help="size of the large objects")
     parser.add_argument("--memory-objects", type=int, nargs="*", default=[20_000, 200_000], help="bucket sizes at which memory is measured")
     parser.add_argument("--parallel", type=int, default=32, help="transfers that run at once in both programs")

@@ -48,9 +48,7 @@ impl<O: Operator> Import<'_, O> {
             }
         }
 
-        if let Err(error) = self.warn_about_uploads(&plan.report).await {
-            findings.error("uploads", error);
-        }
+        self.warn_about_uploads(&plan.report).await;
         Ok(plan)
     }
 

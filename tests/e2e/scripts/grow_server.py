@@ -13,7 +13,14 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.fleet import DEADLINE_SECONDS, Account, CommandFailed, compliance, read, wait
+from support.fleet import (
+    DEADLINE_SECONDS,
+    Account,
+    CommandFailed,
+    compliance,
+    read,
+    wait,
+)
 from support.logs import find_logs, last_warnings
 from support.standalone import ROOT_PASSWORD, ROOT_USER, ROOT_VARIABLES
 from support.tools import REPOSITORY
