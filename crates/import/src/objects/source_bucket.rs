@@ -174,7 +174,7 @@ impl SourceBucket {
         for (subresource, _) in locks.into_iter().filter(|(_, is_present)| !is_present) {
             let call = self.get(key, Some(id)).query(subresource, "");
             match call.send_optional(&["NoSuchObjectLockConfiguration"]).await {
-                Ok(Some(response)) if !parse_xml::<Lock>(response.body()).is_some_and(Lock::is_absent) => {
+                Ok(Some(response)) if !parse_xml::<Lock>(response.body()).is_some_and(|lock| lock.is_absent()) => {
                     return Err(call.invalid_response("the version has a lock that HEAD did not show"));
                 }
                 Ok(_) => {}
@@ -216,7 +216,7 @@ struct Lock {
 }
 
 impl Lock {
-    fn is_absent(self) -> bool {
+    fn is_absent(&self) -> bool {
         self.mode.is_empty() && !self.status.eq_ignore_ascii_case("ON")
     }
 }
