@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let targets: [&[Target]; 16] = [
         &bulkhead_archive::fuzz::TARGETS,
+        &bulkhead_import::fuzz::TARGETS,
         &bulkhead_cell_chunks::fuzz::TARGETS,
         &bulkhead_cell_index::fuzz::TARGETS,
         &bulkhead_cell_admission::fuzz::TARGETS,

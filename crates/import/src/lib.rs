@@ -7,6 +7,8 @@ pub mod buckets;
 pub mod client;
 pub mod error;
 pub mod findings;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod hidden_keys;
 pub mod identities;
 pub mod limits;

@@ -91,6 +91,13 @@ impl<'b> Reader<'b> {
     }
 }
 
+/// Fuzz target. The input is the byte string after the start of the file.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(input: &[u8]) {
+    let versions = parse_versions(Reader(input)).unwrap_or_default();
+    assert!(versions.len() <= input.len() / 16, "each version has an id of 16 bytes");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,7 +28,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     ("crates/transfer", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
-    ("crates/import", &["model s3 policy service s3-client"]),
+    ("crates/import", &["fuzzing model s3 policy service s3-client"]),
     ("router", &["fuzzing model s3 service"]),
     // Only the executable depends on the console, so that a change to it recompiles neither the router nor the cell.
     ("console", &["model service s3-client router"]),
@@ -65,7 +65,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     // Only this test crate may combine the router, the cell and the load test's consistency checker.
     (
         "tests/simulation",
-        &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli loadtest"],
+        &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli import loadtest"],
     ),
 ];
 const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";

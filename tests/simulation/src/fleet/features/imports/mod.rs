@@ -3,6 +3,7 @@
 //! write to the bucket in the meantime.
 
 mod checks;
+mod limits;
 
 use super::{Action, Actor, Feature, Invariant, objects};
 use crate::fleet::{
