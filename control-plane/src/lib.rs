@@ -6,6 +6,7 @@
 pub mod access;
 pub mod accounts;
 pub mod acme;
+pub mod audit_backup;
 pub mod buckets;
 pub mod cell_client;
 pub mod cell_recovery;

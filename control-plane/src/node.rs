@@ -3,6 +3,7 @@
 
 use crate::{
     accounts::controller::{AccountReconciler, purge::Purger, restrictions::RestrictionCollector},
+    audit_backup::controller::AuditBackupController,
     buckets::controller::ClaimReconciler,
     cell_client::CellAdminClient,
     cell_recovery::controller::{CellRecoveryController, ExpelledWritesSaver, FreshnessMarkerWriter},
@@ -464,6 +465,7 @@ fn start_jobs(
     cx.start_per_cell_controller(ExpelledWritesSaver(cx.clone()));
     cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
+    cx.start_controller(AuditBackupController::new(cx.clone()));
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
     }

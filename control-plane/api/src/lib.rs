@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 mod accounts;
+mod audit_backup;
 mod backups;
 mod cell_recovery;
 mod cells;
@@ -30,6 +31,10 @@ mod write_off;
 
 pub use accounts::{
     AccessKeyInfo, Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, KeyOwner,
+};
+pub use audit_backup::{
+    AuditFile, AuditFileContents, AuditFilePage, AuditFinding, AuditFindingKind, AuditVerification,
+    BackedUpAuditEntries,
 };
 pub use backups::{
     AccountBackupStatus, BackupOverview, BackupPoint, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope,

@@ -211,7 +211,8 @@ enum Command {
     Operation(operation::Command),
     /// Show who changed what, and when.
     ///
-    /// By default, shows the changes made by operators, oldest first, up to 500 at a time.
+    /// By default, shows the changes made by operators, oldest first, up to 500 at a time. With --verify or
+    /// --from-backup, the exit status is 1 if there is a gap or a sign of tampering.
     ///
     /// With --requests, --bucket or --object, shows the most recent changes made by tenants instead. The exit status is
     /// 1 if some nodes or cells could not be searched.

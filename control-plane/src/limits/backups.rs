@@ -49,3 +49,11 @@ pub const MISSING_BACKUPS_MAX: usize = 128;
 pub const TARGET_CHECK_ERROR_CHARS_MAX: usize = 500;
 /// How long a request that sets the target waits for its files to reach this host, and then for the checks.
 pub const NEW_TARGET_WAIT: Duration = Duration::from_secs(5);
+
+/// The interval at which new entries of the audit log are written to the backup target.
+pub const AUDIT_BACKUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Verification reports an entry that is not backed up after this time.
+pub const AUDIT_BACKUP_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
+/// An audit file takes no further entries once their text has this size.
+pub const AUDIT_FILE_TEXT_BYTES: usize = 256 << 10;
+pub const AUDIT_FILES_PER_RESPONSE: usize = 16;

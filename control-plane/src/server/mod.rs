@@ -9,7 +9,7 @@ mod tests;
 
 use crate::{
     access::{self, api::tokens::InitialToken},
-    accounts, acme, buckets, cell_recovery, cells,
+    accounts, acme, audit_backup, buckets, cell_recovery, cells,
     context::Context,
     host_config, hosts,
     http::{
@@ -33,6 +33,7 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     access::api::routes,
     accounts::api::routes,
     acme::api::routes,
+    audit_backup::api::routes,
     backups::api::routes,
     buckets::api::routes,
     cells::api::routes,

@@ -132,8 +132,7 @@ def test_drill_finds_damage_in_the_backup(server):
     server.backup_target()
     server.run("backup", "start", "root")
 
-    files = (file for file in Path(server.backups).rglob("*") if file.is_file())
-    pack = max(files, key=lambda file: file.stat().st_size)
+    [pack] = Path(server.backups).rglob("*.pack")
     pack.chmod(0o600)
     overwrite(pack)
     assert "damaged" in server.fails("backup", "drill", "root")

@@ -24,7 +24,7 @@ use std::num::NonZeroUsize;
 #[serde(deny_unknown_fields)]
 pub struct AuditQuery {
     #[serde(default)]
-    after: u64,
+    pub after: u64,
     before: Option<u64>,
     #[serde(default)]
     newest_first: bool,
@@ -39,7 +39,7 @@ pub struct AuditQuery {
 }
 
 /// The criteria that an audit entry must match. A field that is `None` matches every entry.
-struct Filter {
+pub struct Filter {
     /// Exclusive bounds of the sequence number.
     after: u64,
     before: u64,
@@ -52,7 +52,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, HttpError> {
+    pub fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, HttpError> {
         let parse_time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::parse_time(name, &text))
         };
@@ -68,7 +68,7 @@ impl Filter {
         })
     }
 
-    fn matches(&self, record: &AuditRecord) -> bool {
+    pub fn matches(&self, record: &AuditRecord) -> bool {
         // Search the text of the target and of the records before and after the change, because keys, bucket name
         // claims and operations also contain the id of their account.
         let mentions_account = |account: AccountId| {
@@ -101,7 +101,11 @@ pub async fn list(
     let mut entries = search(&view, &filter, limit)?;
     entries.truncate(limit);
 
-    let response = entries.into_iter().map(|(sequence, record)| AuditEntry {
+    Ok(Json(entries.into_iter().map(|(sequence, record)| to_entry(sequence, record)).collect()))
+}
+
+pub fn to_entry(sequence: u64, record: AuditRecord) -> AuditEntry {
+    AuditEntry {
         sequence,
         at: record.at,
         action: action_name(&record),
@@ -110,9 +114,7 @@ pub async fn list(
         target: record.target,
         before: record.before,
         after: record.after,
-    });
-
-    Ok(Json(response.collect()))
+    }
 }
 
 /// Searches forwards until at least `limit` entries match or the log ends.

@@ -2,6 +2,7 @@
 //! directory's tables, it maintains in-memory indexes of their rows.
 
 use crate::{
+    audit_backup,
     context::{
         Context,
         health::{BackupIndex, CopyIndex, DataProtectionIndexes},
@@ -33,10 +34,11 @@ const DRILL_ROOM_BACKUPS_MAX: usize = 2_000;
 
 /// Returns the problems of backups and restore drills. Also sets the gauge for the age of the oldest backup.
 pub fn backup_problems(
+    cx: &Context,
     indexes: &mut DataProtectionIndexes,
-    directory: &Directory,
     now: Timestamp,
 ) -> Result<(Vec<DetectedProblem>, BackupCoverage), StoreError> {
+    let directory = &cx.directory;
     let backup_config = read::backups::backup_config(&directory.local_view())?;
     update_backup_index(indexes, directory, &backup_config)?;
     let view = directory.local_view();
@@ -79,6 +81,8 @@ pub fn backup_problems(
     // Unreadable backups are reported once, as a problem of the target.
     let checks = read::backups::target_checks(&view)?;
     problems.extend(data_protection::backup_target_problems(&checks));
+    let audit_job = cx.job_runner.list().into_iter().find(|job| job.job == audit_backup::JOB_NAME);
+    problems.extend(audit_job.and_then(|job| data_protection::audit_backup_problem(&job, &checks)));
     Ok((problems, coverage.without_unreadable(count_unreadable_backups(index, &checks))))
 }
 

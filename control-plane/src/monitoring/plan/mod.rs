@@ -96,8 +96,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     detected_problems.extend(hosts::shared_standby_problems(cx, &protection_indexes.copies.1)?);
     detected_problems.extend(written_off_cell_problems(cx, &view)?);
 
-    let (backup_problems, backup_coverage) =
-        backups_and_copies::backup_problems(&mut protection_indexes, &cx.directory, now)?;
+    let (backup_problems, backup_coverage) = backups_and_copies::backup_problems(cx, &mut protection_indexes, now)?;
     detected_problems.extend(backup_problems);
     let backup_summary = backups_and_copies::backup_summary(cx, &view, &protection_indexes, backup_coverage.summary())?;
 

@@ -9,14 +9,14 @@ use crate::{
         },
         rules::cell::format_time,
     },
-    limits::{OPERATION_STUCK_AFTER, standbys::STANDBY_OUT_OF_SYNC_REPORT_AFTER},
+    limits::{JOB_FAILURES_BEFORE_REPORT, OPERATION_STUCK_AFTER, standbys::STANDBY_OUT_OF_SYNC_REPORT_AFTER},
     transfers::backups::{record::BackupRecord, rules::target_problems},
 };
 use bulkhead_api::{
     BackupRestore,
     health::{ProblemKind, Severity},
 };
-use bulkhead_model::{AccountId, CellId, Timestamp, text};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::JobStatus, text};
 use bulkhead_worker::backups::repository::days;
 use std::time::Duration;
 
@@ -207,6 +207,19 @@ pub fn backup_target_problems(checks: &TargetChecks) -> Vec<DetectedProblem> {
         .into_iter()
         .map(|problem| protection_warning(problem.kind, "backup target".into(), problem.description, &problem.remedy))
         .collect()
+}
+
+/// Reports repeated failures of `job`, which backs up the audit log, unless they are a known problem of the target.
+pub fn audit_backup_problem(job: &JobStatus, checks: &TargetChecks) -> Option<DetectedProblem> {
+    let error = job.last_error.as_ref().filter(|_| job.consecutive_failures >= JOB_FAILURES_BEFORE_REPORT)?;
+    checks.0.iter().all(|check| check.error.is_none()).then(|| DetectedProblem {
+        severity: Severity::Warning,
+        kind: ProblemKind::JobFailing,
+        subject: "audit log".into(),
+        description: format!("it cannot be backed up: {}", error.reason),
+        tenant_impact: "none".into(),
+        remediation: "let the control plane write to the backup target".into(),
+    })
 }
 
 /// Reports that the latest restore drill (a test restore of a backup) failed, or that a successful drill is more than a

@@ -13,4 +13,4 @@ pub mod rules;
 #[cfg(test)]
 mod temporary_cell_tests;
 #[cfg(test)]
-mod tests;
+pub mod tests;

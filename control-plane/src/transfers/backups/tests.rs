@@ -21,7 +21,7 @@ fn account() -> AccountId {
 }
 
 /// A fleet with one account in cell `c1`, and the backup target that the fleet owns.
-async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupRepository) {
+pub async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupRepository) {
     let fixture = ControlPlaneFixture::start().await;
     let path = |name: &str| fixture.temp_dir.path().join(name).to_string_lossy().into_owned();
     fs::write(path("backup.key"), "0f".repeat(32)).expect("writable");

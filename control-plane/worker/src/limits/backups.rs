@@ -56,3 +56,9 @@ pub const BACKUP_SETTING_DAYS_MAX: u32 = 3_650;
 /// The maximum number of damaged, and therefore skipped, chunks that an index file lists. Once a chain with a completed
 /// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;
+
+/// The maximum size of a file in the backup of the audit log.
+pub const AUDIT_FILE_BYTES_MAX: usize = 8 << 20;
+const _: () = assert!(AUDIT_FILE_BYTES_MAX <= READ_BYTES_MAX);
+/// The number of those files in each folder. It determines their paths, so it must never change.
+pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;

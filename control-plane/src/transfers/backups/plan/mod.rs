@@ -376,7 +376,7 @@ fn pending_restore_usage(running_restores: &[(AccountId, RestoreRecord)], cell: 
     )
 }
 
-pub(super) async fn open_repository(cx: &Context) -> Result<BackupRepository, HttpError> {
+pub async fn open_repository(cx: &Context) -> Result<BackupRepository, HttpError> {
     let target = read::backups::backup_config(&cx.directory.linearizable_view().await?)?.target;
     let no_target_error = || HttpError::conflict("no backup target is set; see `bulkhead backup target --help`");
     Ok(BackupRepository::open(target.ok_or_else(no_target_error)?, &cx.env).await?)

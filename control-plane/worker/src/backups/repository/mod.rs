@@ -9,6 +9,7 @@
 //! Invariant: files are immutable, and an index file is written after its pack files. A crash can therefore leave
 //! unreferenced pack files, but never an index file that references a missing one.
 
+mod audit_files;
 pub mod backup;
 mod bucket;
 mod chain;
@@ -30,6 +31,7 @@ mod tests;
 mod verify;
 pub mod writer;
 
+pub use audit_files::{RawAuditFile, audit_file_path};
 pub use chain::{Chain, ChainMarker, IndexFileSummary};
 pub use handle::{ChainHandle, MissingFiles, SecretsKey};
 pub use history::HistoryEvent;

@@ -15,6 +15,7 @@ use crate::{
     net::{CLIENT_HOST, host_address},
 };
 use async_trait::async_trait;
+use bulkhead_api::{AuditFindingKind, AuditVerification};
 use bulkhead_model::FleetId;
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
@@ -153,6 +154,8 @@ impl Feature for BackupStore {
                 format!("{file} was written without object lock")
             });
         }
+
+        check_audit_log_backup(fleet).await;
     }
 
     /// Injects the backup store faults whose result is predictable only in a fleet that is otherwise healthy.
@@ -188,6 +191,22 @@ impl Feature for BackupStore {
             }
         }
     }
+}
+
+/// No fault tampers with the audit log, so its backup must have every entry, and only a recovery may have lost some.
+async fn check_audit_log_backup(fleet: &Fleet) {
+    let was_recovered = fleet.history().events.iter().any(|event| event.kind == "recover");
+    let result = fleet
+        .eventually(async || {
+            let mut verification: AuditVerification = fleet.query_cli("audit --verify").await?;
+            verification.findings.retain(|finding| !was_recovered || finding.kind != AuditFindingKind::LostEntries);
+            if verification.findings.is_empty() { Ok(()) } else { Err(format!("{verification:?}")) }
+        })
+        .await;
+
+    fleet.require(result.is_ok(), Invariant::CommandsReportAccurately, || {
+        format!("the backup of the audit log is not intact: {result:?}")
+    });
 }
 
 async fn start_and_cancel_drill(fleet: &Fleet, account: usize) {

@@ -1,5 +1,7 @@
 //! `bulkhead audit`: searches the changes made by operators and by tenants.
 
+mod backup;
+
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
@@ -50,6 +52,16 @@ pub struct Audit {
     /// Include the control plane's internal steps. JSON output always includes them.
     #[arg(long)]
     all: bool,
+    /// Read the operators' changes from the backup target, which also has those that have expired or were lost.
+    #[arg(long, conflicts_with_all = ["requests", "bucket", "object", "after"])]
+    from_backup: bool,
+    /// Check the log of the operators' changes, and its backup, for gaps and tampering.
+    ///
+    /// With --from, findings in files that were written before that time are ignored.
+    #[arg(long, conflicts_with_all = [
+        "requests", "bucket", "object", "after", "who", "what", "account", "to", "full", "all", "from_backup",
+    ])]
+    verify: bool,
 }
 
 impl Audit {
@@ -111,12 +123,28 @@ impl Audit {
                 .with_exit_status((!result.gap_reasons.is_empty()).into()));
         }
 
-        let (entries, hidden_count) =
-            self.fetch_entries(api, json || self.all || self.who.as_deref() == Some(INTERNAL_CALLER)).await?;
+        if self.verify {
+            return backup::verify(&self, api).await;
+        }
+
+        let show_internal = json || self.all || self.who.as_deref() == Some(INTERNAL_CALLER);
+        if self.from_backup {
+            return backup::search(&self, api, show_internal).await;
+        }
+
+        let (entries, hidden_count) = self.fetch_entries(api, show_internal).await?;
         if json {
             return Ok(Output::new(String::new(), &entries));
         }
 
+        let mut text = self.entries_text(api, &entries, hidden_count).await;
+        if let Some(last) = entries.get(HISTORY_ENTRIES_PER_RESPONSE - 1) {
+            text.push_str(&format!("For later entries, add --after {}\n", last.sequence));
+        }
+        Ok(Output::new(text, &entries))
+    }
+
+    async fn entries_text(&self, api: &Connection, entries: &[AuditEntry], hidden_count: usize) -> String {
         let accounts: Vec<_> = entries.iter().flat_map(|entry| mentioned_accounts(&entry.target)).collect();
         let names = api.account_names(accounts).await;
         let format_row = |entry: &AuditEntry| {
@@ -143,12 +171,8 @@ impl Audit {
             ));
         }
 
-        if let Some(last) = entries.get(HISTORY_ENTRIES_PER_RESPONSE - 1) {
-            text.push_str(&format!("For later entries, add --after {}\n", last.sequence));
-        }
-
         if self.full {
-            for entry in &entries {
+            for entry in entries {
                 let format_value = |record: &Option<String>| record.clone().unwrap_or_else(|| "-".into());
                 text.push_str(&format!(
                     "\n{} {}\n  before  {}\n  after   {}\n",
@@ -160,7 +184,7 @@ impl Audit {
             }
         }
 
-        Ok(Output::new(text, &entries))
+        text
     }
 }
 

@@ -1,0 +1,46 @@
+//! `/v1/audit/files`: reads and decrypts the files of the audit log's backup.
+
+use super::{endpoints, record::AuditFileRecord};
+use crate::{
+    access::api::audit::{AuditQuery, Filter, to_entry},
+    context::Context,
+    http::{error::ApiResult, extract::QueryParams, routes::Routes},
+    limits::backups::AUDIT_FILES_PER_RESPONSE,
+    transfers::backups::plan::{open_repository, target},
+};
+use axum::{Json, extract::State};
+use bulkhead_api::{AuditFile, AuditFileContents, AuditFilePage};
+use futures::future::try_join_all;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::LIST_FILES, list_files)
+}
+
+async fn list_files(
+    State(cx): State<Context>,
+    QueryParams(query): QueryParams<AuditQuery>,
+) -> ApiResult<AuditFilePage> {
+    let after = query.after;
+    let filter = Filter::from_query(query, &cx)?;
+    let repository = open_repository(&cx).await?;
+    let fleet = target::fleet_id(&cx.directory.local_view())?;
+
+    let mut numbers = repository.audit_files_after(after).await?;
+    numbers.truncate(AUDIT_FILES_PER_RESPONSE);
+    let raw_files = try_join_all(numbers.iter().map(|number| repository.read_audit_file(*number))).await?;
+
+    let files = numbers.into_iter().zip(raw_files).map(|(number, raw_file)| AuditFile {
+        number,
+        contents: AuditFileRecord::decode(&raw_file).map(|record| to_contents(record, &filter)),
+        digest: raw_file.digest,
+    });
+    Ok(Json(AuditFilePage { fleet, now: cx.env.clock.wall_time(), files: files.collect() }))
+}
+
+fn to_contents(record: AuditFileRecord, filter: &Filter) -> AuditFileContents {
+    let last_sequence = record.last_sequence();
+    let AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries } = record;
+    let matching_entries = (first_sequence..).zip(entries).filter(|(_, entry)| filter.matches(entry));
+    let entries = matching_entries.map(|(sequence, entry)| to_entry(sequence, entry)).collect();
+    AuditFileContents { fleet, written_at, previous_digest, first_sequence, last_sequence, entries }
+}
