@@ -3,7 +3,7 @@
 use bulkhead_model::{Timestamp, api::control_plane::TlsPurpose};
 use bulkhead_service::{
     env::{Clock, Rng},
-    tls::{CertificateAuthority, TlsError, expiry, x509},
+    tls::{CertificateAuthority, TlsError, expiry, key_digest, x509},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -59,6 +59,11 @@ pub fn issue_for_public_key(
     clock: &Clock,
 ) -> Result<String, Error> {
     sign(ca_key, name, &[address.to_string()], &EcPublicKey(key), days, clock)
+}
+
+/// Returns the digest by which a host's key is revoked. `public_key` is a P-256 point in hexadecimal.
+pub fn host_key_digest(public_key: &str) -> String {
+    key_digest(&EcPublicKey(&hex::decode(public_key).unwrap_or_default()).subject_public_key_info())
 }
 
 struct EcPublicKey<'a>(&'a [u8]);

@@ -315,6 +315,8 @@ fn api_listener_options() -> ListenerOptions {
     ListenerOptions {
         connections_max: API_CONNECTIONS_MAX,
         connections_per_source_max: API_CONNECTIONS_MAX,
+        // A revoked host must be able to learn that it has to stop.
+        path_for_revoked_clients: Some(crate::hosts::endpoints::REPORT.spec.path),
         ..ListenerOptions::new("api")
     }
 }

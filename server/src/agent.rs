@@ -21,9 +21,10 @@ use bulkhead_hosting::{
     protocol::{
         CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, HostReport, MachineHardware, NodeAction,
         NodeRef, ProcessReport, ROUTER_PROCESS, RegisterServerRequest, RegisterServerResponse, ReportResponse,
-        RunningProcess, Secret,
+        RunningProcess, Secret, revoked_keys_digest,
     },
 };
+use bulkhead_model::api::error::REVOKED_CODE;
 use bulkhead_service::{
     Env, build,
     client::{Client, ClientError, FailoverClient},
@@ -166,7 +167,7 @@ impl<'a> Agent<'a> {
         let call = client.call_json(spec.method.clone(), spec.path, Some(&request), timeout);
         let response: RegisterServerResponse = match call.await {
             Ok(response) => response,
-            Err(ClientError::Rejected { status, error }) if status.is_client_error() => {
+            Err(ClientError::Rejected { status, error }) if status.is_client_error() && error.code != REVOKED_CODE => {
                 bail!("the control plane rejected this server: {}", error.message)
             }
             Err(error) => return Ok(Err(error.to_string())),
@@ -235,6 +236,7 @@ impl<'a> Agent<'a> {
             router_serves_only_plain_http: bulkhead_agent::router_serves_only_plain_http(host_dir),
             errors: self.errors.clone(),
             certificate_expires_at: certificate_expires_at(host_dir),
+            revoked_keys_digest: self.desired_state.as_ref().and_then(|state| revoked_keys_digest(&state.revoked_keys)),
             last_desired_state_etag: self.desired_state_etag.clone(),
             ..HostReport::default()
         })

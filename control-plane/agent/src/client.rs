@@ -54,7 +54,7 @@ impl ControlPlaneClient {
         }))
     }
 
-    /// Saves the host's TLS certificate and the desired state from a response if they are new.
+    /// Saves the host's TLS certificate, the revoked keys and the desired state from a response if they are new.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -63,6 +63,7 @@ impl ControlPlaneClient {
         response: &ReportResponse,
         current_desired_state: Option<&HostDesiredState>,
     ) -> Result<(), HostError> {
+        self.host_dir.add_revoked_keys(&response.desired_state.revoked_keys)?;
         if let Some(certificate) = &response.certificate {
             write_atomically(&self.host_dir.mutual_tls_files().certificate, certificate)?;
             tracing::info!("renewed the host's TLS certificate");

@@ -7,7 +7,7 @@ use bulkhead_hosting::{
     files::create_private_dir,
     host_dir::{self, HostDir},
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
-    protocol::{HasMeasurements as _, HostDesiredState, HostReport, ReportResponse, ports},
+    protocol::{HasMeasurements as _, HostDesiredState, HostReport, ReportResponse, ports, revoked_keys_digest},
     server_state::ServerState,
 };
 use bulkhead_service::{
@@ -150,6 +150,9 @@ async fn report_loop(
 
         let outgoing_report = HostReport {
             certificate_expires_at: super::client::certificate_expires_at(&control_plane_client.host_dir),
+            revoked_keys_digest: current_desired_state
+                .as_ref()
+                .and_then(|state| revoked_keys_digest(&state.revoked_keys)),
             last_desired_state_etag: desired_state_etag.clone(),
             ..report.clone()
         };

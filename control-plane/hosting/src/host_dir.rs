@@ -23,6 +23,7 @@ use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls::TlsConfig;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
+    collections::BTreeSet,
     fs, io,
     net::IpAddr,
     os::unix::fs::MetadataExt as _,
@@ -123,6 +124,21 @@ impl HostDir {
         write_json(&self.file_path("orders.json"), desired_state)
     }
 
+    /// Makes the host's processes refuse these keys too. Keys are never removed, because a recovered directory may not
+    /// know all of them.
+    pub fn add_revoked_keys(&self, digests: &[String]) -> Result<(), HostError> {
+        let file = self.mutual_tls_files().revoked_keys_file();
+        let text = read_text(&file)?.unwrap_or_default();
+        let listed: BTreeSet<_> = text.lines().collect();
+        let added: Vec<_> = digests.iter().map(String::as_str).filter(|digest| !listed.contains(digest)).collect();
+        if added.is_empty() {
+            return Ok(());
+        }
+
+        let lines: Vec<_> = text.lines().chain(added).collect();
+        files::write_atomically(&file, &(lines.join("\n") + "\n"))
+    }
+
     /// Returns the most recently received addresses of the control plane.
     pub fn control_plane_addresses(&self, identity: &HostIdentity) -> Result<Vec<IpAddr>, HostError> {
         Ok(self.load_desired_state()?.map_or_else(
@@ -197,6 +213,19 @@ pub fn tls_files(data_dir: &Path) -> TlsConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn revoked_keys_are_added_once_and_never_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let host_dir = HostDir::new(dir.path()).expect("an absolute path");
+        fs::create_dir(dir.path().join("tls")).expect("writable");
+        for digests in [&["a", "b"][..], &[], &["b", "c"]] {
+            let digests: Vec<_> = digests.iter().map(ToString::to_string).collect();
+            host_dir.add_revoked_keys(&digests).expect("writable");
+        }
+
+        assert_eq!(fs::read_to_string(dir.path().join("tls/ca.revoked")).expect("readable"), "a\nb\nc\n");
+    }
 
     #[test]
     fn token_file_may_start_with_byte_order_mark() {

@@ -16,6 +16,7 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -283,6 +284,9 @@ pub struct HostDesiredState {
     /// The processes of the roles that an operator has removed from the host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed_processes: Vec<String>,
+    /// The digests of the keys of revoked hosts, in ascending order. The host adds them to those that it has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revoked_keys: Vec<String>,
 }
 
 /// The settings of a host's transfer worker.
@@ -296,6 +300,11 @@ impl HostDesiredState {
     pub fn build_of(&self, process: &str) -> &str {
         self.builds.by_process.get(process).unwrap_or(&self.default_build)
     }
+}
+
+/// Identifies a value of [`HostDesiredState::revoked_keys`]. Returns `None` if it is empty.
+pub fn revoked_keys_digest(revoked_keys: &[String]) -> Option<String> {
+    (!revoked_keys.is_empty()).then(|| hex::encode(Sha256::digest(revoked_keys.concat())))
 }
 
 /// The builds that the latest rollout has assigned to a host.
@@ -427,6 +436,8 @@ pub struct HostReport {
     /// The parts of the desired state that the host cannot apply, each with the reason.
     #[serde(rename = "troubles")]
     pub errors: Vec<String>,
+    /// Identifies the revoked keys in the desired state that the host last stored.
+    pub revoked_keys_digest: Option<String>,
     /// The time at which the host's certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
     /// The ETag of the last desired state that the host received. If the desired state is still the same, the control
@@ -559,6 +570,12 @@ pub struct Host {
     /// The host that is taking over this host's roles and nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<HostName>,
+    /// Whether the fleet no longer accepts the host's token and certificate.
+    #[serde(default)]
+    pub is_revoked: bool,
+    /// Whether the host is reporting, but has not confirmed that it refuses all revoked hosts.
+    #[serde(default)]
+    pub lacks_revocations: bool,
     #[serde(rename = "machine")]
     pub hardware: MachineHardware,
     /// `None` while the host is not reporting.

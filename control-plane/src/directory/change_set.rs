@@ -272,8 +272,8 @@ impl<'a> ChangeSet<'a> {
         }
     }
 
-    /// Records that the host's token is no longer valid. This also imposes a restriction, which survives a recovery of
-    /// the directory.
+    /// Records that the host's token is no longer valid. This also imposes restrictions on the token and the host's
+    /// key, which survive a recovery of the directory.
     pub fn revoke_host_token(&mut self, record: &HostRecord) {
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
     }

@@ -26,6 +26,9 @@ pub const REPLACE: Endpoint<ReplaceHostRequest, InviteResponse, 1> = Endpoint::p
 )
 .require_admin()
 .with_status(201);
+pub const REVOKE: Endpoint<(), Host, 1> =
+    Endpoint::post("/v1/hosts/{host}/revoke", "Make the fleet refuse the host's token and certificate permanently.")
+        .require_admin();
 pub const ADD_ROLE: Endpoint<(), Host, 2> =
     Endpoint::post("/v1/hosts/{host}/roles/{role}", "Give a host the role control-plane, router or worker.")
         .require_admin();

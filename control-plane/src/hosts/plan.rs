@@ -12,13 +12,16 @@ use crate::{
         maintenance::{FleetState, MaintenanceDecision},
     },
 };
-use bulkhead_hosting::protocol::{Host, HostState};
+use bulkhead_hosting::protocol::{Host, HostState, revoked_keys_digest};
 use bulkhead_model::HostName;
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeSet;
 
 const TWO_VOTERS_MESSAGE: &str = "the control plane has only two nodes and cannot tolerate a failure; run `bulkhead \
                                   host add-role HOST control-plane` for a host in the third AZ";
+
+const REVOKED_MESSAGE: &str = "its token and certificate are revoked";
+const LACKS_REVOCATIONS_MESSAGE: &str = "it still accepts a revoked host";
 
 /// Returns the replacements whose new host has joined.
 pub fn observe_replacements(
@@ -87,6 +90,7 @@ pub fn describe_hosts(
     let cells = read::cells(view)?;
     let fleet_state = FleetState::new(&all_hosts, &cells, cx.directory.raft_replica().status().members.len());
     let replacements = observe_replacements(cx, host_provisioner, view)?;
+    let revoked_keys_digest = revoked_keys_digest(&read::hosts::revoked_keys(view)?);
 
     // A missing third node is shown once, on the first host of the control plane.
     let control_plane_hosts: Vec<_> =
@@ -106,7 +110,14 @@ pub fn describe_hosts(
             MaintenanceDecision::NoChange => None,
         };
 
+        let is_revoked = read::hosts::is_revoked(view, &record.token_digest)?;
+        let lacks_revocations = !is_revoked
+            && revoked_keys_digest.is_some()
+            && report.as_ref().is_some_and(|report| report.revoked_keys_digest != revoked_keys_digest);
+
         let mut blockers = describe_replacements(&replacements, &host.name);
+        blockers.extend(is_revoked.then(|| REVOKED_MESSAGE.into()));
+        blockers.extend(lacks_revocations.then(|| LACKS_REVOCATIONS_MESSAGE.into()));
         blockers.extend(wait_reason);
         blockers.extend(report.iter().flat_map(|report| report.errors.clone()));
         if has_two_voters && control_plane_hosts.first() == Some(&&host.name) {
@@ -123,6 +134,8 @@ pub fn describe_hosts(
             state: fleet_state.state(host),
             blockers,
             replaced_by: replacement.map(|replacement| replacement.new.name.clone()),
+            is_revoked,
+            lacks_revocations,
             nodes: record
                 .nodes
                 .into_iter()

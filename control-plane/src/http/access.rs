@@ -115,13 +115,11 @@ impl Authenticator {
         let (name, digest) = parsed.ok_or_else(HttpError::unauthorized)?;
         let view = self.directory.local_view();
         let name = match read::hosts::host(&view, &name)? {
-            Some(_) if read::is_token_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
+            _ if read::hosts::is_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
             Some(host) if auth::constant_time_eq(host.token_digest.as_bytes(), digest.as_bytes()) => {
                 format!("{HOST_CALLER_PREFIX}{name}")
             }
-            Some(_) | None => read::hosts::removed_host(&view, &digest)?
-                .map(|_| REMOVED_HOST_CALLER.into())
-                .ok_or_else(HttpError::unauthorized)?,
+            Some(_) | None => return Err(HttpError::unauthorized()),
         };
 
         Ok(Caller { name, role: Role::ReadOnly })

@@ -31,6 +31,11 @@ pub const HOST_CONFIG_BYTES_MAX: usize = 256 << 10;
 /// fleet can be switched off for that long without its certificates expiring.
 pub const TLS_CERTIFICATE_VALIDITY_DAYS: u32 = 365;
 pub const TLS_CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
+// A host's key must stay revoked until its last certificate has expired.
+const _: () = assert!(
+    TLS_CERTIFICATE_VALIDITY_DAYS as u64 * 86_400
+        < bulkhead_model::restrictions::HOST_KEY_REVOCATION_RETENTION.as_secs()
+);
 
 /// How often the control plane checks whether a host's desired state (the processes and builds that it should run) has
 /// changed while that host's long poll is waiting.

@@ -18,6 +18,8 @@ const INDIRECT_DENIALS_PER_KIND_MAX: usize = 200;
 /// How long the entries for revoked sessions and share links are kept. It exceeds the lifetime of any session or share
 /// link.
 const SESSION_REVOCATION_RETENTION: Duration = Duration::from_hours(8 * 24);
+/// How long the entries for revoked host keys are kept. It exceeds the lifetime of a host's certificate.
+pub const HOST_KEY_REVOCATION_RETENTION: Duration = Duration::from_hours(400 * 24);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -127,6 +129,8 @@ pub enum Restriction {
     /// The backup taken at this time may contain changes that the account has lost, so none of its backups may expire.
     /// The entry is lifted when an operator confirms it.
     NewerBackup(Timestamp),
+    /// The fleet no longer accepts the TLS certificates of the host whose public key has this digest.
+    RevokedHostKey(String),
 }
 
 impl Restriction {
@@ -155,6 +159,14 @@ impl Restriction {
         matches!(self, Self::RevokedSession(_) | Self::RevokedOperatorSession(_) | Self::AllOperatorSessions(_))
     }
 
+    /// Returns how long the entry is kept, if it revokes something that expires.
+    fn retention(&self) -> Option<Duration> {
+        if self.is_session_revocation() || matches!(self, Self::RevokedShareLinks(_)) {
+            return Some(SESSION_REVOCATION_RETENTION);
+        }
+        matches!(self, Self::RevokedHostKey(_)).then_some(HOST_KEY_REVOCATION_RETENTION)
+    }
+
     /// Returns the size that the entry counts towards `EVICTABLE_BYTES_MAX`, or `None` if it is not evicted by size.
     fn evictable_bytes(&self) -> Option<usize> {
         match self {
@@ -166,7 +178,8 @@ impl Restriction {
             Self::RevokedSession(_)
             | Self::RevokedShareLinks(_)
             | Self::RevokedOperatorSession(_)
-            | Self::AllOperatorSessions(_) => None,
+            | Self::AllOperatorSessions(_)
+            | Self::RevokedHostKey(_) => None,
             // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),
@@ -382,9 +395,8 @@ impl Restrictions {
         let last_revocation_at = self.last_revocation_at();
         self.0.retain(|restriction, entry| {
             let is_evicted = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= evicted_until;
-            let can_expire =
-                restriction.is_session_revocation() || matches!(restriction, Restriction::RevokedShareLinks(_));
-            let has_expired = can_expire && entry.imposed_at.plus(SESSION_REVOCATION_RETENTION) < last_revocation_at;
+            let has_expired =
+                restriction.retention().is_some_and(|retention| entry.imposed_at.plus(retention) < last_revocation_at);
             !is_evicted && !has_expired
         });
     }

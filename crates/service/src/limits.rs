@@ -56,7 +56,7 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 pub const PROXY_HEADER_BYTES_MAX: usize = 4 << 10;
 /// The timeout of a TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a process checks whether its TLS certificate was renewed.
+/// How often a process checks whether its TLS certificate was renewed, and whether keys were revoked.
 pub const TLS_RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long before a TLS certificate expires the warnings start, and how often a process logs them.
 pub const TLS_EXPIRY_WARNING_LEAD_TIME: Duration = Duration::from_hours(30 * 24);

@@ -16,7 +16,7 @@ use super::{
 use crate::limits;
 use arc_swap::ArcSwap;
 use bulkhead_model::{AccountId, CellId, NodeId, RoutingTable, routing::NodeRoute};
-use bulkhead_service::{Env, buffers::BufferSizePolicy, client};
+use bulkhead_service::{Env, buffers::BufferSizePolicy, client, tls::ClientTls};
 use http::{Request, Response};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -42,7 +42,7 @@ pub struct Upstreams {
 
 impl Upstreams {
     /// Creates a pool without cells. It uses TLS to all nodes if `tls` is given.
-    pub fn new(env: Env, tls: Option<rustls::ClientConfig>) -> Self {
+    pub fn new(env: Env, tls: Option<ClientTls>) -> Self {
         let scheme = if tls.is_some() { http::uri::Scheme::HTTPS } else { http::uri::Scheme::HTTP };
         Self::with_connector(env, scheme, client::Connector::internal(tls, Some(limits::UPSTREAM_RECEIVE_BUFFER_BYTES)))
     }

@@ -95,7 +95,7 @@ impl EnrolmentClient {
         let socket_addresses: Vec<_> =
             addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
         let client = FailoverClient::new(
-            Client::new(None, Some(tls::client_config_with_pinned_ca(fingerprint)?)),
+            Client::new(None, Some(tls::client_config_with_pinned_ca(fingerprint)?.into())),
             &socket_addresses,
         );
         Ok(Self { addresses: addresses.to_vec(), client, invitation: Secret(invitation) })

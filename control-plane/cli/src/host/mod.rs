@@ -1,17 +1,19 @@
-//! `bulkhead host`: adds, drains, replaces and removes the servers of a self-hosted fleet, and changes their roles.
+//! `bulkhead host`: adds, drains, replaces, revokes and removes the servers of a self-hosted fleet, and changes their
+//! roles.
 
 pub(super) mod agent_service;
 pub(super) mod growth;
 pub mod init;
 pub(super) mod join;
 mod removal;
+mod revocation;
 mod roles;
 
 use super::{
     CliError, Connection, GlobalOptions, Output,
     operation::WaitOption,
     output::{format_time, render_table},
-    prompt::Confirmation,
+    prompt::{Confirmation, TypedConfirmation},
 };
 use crate::{
     endpoints::hosts,
@@ -133,7 +135,20 @@ pub enum Command {
         #[command(flatten)]
         wait: WaitOption,
     },
-    /// Remove a host from the fleet.
+    /// Make the fleet refuse a host, for example because it was stolen.
+    ///
+    /// The other hosts close its connections and no longer accept its certificate. This cannot be undone. Afterwards,
+    /// replace or remove the host like one that is lost.
+    #[command(after_help = "Example: bulkhead host revoke a1")]
+    Revoke {
+        /// Name of the host, as shown by `bulkhead host list`.
+        host: HostName,
+        #[command(flatten)]
+        yes: TypedConfirmation,
+        #[command(flatten)]
+        wait: WaitOption,
+    },
+    /// Remove a host from the fleet, and revoke it.
     ///
     /// The host does not need to be reachable. Its cell nodes are first replaced on other hosts in the same
     /// availability zone. To put a new machine in its place, use `bulkhead host replace` instead.
@@ -192,6 +207,9 @@ impl Command {
                     })
                     .await?,
                 ))
+            }
+            Self::Revoke { host, yes: confirmation, wait } => {
+                revocation::revoke(&options.connect()?, &host, confirmation, wait).await
             }
             Self::Remove { host, yes: confirmation, wait } => {
                 removal::remove(&options.connect()?, &host, confirmation, wait).await

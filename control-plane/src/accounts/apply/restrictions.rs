@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     accounts::command::MergeRestrictions,
+    certificate_authority::host_key_digest,
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
@@ -240,7 +241,7 @@ fn restriction_changes_for_mutation(
             (None, vec![(Restriction::RevokedOperatorToken(token.digest), true), (revocation_details, true)])
         })
     } else if let Some(digest) = name.strip_prefix(keys::REMOVED_HOST_PREFIX).filter(|_| family == keys::META) {
-        Some((None, vec![(Restriction::RevokedOperatorToken(digest.into()), true)]))
+        Some((None, changes_revoking_host(changes, digest)?))
     } else {
         let digest = name.strip_prefix(keys::REVOKED_TOKEN_PREFIX).filter(|_| family == keys::META);
         digest.map(|digest| {
@@ -253,6 +254,14 @@ fn restriction_changes_for_mutation(
             )
         })
     })
+}
+
+/// Returns changes that revoke a host's token, and the key of the host that had this token before the command.
+fn changes_revoking_host(changes: &ChangeSet<'_>, token_digest: &str) -> Result<RestrictionChanges, StoreError> {
+    let host = read::hosts::hosts(changes.view)?.into_iter().find(|(_, host)| host.token_digest == token_digest);
+    let key = host.map(|(_, host)| Restriction::RevokedHostKey(host_key_digest(&host.public_key)));
+    let token = Restriction::RevokedOperatorToken(token_digest.into());
+    Ok(key.into_iter().chain([token]).map(|restriction| (restriction, true)).collect())
 }
 
 /// Returns changes that lift the node expulsions of an earlier cell with this name, because a new cell reuses the node

@@ -80,6 +80,12 @@ pub enum HostCommand {
         name: HostName,
         role: HostRole,
     },
+    /// Revokes a host's token and key. The host keeps its record, like one that is lost, until it is replaced or
+    /// removed. Rejected unless a majority of `voters`, the voters of the control plane, remains.
+    RevokeHost {
+        name: HostName,
+        voters: Vec<NodeId>,
+    },
 }
 
 impl DirectoryCommand for HostCommand {
@@ -93,7 +99,10 @@ impl DirectoryCommand for HostCommand {
             | Self::PlaceNode { .. }
             | Self::SetMaintenanceState { .. } => V10,
             Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
-            Self::InviteReplacement { .. } | Self::AddHostRole { .. } | Self::RemoveHostRole { .. } => V13,
+            Self::InviteReplacement { .. }
+            | Self::AddHostRole { .. }
+            | Self::RemoveHostRole { .. }
+            | Self::RevokeHost { .. } => V13,
         }
     }
 

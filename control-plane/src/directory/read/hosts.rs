@@ -1,11 +1,11 @@
 //! Typed reads of hosts and invitations, on any [`StateReader`].
 
-use super::{get, parse_text_id, scan_prefix};
+use super::{get, is_token_revoked, parse_text_id, restrictions, scan_prefix};
 use crate::directory::{
     keys,
     record::hosts::{HighestRetiredNodeId, HostRecord, HostReplacement, RemovedHost, RemovedRoles, WorkerRole},
 };
-use bulkhead_model::{HostName, NodeId};
+use bulkhead_model::{HostName, NodeId, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub fn host(view: &dyn StateReader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
@@ -64,6 +64,19 @@ pub fn running_replacements(view: &dyn StateReader) -> Result<Vec<(HostName, Hos
 /// The removed host that had the token with this digest.
 pub fn removed_host(view: &dyn StateReader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
     get(view, keys::META, &keys::removed_host(digest))
+}
+
+/// Returns whether the host with this token has been removed or revoked.
+pub fn is_revoked(view: &dyn StateReader, token_digest: &str) -> Result<bool, StoreError> {
+    Ok(removed_host(view, token_digest)?.is_some() || is_token_revoked(view, token_digest)?)
+}
+
+/// Returns the digests of the keys of removed and revoked hosts, in ascending order.
+pub fn revoked_keys(view: &dyn StateReader) -> Result<Vec<String>, StoreError> {
+    let digest = |restriction: &Restriction| {
+        if let Restriction::RevokedHostKey(digest) = restriction { Some(digest.clone()) } else { None }
+    };
+    Ok(restrictions(view, None)?.imposed().filter_map(digest).collect())
 }
 
 pub fn removed_hosts(view: &dyn StateReader) -> Result<Vec<(String, RemovedHost)>, StoreError> {

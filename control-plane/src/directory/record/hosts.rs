@@ -125,7 +125,7 @@ pub enum DesiredState {
     Remove,
 }
 
-/// A host that was removed. If it reconnects, it is told to stop.
+/// A host that was removed or revoked. If it reconnects, it is told to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedHost {
     pub address: IpAddr,

@@ -3,11 +3,13 @@
 
 use super::{highest_member_id, require_host_provisioner};
 use crate::{
+    certificate_authority::host_key_digest,
     context::Context,
     directory::{
         caller::{self, Caller},
         command::hosts::HostCommand,
         format,
+        read::hosts::revoked_keys,
         record::hosts::{HostRecord, MaintenanceState},
     },
     hosts::{
@@ -22,6 +24,7 @@ use crate::{
         extract::JsonBody,
     },
     limits::hosts::ENROLMENT_BYTES_MAX,
+    provision::hosts::rules::HOST_REMOVED_MESSAGE,
 };
 use axum::{
     Json, Router,
@@ -72,6 +75,9 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
     let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, Some(&request.host_token)).await?;
     let host_provisioner = require_host_provisioner(&cx)?;
     validate_request(&request).map_err(HttpError::bad_request)?;
+    if revoked_keys(&cx.directory.local_view())?.contains(&host_key_digest(&request.public_key)) {
+        return Err(HttpError::conflict(HOST_REMOVED_MESSAGE));
+    }
 
     let EnrolRequest {
         invitation,

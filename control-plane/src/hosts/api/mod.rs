@@ -48,6 +48,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SHOW, show)
         .add(endpoints::REMOVE, remove)
         .add(endpoints::REPLACE, replace)
+        .add(endpoints::REVOKE, revoke)
         .add(endpoints::ADD_ROLE, roles::add)
         .add(endpoints::REMOVE_ROLE, roles::remove)
         .add(endpoints::DRAIN, drain)
@@ -216,6 +217,17 @@ async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<S
     Ok(StatusCode::NO_CONTENT)
 }
 
+async fn revoke(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
+    require_host_provisioner(&cx)?;
+    require_format_13(&cx, "revoking a host")?;
+
+    // A follower that lags behind may know other voters.
+    drop(cx.directory.linearizable_view().await?);
+    let voters = cx.directory.raft_replica().status().members.iter().map(|member| member.node).collect();
+    propose(&cx, HostCommand::RevokeHost { name: extract::parse_id(&name)?, voters }).await?;
+    show(State(cx), Path(name)).await
+}
+
 async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
     let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
     let boot_id = host.report.map(|report| report.boot_id);
@@ -254,15 +266,16 @@ async fn update_maintenance_state(
 
 async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostReport>) -> ApiResult<ReportResponse> {
     let host_provisioner = require_host_provisioner(&cx)?;
+    let stop_response = || {
+        let desired_state = host_provisioner.desired_state_of_removed_host();
+        Json(ReportResponse { desired_state, certificate: None, desired_state_etag: None })
+    };
     let Some(name) =
         caller::current_name().strip_prefix(HOST_CALLER_PREFIX).map(extract::parse_id::<HostName>).transpose()?
     else {
-        return Ok(Json(ReportResponse {
-            desired_state: host_provisioner.desired_state_of_removed_host(),
-            certificate: None,
-            desired_state_etag: None,
-        }));
+        return Ok(stop_response());
     };
+
     let needs_tls_renewal = report
         .certificate_expires_at
         .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN));
@@ -289,6 +302,10 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
 
     let view = cx.directory.linearizable_view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
+    if read::hosts::is_revoked(&view, &record.token_digest)? {
+        return Ok(stop_response());
+    }
+
     let certificate = needs_tls_renewal.then(|| host_provisioner.issue_tls_certificate(&name, &record)).transpose()?;
     let desired_state = host_provisioner.build_desired_state(&view, &name, &record)?;
     Ok(Json(ReportResponse {

@@ -15,7 +15,7 @@ use crate::{
         rules::cell,
     },
     hosts::{
-        apply::standalone::{ChangedRecords, changed_records, is_removed},
+        apply::standalone::{ChangedRecords, changed_records},
         rules::standalone::identity_rejection_reason,
     },
     http::{
@@ -48,7 +48,7 @@ pub(super) async fn register(
 
     // A server that was removed or has the wrong address cannot reach a leader, so check the local replica first.
     let all_hosts = read::hosts::hosts(&cx.directory.local_view())?;
-    if is_removed(&cx.directory.local_view(), &command.host.token_digest)? {
+    if read::hosts::is_revoked(&cx.directory.local_view(), &command.host.token_digest)? {
         let desired_state = Some(host_provisioner.desired_state_of_removed_host());
         return Ok(Json(RegisterServerResponse { node: None, desired_state }));
     }

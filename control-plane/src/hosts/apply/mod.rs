@@ -5,6 +5,7 @@ mod placement;
 mod replacement;
 #[cfg(test)]
 mod replacement_tests;
+mod revocation;
 mod roles;
 pub mod standalone;
 #[cfg(test)]
@@ -90,6 +91,7 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             roles::add(changes, &all_hosts, &name, role, highest_member_id)
         }
         HostCommand::RemoveHostRole { name, role } => roles::remove(changes, &all_hosts, &name, role),
+        HostCommand::RevokeHost { name, voters } => revocation::revoke(changes, &all_hosts, &name, &voters),
         HostCommand::PlaceNode { name, node, desired } => {
             update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Forbidden))
         }
@@ -120,6 +122,7 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
 fn check_not_standalone(all_hosts: &[(HostName, HostRecord)], command: &HostCommand) -> ApplyResult<()> {
     let (HostCommand::SetMaintenanceState { name, .. }
     | HostCommand::InviteReplacement { name, .. }
+    | HostCommand::RevokeHost { name, .. }
     | HostCommand::AddHostRole { name, .. }
     | HostCommand::RemoveHostRole { name, .. }) = command
     else {

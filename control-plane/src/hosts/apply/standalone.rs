@@ -58,18 +58,13 @@ pub fn register(changes: &mut ChangeSet<'_>, command: RegisterStandaloneServer) 
     Ok(CommandResult::Ok)
 }
 
-/// Returns whether the host with this token has been removed.
-pub fn is_removed(view: &dyn StateReader, token_digest: &str) -> Result<bool, StoreError> {
-    Ok(read::hosts::removed_host(view, token_digest)?.is_some() || read::is_token_revoked(view, token_digest)?)
-}
-
 /// Computes the effect of a registration at the time `now`, or rejects the registration.
 pub fn changed_records(
     view: &dyn StateReader,
     command: &RegisterStandaloneServer,
     now: Timestamp,
 ) -> ApplyResult<ChangedRecords> {
-    if is_removed(view, &command.host.token_digest)? {
+    if read::hosts::is_revoked(view, &command.host.token_digest)? {
         return Err(rejection(SERVER_REMOVED_MESSAGE.into()));
     }
 

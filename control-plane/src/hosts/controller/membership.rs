@@ -65,9 +65,9 @@ fn control_plane_hosts(cx: &Context, host_provisioner: &HostProvisioner) -> Resu
 
     let mut hosts = Vec::new();
     for entry in &host_index.control_plane_hosts {
-        // A recovered directory may list a host that was removed later. It must not rejoin the group.
+        // A revoked host must not rejoin the group. A recovered directory may also list one that was removed later.
         let mut host = host_provisioner.with_report(entry);
-        if read::is_token_revoked(&view, &host.record.token_digest)? {
+        if read::hosts::is_revoked(&view, &host.record.token_digest)? {
             host.report = None;
         }
         hosts.push(host);

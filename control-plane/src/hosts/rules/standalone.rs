@@ -33,8 +33,8 @@ pub fn identity_rejection_reason(
 
 pub fn unsupported_change_reason(name: &HostName) -> String {
     format!(
-        "host {name} is a standalone server, so it cannot be drained or replaced, and its roles cannot change. For \
-         maintenance, stop its process. To move to other machines, {GROWTH_ADVICE}, and then run `bulkhead cell \
-         replace standalone --blueprint fit`"
+        "host {name} is a standalone server, so it cannot be drained, revoked or replaced, and its roles cannot \
+         change. For maintenance, stop its process. To move to other machines, {GROWTH_ADVICE}, and then run \
+         `bulkhead cell replace standalone --blueprint fit`"
     )
 }

@@ -64,6 +64,10 @@ fn directory_format_13_encodings_match_release() {
     misuse.impose(Restriction::MisusedToken("a".into()), Timestamp(3));
     lines.add("MisusedToken", &StoredRestrictions(misuse));
 
+    let mut host_key = Restrictions::default();
+    host_key.impose(Restriction::RevokedHostKey("a".into()), Timestamp(3));
+    lines.add("RevokedHostKey", &StoredRestrictions(host_key));
+
     let mut expulsion = Restrictions::default();
     expulsion
         .impose(Restriction::ExpelledNode { cell: sample_cell_id(), node: bulkhead_model::NodeId(2) }, Timestamp(3));

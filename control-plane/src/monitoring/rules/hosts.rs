@@ -27,6 +27,9 @@ pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
             },
             WAIT_FOR_REPLACEMENT.into(),
         ),
+        (None, _) if host.is_revoked => {
+            (ProblemKind::HostDown, "it is revoked".into(), format!("bulkhead host replace {name}"))
+        }
         (None, HostState::Unreachable) => return Some(down_host_problem(name, "its agent is not reporting")),
         (None, HostState::Drained | HostState::Stopping) => (
             ProblemKind::HostNotReady,
@@ -41,6 +44,11 @@ pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
         (None, HostState::Serving | HostState::AwaitingPermission) if has_errors => {
             (ProblemKind::HostNotReady, details, "run `journalctl -u bulkhead-host` on the host".into())
         }
+        (None, HostState::Serving | HostState::AwaitingPermission) if host.lacks_revocations => (
+            ProblemKind::HostNotReady,
+            details,
+            "wait; if this persists, upgrade the host's package and run `systemctl restart bulkhead-host`".into(),
+        ),
         (None, HostState::Serving | HostState::AwaitingPermission) => return None,
     };
 

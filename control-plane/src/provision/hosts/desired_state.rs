@@ -101,6 +101,7 @@ impl HostProvisioner {
             config: self.config_for_host(view, host, worker.is_some())?,
             secrets: self.missing_secrets(name, host)?,
             removed_processes: self.removed_processes(view, name, host, worker.is_some())?,
+            revoked_keys: read::hosts::revoked_keys(view)?,
             worker,
             nodes,
         })
@@ -154,7 +155,7 @@ impl HostProvisioner {
     pub fn worker_token(&self, name: &str) -> Result<Option<Token>, ProvisionError> {
         let (Ok(name), view) = (name.parse::<HostName>(), self.directory.local_view()) else { return Ok(None) };
         let Some(host) = read::hosts::host(&view, &name)? else { return Ok(None) };
-        if read::is_token_revoked(&view, &host.token_digest)? {
+        if read::hosts::is_revoked(&view, &host.token_digest)? {
             return Ok(None);
         }
 

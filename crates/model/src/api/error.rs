@@ -15,6 +15,9 @@ pub const UNKNOWN_ERROR_CODE: &str = "unknown";
 /// The code of a call that was rejected because the caller and the receiver belong to different fleets.
 pub const OTHER_FLEET_CODE: &str = "other_fleet";
 
+/// The code of a call that was rejected because the caller's TLS certificate is revoked.
+pub const REVOKED_CODE: &str = "revoked";
+
 /// An API error. `code` is for programs, and `message` explains to people what was wrong and what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[error("{message} ({code})")]

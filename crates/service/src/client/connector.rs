@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     limits,
-    tls::{self, certificate_errors},
+    tls::{self, ClientTls, RevokedKeys, certificate_errors},
 };
 use futures::future::BoxFuture;
 use http::Uri;
@@ -29,6 +29,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
+use tokio_util::sync::CancellationToken;
 
 /// Opens connections in place of the real network.
 pub trait Dialer: Send + Sync {
@@ -47,7 +48,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> AsyncStream for T {}
 /// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dialer`].
 #[derive(Clone)]
 pub enum Connector {
-    Network { https: HttpsConnector<TcpConnector>, tls: Arc<rustls::ClientConfig> },
+    Network { https: HttpsConnector<TcpConnector>, tls: Arc<ClientTls> },
     Custom(Arc<dyn Dialer>),
 }
 
@@ -55,26 +56,26 @@ impl Connector {
     /// Returns a connector over the network, with `tls` for `https`. `receive_buffer_bytes` sets the size of each
     /// socket's receive buffer; by default the kernel chooses the size, which can be megabytes. The connector never
     /// uses a proxy, so it is only for connections within the fleet.
-    pub fn internal(tls: Option<rustls::ClientConfig>, receive_buffer_bytes: Option<usize>) -> Self {
+    pub fn internal(tls: Option<ClientTls>, receive_buffer_bytes: Option<usize>) -> Self {
         Self::with_options(None, Resolver::Unrestricted, tls, receive_buffer_bytes)
     }
 
     /// Returns a connector for servers outside the fleet. It honours `HTTPS_PROXY` and `NO_PROXY`.
     pub fn external(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::Unrestricted, tls, None)
+        Self::with_options(Proxy::from_environment(), Resolver::Unrestricted, tls.map(ClientTls::from), None)
     }
 
     /// Like [`Connector::external`], but for host names whose DNS records a tenant may control. Rejects any name other
     /// than `localhost` that resolves to this machine or to the cloud's instance metadata service. A proxy resolves
     /// names itself, and must apply its own rules.
     pub fn for_untrusted_hosts(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::RejectLocal, tls, None)
+        Self::with_options(Proxy::from_environment(), Resolver::RejectLocal, tls.map(ClientTls::from), None)
     }
 
     fn with_options(
         proxy: Option<Proxy>,
         resolver: Resolver,
-        tls: Option<rustls::ClientConfig>,
+        tls: Option<ClientTls>,
         receive_buffer_bytes: Option<usize>,
     ) -> Self {
         if let Some(simulated_machine) = crate::simulated_machine::current_machine() {
@@ -90,9 +91,9 @@ impl Connector {
             tcp
         });
 
-        let tls = tls.unwrap_or_else(tls::client_config_with_no_roots);
+        let tls = tls.unwrap_or_else(|| tls::client_config_with_no_roots().into());
         let https = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.clone())
+            .with_tls_config(tls.config.clone())
             .https_or_http()
             .enable_http1()
             .wrap_connector(TcpConnector { direct, to_proxy, proxy: proxy.map(Arc::new) });
@@ -103,7 +104,7 @@ impl Connector {
     /// Returns the reason why a connection to `server` failed, if the cause is a certificate.
     pub(super) fn certificate_error(&self, error: &(dyn Error + 'static), server: &str) -> Option<String> {
         match self {
-            Self::Network { tls, .. } => certificate_errors::describe_call_failure(error, server, tls),
+            Self::Network { tls, .. } => certificate_errors::describe_call_failure(error, server, &tls.config),
             Self::Custom(_) => None,
         }
     }
@@ -134,9 +135,13 @@ impl tower::Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         match self {
-            Self::Network { https, .. } => {
+            Self::Network { https, tls } => {
                 let connecting = https.call(uri);
-                Box::pin(async move { Ok(Stream::Network(Box::new(connecting.await?))) })
+                let tls = Arc::clone(tls);
+                Box::pin(async move {
+                    let stream = NetworkStream::new(connecting.await?, tls.revoked_keys.as_ref())?;
+                    Ok(Stream::Network(Box::new(stream)))
+                })
             }
             Self::Custom(dialer) => {
                 let connecting = dialer.dial(&uri);
@@ -149,14 +154,40 @@ impl tower::Service<Uri> for Connector {
 /// An open connection, either over the network or from a [`Dialer`].
 pub enum Stream {
     /// Boxed, because a TLS stream is large and a pool holds many streams of either kind.
-    Network(Box<MaybeHttpsStream<TokioIo<TcpStream>>>),
+    Network(Box<NetworkStream>),
     Custom(TokioIo<Box<dyn AsyncStream>>),
+}
+
+/// A connection that transfers no more data once the server's key is revoked.
+pub struct NetworkStream {
+    pub inner: MaybeHttpsStream<TokioIo<TcpStream>>,
+    revocation: Option<CancellationToken>,
+}
+
+impl NetworkStream {
+    fn new(inner: MaybeHttpsStream<TokioIo<TcpStream>>, revoked_keys: Option<&RevokedKeys>) -> io::Result<Self> {
+        let revocation = match &inner {
+            MaybeHttpsStream::Https(stream) => revoked_keys.map(|keys| keys.watch_peer(stream.inner().get_ref().1)),
+            MaybeHttpsStream::Http(_) => None,
+        };
+
+        let mut stream = Self { inner, revocation };
+        stream.unless_revoked()?;
+        Ok(stream)
+    }
+
+    fn unless_revoked(&mut self) -> io::Result<Pin<&mut MaybeHttpsStream<TokioIo<TcpStream>>>> {
+        if self.revocation.as_ref().is_some_and(CancellationToken::is_cancelled) {
+            return Err(io::Error::other(rustls::Error::from(rustls::CertificateError::Revoked)));
+        }
+        Ok(Pin::new(&mut self.inner))
+    }
 }
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
         match self {
-            Self::Network(stream) => stream.connected(),
+            Self::Network(stream) => stream.inner.connected(),
             Self::Custom(_) => Connected::new(),
         }
     }
@@ -165,7 +196,7 @@ impl Connection for Stream {
 impl Read for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Self::Network(stream) => stream.unless_revoked()?.poll_read(cx, buffer),
             Self::Custom(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
@@ -174,28 +205,28 @@ impl Read for Stream {
 impl Write for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Network(stream) => stream.unless_revoked()?.poll_write(cx, bytes),
             Self::Custom(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Network(stream) => Pin::new(&mut stream.inner).poll_flush(cx),
             Self::Custom(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Network(stream) => Pin::new(&mut stream.inner).poll_shutdown(cx),
             Self::Custom(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Self::Network(stream) => stream.is_write_vectored(),
+            Self::Network(stream) => stream.inner.is_write_vectored(),
             Self::Custom(stream) => stream.is_write_vectored(),
         }
     }
@@ -206,7 +237,7 @@ impl Write for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Network(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Network(stream) => stream.unless_revoked()?.poll_write_vectored(cx, slices),
             Self::Custom(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }

@@ -13,14 +13,14 @@ mod proxy;
 mod resolver;
 mod transport;
 
-pub use connector::{AsyncStream, Connector, Dialer, Stream};
+pub use connector::{AsyncStream, Connector, Dialer, NetworkStream, Stream};
 pub use error::ClientError;
 pub use external::ExternalClient;
 pub use failover::{FailoverClient, may_try_next_address};
 pub use pool::{Pool, PoolError, ResponseBody};
 pub use transport::Transport;
 
-use crate::{auth::Token, limits, telemetry::trace_context};
+use crate::{auth::Token, limits, telemetry::trace_context, tls::ClientTls};
 use bulkhead_model::{
     FleetId,
     api::error::{ApiError, UNKNOWN_ERROR_CODE},
@@ -59,7 +59,7 @@ pub struct Client {
 
 impl Client {
     /// Creates a client that sends `token` with every call, and that uses TLS if `tls` is given.
-    pub fn new(token: Option<&Token>, tls: Option<rustls::ClientConfig>) -> Self {
+    pub fn new(token: Option<&Token>, tls: Option<ClientTls>) -> Self {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
             transport: Arc::new(Pool::<Body>::new(Connector::internal(tls, None), None)),

@@ -9,7 +9,7 @@ use super::{
     erased_handler::{ErasedHandler, ResponseBody, ResponseFuture},
     http2,
     minimum_rate::MinimumRate,
-    proxy_protocol,
+    proxy_protocol, revoked_clients,
     timeout_stream::TimeoutStream,
 };
 use crate::{env::Clock, limits, tls::certificate_errors};
@@ -32,7 +32,7 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 /// Identifies the client of a new connection. This is the TCP peer or, if the peer is a trusted proxy, the client that
@@ -87,13 +87,21 @@ pub(super) async fn run(
     };
     match timeout(limits::TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
         Ok(Ok(stream)) => {
-            let session = stream.get_ref().1;
-            let client =
-                ClientInfo { tls_version: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
-            if session.alpn_protocol() == Some(http2::ALPN) {
-                http2::serve(stream, client, handler, options, clock, stop).await;
-            } else {
-                serve_http1(stream, client, handler, options, clock, stop).await;
+            let revocation = options.revoked_keys.as_ref().map(|keys| keys.watch_peer(stream.get_ref().1));
+            let mut revocation = revocation.unwrap_or_default();
+            let mut handler = handler;
+            if let Some(path) = options.path_for_revoked_clients.filter(|_| revocation.is_cancelled()) {
+                handler = revoked_clients::restrict_to_path(handler, path);
+                revocation = CancellationToken::new();
+            }
+
+            tokio::select! {
+                biased;
+                () = revocation.cancelled() => {
+                    let reason = format!("refused the client {}, whose certificate is revoked", client.address.0.ip());
+                    certificate_errors::warn_rate_limited(&reason, clock.now());
+                }
+                () = serve_tls(stream, client, handler, options, clock, stop) => {}
             }
         }
         Ok(Err(error)) => {
@@ -107,6 +115,23 @@ pub(super) async fn run(
             metrics::counter!("bulkhead_http_tls_handshakes_failed_total", "server" => options.name).increment(1);
             tracing::debug!(server = options.name, peer = %client.address.0, "a TLS handshake took too long");
         }
+    }
+}
+
+async fn serve_tls(
+    stream: TlsStream<TcpStream>,
+    client: ClientInfo,
+    handler: ErasedHandler,
+    options: &ListenerOptions,
+    clock: &Clock,
+    stop: &CancellationToken,
+) {
+    let session = stream.get_ref().1;
+    let client = ClientInfo { tls_version: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
+    if session.alpn_protocol() == Some(http2::ALPN) {
+        http2::serve(stream, client, handler, options, clock, stop).await;
+    } else {
+        serve_http1(stream, client, handler, options, clock, stop).await;
     }
 }
 

@@ -14,6 +14,7 @@ mod header_case;
 mod http2;
 mod minimum_rate;
 mod proxy_protocol;
+mod revoked_clients;
 pub mod source_limiter;
 mod timeout_stream;
 
@@ -21,7 +22,13 @@ pub use body::{BodyError, RequestBody};
 pub use header_case::HeaderCase;
 pub use http2::ALPN as HTTP2_ALPN;
 
-use crate::{Env, buffers::BufferSizePolicy, client::AsyncStream, limits, simulated_machine, tls::TransportSecurity};
+use crate::{
+    Env,
+    buffers::BufferSizePolicy,
+    client::AsyncStream,
+    limits, simulated_machine,
+    tls::{RevokedKeys, TransportSecurity},
+};
 use bulkhead_model::IpNetwork;
 use bytes::Bytes;
 use erased_handler::ErasedHandler;
@@ -100,6 +107,10 @@ pub struct ListenerOptions {
     pub trusted_proxies: Arc<[IpNetwork]>,
     /// The TLS configuration, or `None` for plain HTTP.
     pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// The connections of clients with these keys are closed.
+    pub revoked_keys: Option<RevokedKeys>,
+    /// If set, a client with a revoked key can still connect, but can request only this path.
+    pub path_for_revoked_clients: Option<&'static str>,
 }
 
 impl ListenerOptions {
@@ -119,13 +130,15 @@ impl ListenerOptions {
             drain_timeout: limits::DRAIN_TIMEOUT,
             trusted_proxies: Arc::default(),
             tls: None,
+            revoked_keys: None,
+            path_for_revoked_clients: None,
         }
     }
 
     /// Applies the fleet's transport security. With mutual TLS, only Bulkhead's own processes can connect.
     #[must_use]
     pub fn with_transport_security(self, transport_security: &TransportSecurity) -> Self {
-        Self { tls: transport_security.server_config(), ..self }
+        Self { tls: transport_security.server_config(), revoked_keys: transport_security.revoked_keys(), ..self }
     }
 }
 

@@ -18,6 +18,9 @@ pub(crate) fn describe_call_failure(
         TlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             Some(expired_message(&format!("the certificate of {server}"), to_timestamp(*not_after)))
         }
+        TlsError::InvalidCertificate(CertificateError::Revoked) => {
+            Some(format!("the certificate of {server} is revoked"))
+        }
         TlsError::InvalidCertificate(reason) => Some(format!("the certificate of {server} is refused: {reason}")),
         TlsError::AlertReceived(AlertDescription::CertificateExpired) => {
             Some(describe_expiry_alert(server, client_config))

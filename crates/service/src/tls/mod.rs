@@ -16,12 +16,14 @@ mod pinned;
 mod public;
 mod renewal;
 mod report;
+mod revocation;
 pub mod x509;
 
 pub use identity::CertificateAuthority;
 pub use pinned::{certificate_fingerprint, client_config_with_pinned_ca};
 pub use public::{PublicTls, TlsFiles, open_public_tls};
 pub use report::report_certificates_until_stopped;
+pub use revocation::{RevokedKeys, key_digest};
 
 use crate::{Env, env::Clock};
 use bulkhead_model::api::control_plane::TlsCertificateInfo;
@@ -50,6 +52,27 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// PEM file containing the CA certificate used to verify both servers and clients.
     pub ca: PathBuf,
+}
+
+impl TlsConfig {
+    /// The file that lists the [`RevokedKeys`]. It need not exist.
+    pub fn revoked_keys_file(&self) -> PathBuf {
+        self.ca.with_extension("revoked")
+    }
+}
+
+/// The TLS settings of a client.
+#[derive(Debug, Clone)]
+pub struct ClientTls {
+    pub config: ClientConfig,
+    /// Servers with these keys are refused.
+    pub revoked_keys: Option<RevokedKeys>,
+}
+
+impl From<ClientConfig> for ClientTls {
+    fn from(config: ClientConfig) -> Self {
+        Self { config, revoked_keys: None }
+    }
 }
 
 /// Rejects plain HTTP on listeners that other machines can reach, unless `plain_http` is set. `listeners` has the name
@@ -87,6 +110,8 @@ pub enum TlsError {
         certificate.display()
     )]
     AddressNotCovered { certificate: PathBuf, address: IpAddr },
+    #[error("cannot read the revoked keys in {}: {reason}", file.display())]
+    RevokedKeys { file: PathBuf, reason: String },
     #[error("no trusted CAs were found on this machine: {0}")]
     NoRoots(String),
     #[error("TLS cannot be set up: {0}")]
@@ -106,6 +131,7 @@ pub struct MutualTls {
     ca_expiry_info: Option<TlsCertificateInfo>,
     server: Arc<ServerConfig>,
     client: ClientConfig,
+    revoked_keys: RevokedKeys,
 }
 
 impl MutualTls {
@@ -132,10 +158,16 @@ impl MutualTls {
             .with_root_certificates(roots)
             .with_client_cert_resolver(current_identity.clone());
 
-        let config = config.clone();
-        let listen_addresses = listen_addresses.into();
-        let clock = clock.clone();
-        Ok(Self { config, listen_addresses, clock, current_identity, ca_expiry_info, server: Arc::new(server), client })
+        Ok(Self {
+            config: config.clone(),
+            listen_addresses: listen_addresses.into(),
+            clock: clock.clone(),
+            current_identity,
+            ca_expiry_info,
+            server: Arc::new(server),
+            client,
+            revoked_keys: RevokedKeys::open(config.revoked_keys_file())?,
+        })
     }
 
     /// Returns a server configuration that presents this process's certificate, and requires every client to present
@@ -145,8 +177,8 @@ impl MutualTls {
     }
 
     /// Returns a client configuration that trusts only the CA, and presents this process's certificate.
-    pub fn client_config(&self) -> ClientConfig {
-        self.client.clone()
+    pub fn client_config(&self) -> ClientTls {
+        ClientTls { config: self.client.clone(), revoked_keys: Some(self.revoked_keys.clone()) }
     }
 
     /// Reads the files again, and uses a renewed certificate and key for new connections. Returns whether they had
@@ -195,8 +227,9 @@ pub enum TransportSecurity {
 }
 
 impl TransportSecurity {
-    /// Uses mutual TLS if `config` is given. Reloads a renewed certificate while the tasks of `env` run, and warns
-    /// before it expires. `listen_addresses` are the addresses at which this process serves its peers.
+    /// Uses mutual TLS if `config` is given. Reloads the certificate and the revoked keys while the tasks of `env` run,
+    /// and warns before the certificate expires. `listen_addresses` are the addresses at which this process serves its
+    /// peers.
     ///
     /// # Errors
     /// Fails in the same cases as [`MutualTls::open`].
@@ -205,7 +238,16 @@ impl TransportSecurity {
         let mutual = MutualTls::open(config, listen_addresses, &env.clock)?;
         env.tasks
             .spawn("certificate", renewal::watch_for_renewal(env.clone(), config.certificate.clone(), mutual.clone()));
+        env.tasks.spawn("revoked keys", mutual.revoked_keys.clone().reload_until_stopped(env.clone()));
         Ok(Self::Mutual(Box::new(mutual)))
+    }
+
+    /// Returns `None` with plain HTTP.
+    pub fn revoked_keys(&self) -> Option<RevokedKeys> {
+        match self {
+            Self::Plain => None,
+            Self::Mutual(mutual) => Some(mutual.revoked_keys.clone()),
+        }
     }
 
     /// Returns the TLS configuration for listeners, or `None` with plain HTTP.
@@ -225,7 +267,7 @@ impl TransportSecurity {
     }
 
     /// Returns the TLS configuration for outgoing calls, or `None` with plain HTTP.
-    pub fn client_config(&self) -> Option<ClientConfig> {
+    pub fn client_config(&self) -> Option<ClientTls> {
         match self {
             Self::Plain => None,
             Self::Mutual(mutual) => Some(mutual.client_config()),

@@ -154,7 +154,7 @@ async fn connector_limits_the_socket_receive_buffer() {
     let stream =
         Connector::internal(None, Some(16 << 10)).call(uri).await.expect("the listener accepts the connection");
     let Stream::Network(stream) = stream else { panic!("expected a network stream") };
-    let MaybeHttpsStream::Http(stream) = *stream else { panic!("expected a plain HTTP stream") };
+    let MaybeHttpsStream::Http(stream) = stream.inner else { panic!("expected a plain HTTP stream") };
     let buffer_bytes = socket2::SockRef::from(stream.inner()).recv_buffer_size().expect("the buffer size is readable");
     // Linux doubles the requested size to allow for its own bookkeeping.
     assert!(buffer_bytes <= 2 * (16 << 10), "{buffer_bytes}");

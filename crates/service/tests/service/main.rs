@@ -3,5 +3,6 @@
 mod calls;
 mod mutual_tls;
 mod pool;
+mod revocation;
 mod serving;
 mod tracing;

@@ -33,16 +33,16 @@ use tokio_rustls::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const LOOPBACK: &str = "127.0.0.1";
+pub const LOOPBACK: &str = "127.0.0.1";
 
 /// A CA, and the directory with the certificates that it signs.
-struct TestCa {
+pub struct TestCa {
     dir: TempDir,
     ca: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl TestCa {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
@@ -64,7 +64,7 @@ impl TestCa {
     }
 
     /// Issues a certificate and key for an address.
-    fn issue(&self, name: &str, address: &str) -> TlsConfig {
+    pub fn issue(&self, name: &str, address: &str) -> TlsConfig {
         self.issue_with_params(name, CertificateParams::new(vec![address.to_owned()]).expect("parameters"))
     }
 
@@ -79,7 +79,7 @@ impl TestCa {
     }
 }
 
-fn loopback_address() -> SocketAddr {
+pub fn loopback_address() -> SocketAddr {
     format!("{LOOPBACK}:0").parse().expect("an address")
 }
 
@@ -99,7 +99,7 @@ async fn start_server(security: &TransportSecurity) -> ServerHandle {
     .expect("a free port")
 }
 
-fn open_transport_security(files: &TlsConfig) -> TransportSecurity {
+pub fn open_transport_security(files: &TlsConfig) -> TransportSecurity {
     TransportSecurity::open(Some(files), &[], &Env::for_tests(1)).expect("an identity")
 }
 
@@ -147,7 +147,7 @@ fn client_without_trusted_certificate(test_ca: &TestCa, identity: Option<&TlsCon
         }
     };
 
-    Client::new(None, Some(config))
+    Client::new(None, Some(config.into()))
 }
 
 #[tokio::test]
@@ -287,7 +287,7 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
 
 /// The certificate that a server presents.
 async fn presented_certificate(server: &ServerHandle, files: &TlsConfig) -> Vec<u8> {
-    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config();
+    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config().config;
     let stream = TcpStream::connect(server.address).await.expect("the server accepts connections");
     let name = ServerName::from(server.address.ip());
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("the handshake succeeds");

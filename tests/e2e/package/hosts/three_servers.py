@@ -7,6 +7,7 @@ the result does not depend on this machine's speed: the first cell has a small b
 watch each wave for only a second.
 """
 
+import http.client
 import json
 import re
 import shutil
@@ -14,7 +15,7 @@ import sys
 import time
 import urllib.request
 from pathlib import Path
-from ssl import create_default_context
+from ssl import VERIFY_X509_STRICT, create_default_context
 
 from machines import OWN, Machine, make_switches, sh, until
 from site_services import (
@@ -279,6 +280,8 @@ def replace_server(site):
     lost = site.hosts.pop(0)
     lost.power_off()
     lost.plug(False)
+    if not site.is_upgraded:
+        site.run(f"sudo bulkhead host revoke {lost.name} --yes")
     output = site.run(site.wait_for_remedy("host-down", r"bulkhead host replace [\w-]+"))
     site.finish_step("lost a server")
 
@@ -358,6 +361,56 @@ def make_mistakes(site):
     site.finish_step("health reported two mistakes")
 
 
+def connect_as(machine, target, port):
+    """Returns a connection to an internal listener that uses the certificate of `machine`."""
+    tls = machine.file("/var/lib/bulkhead/host/tls")
+    context = create_default_context(cafile=tls / "ca.crt")
+    context.verify_flags &= ~VERIFY_X509_STRICT
+    context.load_cert_chain(tls / "fleet.crt", tls / "fleet.key")
+    return http.client.HTTPSConnection(target.address, port, context=context)
+
+
+def is_served(connection):
+    try:
+        connection.request("GET", "/livez")
+        response = connection.getresponse()
+        response.read()
+    except (OSError, http.client.HTTPException):
+        connection.close()
+        return False
+    return response.status == 200
+
+
+def revoke_server(site):
+    """Revokes a server that keeps running, because its agent is stopped."""
+    stolen = site.hosts[1]
+    others = [machine for machine in site.hosts if machine is not stolen]
+    resolve_domain_to(site.work, others)
+    stolen.run("systemctl stop bulkhead-host; bulkhead node stop router")
+
+    nodes = {host["name"]: host["nodes"] for host in site.json("host list")}
+    listeners = [(machine, port) for machine in others for port in (9001, 9002, 9008)]
+    listeners += [(machine, int(nodes[machine.name][0]["node"]["admin"].rpartition(":")[2])) for machine in others]
+    connections = [connect_as(stolen, *listener) for listener in listeners]
+    until("all listeners serve the server", lambda: all(map(is_served, connections)))
+
+    site.admin.refused(f"sudo bulkhead host revoke {stolen.name}", "--yes")
+    assert "All other hosts will refuse it" in site.run(f"sudo bulkhead host revoke {stolen.name} --yes")
+    until("its open connections are closed", lambda: not any(list(map(is_served, connections))))
+    assert not any(is_served(connect_as(stolen, *listener)) for listener in listeners)
+    assert is_served(connect_as(site.admin, site.spare, 9002))
+
+    stolen.refused("sudo bulkhead account list", "revoked")
+    site.admin.refused(f"sudo bulkhead host revoke {site.spare.name} --yes", "no majority")
+    until("health reports it", lambda: "it is revoked" in site.admin.call("bulkhead health").stdout)
+    print(site.admin.call("bulkhead health; bulkhead host list").stdout)
+
+    stolen.run("systemctl start bulkhead-host")
+    orders = stolen.file("/var/lib/bulkhead/host/orders.json")
+    until("the agent learns that it must stop", lambda: json.loads(orders.read_text())["duty"] == "leave")
+    site.finish_step("revoked a server")
+
+
 def main():
     site = Site(*map(Path, sys.argv[1:]))
     try:
@@ -366,7 +419,7 @@ def main():
         (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
         for step in (check_configuration, drill, restore_elsewhere, upgrade, grow, replace_server, change_roles):
             step(site)
-        for step in (drain, recover_directory, make_mistakes):
+        for step in (drain, recover_directory, make_mistakes, revoke_server):
             step(site)
 
         site.client.finish()

@@ -35,6 +35,8 @@ fn hosts(
         nodes: Vec::new(),
         allocations: Allocations::new(),
         replaced_by: None,
+        is_revoked: false,
+        lacks_revocations: false,
         hardware: MachineHardware {
             machine_id_digest: None,
             cores,
