@@ -327,6 +327,16 @@ impl S3Api {
         if self.node.index.replica().is_quorum_lost() { Err(error::no_quorum_error()) } else { Ok(()) }
     }
 
+    /// Returns `error`, which concerns a request's date. A node whose clock may be wrong cannot validate that date, and
+    /// instead returns an error that makes the router try another node.
+    fn unless_clock_may_be_wrong(&self, error: Error) -> Error {
+        if self.node.env.clock.may_be_wrong() {
+            Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
+        } else {
+            error
+        }
+    }
+
     /// Verifies the signature and records the signer in `cx`. Returns the call to make, which is GetObject for the
     /// source side of a copy between cells.
     async fn authenticate(
@@ -335,16 +345,7 @@ impl S3Api {
         call: Call,
         signature: RequestSignature,
     ) -> Result<Call, Error> {
-        let clock = &self.node.env.clock;
-        signature.check_time(clock.wall_time()).map_err(|error| {
-            // A node whose clock may be wrong cannot validate the request's date, so the router should try another
-            // node.
-            if clock.may_be_wrong() {
-                Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
-            } else {
-                error
-            }
-        })?;
+        signature.check_time(self.node.env.clock.wall_time()).map_err(|error| self.unless_clock_may_be_wrong(error))?;
 
         cx.access_key_id = signature.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
         if let Some(voucher) = self.attached_voucher(cx, &signature)? {

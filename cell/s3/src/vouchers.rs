@@ -18,8 +18,8 @@ use super::{
     signature::{CredentialScope, RequestSignature},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
-use bulkhead_cell_index::cell_key::CellKey;
-use bulkhead_cell_limits::VOUCHER_LIFETIME;
+use bulkhead_cell_index::{cell_key::CellKey, date::amz_date};
+use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, VOUCHER_LIFETIME};
 use bulkhead_cell_ops::{
     caller::CallerPolicies,
     identities::attributes::{CallerAttributes, UnknownAttributes},
@@ -32,7 +32,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// The first byte of a voucher identifies its format. This is the format for all credentials except those of share
 /// links, which can read only one object. An incompatible change to [`Voucher`] needs a new number. Appending fields is
@@ -154,14 +154,21 @@ impl S3Api {
     /// Responds to a router's request for a voucher.
     ///
     /// # Errors
-    /// Fails if this cell would reject requests signed with the key, or if the holder's policies are too long for a
-    /// voucher.
+    /// Fails if this cell would reject requests signed with the key or on that date, or if the holder's policies are
+    /// too long for a voucher.
     pub(super) async fn issue_voucher(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
         let requested_scope = cx.head.headers.get(headers::KEY_VOUCHER_REQUEST);
         let scope = requested_scope
             .and_then(|value| CredentialScope::parse(&credential::header_text(value)))
             .ok_or(Code::AuthorizationHeaderMalformed)?;
         self.check_route(cx).await?;
+
+        // A stolen machine must not be able to collect the signing keys of later days.
+        let latest_request_time =
+            self.node.env.clock.wall_time().plus(Duration::from_secs(CLOCK_SKEW_SECONDS_MAX.into()));
+        if scope.date.as_str() > &amz_date(latest_request_time)[..8] {
+            return Err(self.unless_clock_may_be_wrong(Code::RequestTimeTooSkewed.into()));
+        }
 
         let (signer, secret) = self.look_up_signer(cx, &scope.access_key).await?;
         let Caller::Authenticated(holder) = signer.identity.clone() else { return Err(Code::AccessDenied.into()) };

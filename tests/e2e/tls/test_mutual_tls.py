@@ -1,5 +1,6 @@
 """With mutual TLS, internal listeners require a certificate from the fleet's CA, and tenants need none."""
 
+import subprocess
 from http.client import BadStatusLine
 from pathlib import Path
 from ssl import SSLError
@@ -54,6 +55,31 @@ def test_internal_listeners_accept_only_certificates_from_the_fleets_ca(fleet, a
     api = fleet.addresses("control-plane-1")["api"]
     fleet.fails("status", "--endpoint", f"http://{api}")
     fleet.run("status", "--endpoint", f"https://{api}")
+
+
+def test_every_internal_listener_refuses_a_key_that_is_added_to_the_revoked_keys(fleet):
+    tls = Path(fleet.data, "tls")
+    client = tls_client(tls / "ca.crt", tls / "fleet.crt", tls / "fleet.key")
+    addresses = [
+        address
+        for process in processes(fleet)
+        for listener, address in process.addresses.items()
+        if (process.role, listener) not in PUBLIC_LISTENERS
+    ]
+
+    def is_refused(address):
+        try:
+            status, _ = http_request(address, "GET", "/livez", client)
+        except (BadStatusLine, ConnectionError, SSLError):
+            return True
+        return status == 403
+
+    assert len(addresses) == INTERNAL_LISTENER_COUNT and not any(map(is_refused, addresses))
+    list_key = "openssl x509 -in fleet.crt -pubkey -noout | openssl pkey -pubin -outform der | sha256sum"
+    subprocess.run(f"{list_key} >> ca.revoked", shell=True, check=True, cwd=tls)
+
+    wait("all listeners to refuse the key", lambda: all(map(is_refused, addresses)))
+    assert "the certificate of" in (message := fleet.fails("status")) and "is revoked" in message
 
 
 def test_status_reports_the_certificates_of_all_processes(fleet):
