@@ -26,7 +26,8 @@ impl Settings<'_> {
     /// may exceed it. [`Settings::apply_quota`] sets it afterwards.
     ///
     /// # Errors
-    /// Fails if versioning, Object Lock or the ACL may be wrong, so that no object must be copied. Other failures are findings.
+    /// Fails if versioning, Object Lock or the ACL may be wrong, so that no object must be copied. Other failures are
+    /// findings.
     pub async fn sync(&self, bucket: &str, mode: Mode<'_>) -> Result<()> {
         let pass = Pass { source: self.source, is_minio: self.is_minio, findings: self.findings, bucket, mode };
         pass.sync_versioning_and_lock().await?;
