@@ -368,7 +368,11 @@ impl S3Api {
             let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
             self.node.access_key_uses.record_use(
                 signer.policies.stored_key_id(key),
-                AccessKeyLastUse { used_at: clock.wall_time(), region, service: signature.service().to_owned() },
+                AccessKeyLastUse {
+                    used_at: self.node.env.clock.wall_time(),
+                    region,
+                    service: signature.service().to_owned(),
+                },
             );
         }
 
