@@ -94,11 +94,12 @@ pub fn enforce_revocations(
         }
     }
 
-    // Remove hosts whose token was revoked. A host that still runs nodes keeps its record, although its token is
-    // rejected.
+    // Remove hosts whose revocation the directory had lost. A host that still runs nodes keeps its record, although its
+    // token is rejected.
     for (name, host) in read::hosts::hosts(changes.view)? {
         let is_unused = host.nodes_desired_to_run().next().is_none() && host.control_plane_node_id.is_none();
-        if is_unused && merged.get(&Restriction::RevokedOperatorToken(host.token_digest.clone())).is_some() {
+        let is_revoked = merged.get(&Restriction::RevokedOperatorToken(host.token_digest.clone())).is_some();
+        if is_unused && is_revoked && read::hosts::removed_host(changes.view, &host.token_digest)?.is_none() {
             changes.remove_host(&name, &host);
             changes.delete(keys::META, keys::worker_role(&name));
         }

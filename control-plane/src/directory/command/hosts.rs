@@ -81,10 +81,11 @@ pub enum HostCommand {
         role: HostRole,
     },
     /// Revokes a host's token and key. The host keeps its record, like one that is lost, until it is replaced or
-    /// removed. Rejected unless a majority of `voters`, the voters of the control plane, remains.
+    /// removed. Rejected unless a majority of the control plane's `voter_count` voters remains among `ready_voters`.
     RevokeHost {
         name: HostName,
-        voters: Vec<NodeId>,
+        ready_voters: Vec<NodeId>,
+        voter_count: usize,
     },
 }
 

@@ -1,6 +1,7 @@
 //! The handlers of `/v1/hosts`, which operators call, and of `/v1/host`, which each host's agent calls.
 
 mod enrolment;
+mod revocation;
 mod roles;
 mod standalone;
 pub mod supervisors;
@@ -48,7 +49,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SHOW, show)
         .add(endpoints::REMOVE, remove)
         .add(endpoints::REPLACE, replace)
-        .add(endpoints::REVOKE, revoke)
+        .add(endpoints::REVOKE, revocation::revoke)
         .add(endpoints::ADD_ROLE, roles::add)
         .add(endpoints::REMOVE_ROLE, roles::remove)
         .add(endpoints::DRAIN, drain)
@@ -215,17 +216,6 @@ async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<S
 
     propose(&cx, HostCommand::RemoveHost { name }).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn revoke(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
-    require_host_provisioner(&cx)?;
-    require_format_13(&cx, "revoking a host")?;
-
-    // A follower that lags behind may know other voters.
-    drop(cx.directory.linearizable_view().await?);
-    let voters = cx.directory.raft_replica().status().members.iter().map(|member| member.node).collect();
-    propose(&cx, HostCommand::RevokeHost { name: extract::parse_id(&name)?, voters }).await?;
-    show(State(cx), Path(name)).await
 }
 
 async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {

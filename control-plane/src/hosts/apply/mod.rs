@@ -33,6 +33,7 @@ use std::time::Duration;
 pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
     check_not_standalone(&all_hosts, &command)?;
+    revocation::check_keeps_working_voters(changes, &all_hosts, &command)?;
     let rollout = read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress);
     let rollout_restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
 
@@ -91,7 +92,9 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             roles::add(changes, &all_hosts, &name, role, highest_member_id)
         }
         HostCommand::RemoveHostRole { name, role } => roles::remove(changes, &all_hosts, &name, role),
-        HostCommand::RevokeHost { name, voters } => revocation::revoke(changes, &all_hosts, &name, &voters),
+        HostCommand::RevokeHost { name, ready_voters, voter_count } => {
+            revocation::revoke(changes, &all_hosts, &name, &ready_voters, voter_count)
+        }
         HostCommand::PlaceNode { name, node, desired } => {
             update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Forbidden))
         }

@@ -83,6 +83,13 @@ pub(super) fn take_over(
             )));
         }
 
+        if before.public_key == new.public_key {
+            return Err(rejection(format!(
+                "this machine has the TLS key of host {old_name}, which will be revoked; delete tls/fleet.key in its \
+                 data directory, and run the command again"
+            )));
+        }
+
         let mut old = HostRecord { version: before.version + 1, ..before.clone() };
         let mut removed_roles = read::hosts::removed_roles(changes.view, old_name)?.unwrap_or_default();
         removed_roles.control_plane |= old.control_plane_node_id.is_some();

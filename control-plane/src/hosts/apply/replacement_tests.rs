@@ -47,7 +47,7 @@ fn with_control_plane(host_count: u8) -> DirectoryFixture {
 }
 
 fn successor(n: u8) -> HostRecord {
-    HostRecord { control_plane_node_id: Some(NodeId(n.into())), ..host_record(n) }
+    HostRecord { control_plane_node_id: Some(NodeId(n.into())), public_key: format!("k{n}"), ..host_record(n) }
 }
 
 #[test]
@@ -63,6 +63,8 @@ fn reinstalled_machine_takes_name_address_and_roles_of_old_host() {
     add_role(&mut fixture, 1, HostRole::Worker).expect("added");
     invite_successor(&mut fixture, "r", 1).expect("invited");
     assert_error_contains(fixture.enrol("r", 1, host_record(1)), "cannot replace itself");
+    let with_old_key = HostRecord { public_key: host_record(1).public_key, ..successor(4) };
+    assert_error_contains(fixture.enrol("r", 1, with_old_key), "has the TLS key of host h1");
 
     let reinstalled = HostRecord { address: host_record(1).address, machine: host_record(1).machine, ..successor(4) };
     for _ in 0..2 {

@@ -3,9 +3,9 @@
 use super::rejection;
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
-    command::CommandResult,
+    command::{CommandResult, hosts::HostCommand},
     read,
-    record::hosts::HostRecord,
+    record::hosts::{HostRecord, HostRole},
 };
 use bulkhead_model::{HostName, NodeId};
 
@@ -13,7 +13,8 @@ pub(super) fn revoke(
     changes: &mut ChangeSet<'_>,
     all_hosts: &[(HostName, HostRecord)],
     name: &HostName,
-    voters: &[NodeId],
+    ready_voters: &[NodeId],
+    voter_count: usize,
 ) -> ApplyResult {
     let record = changes.require_host(name)?;
     if read::hosts::is_revoked(changes.view, &record.token_digest)? {
@@ -22,21 +23,53 @@ pub(super) fn revoke(
 
     let mut remaining_voters = 0;
     for (other_name, other) in all_hosts {
-        let is_voter = other.control_plane_node_id.is_some_and(|id| voters.contains(&id));
-        if is_voter && other_name != name && !read::hosts::is_revoked(changes.view, &other.token_digest)? {
+        let is_ready = other.control_plane_node_id.is_some_and(|id| ready_voters.contains(&id));
+        if is_ready && other_name != name && !read::hosts::is_revoked(changes.view, &other.token_digest)? {
             remaining_voters += 1;
         }
     }
-    if remaining_voters <= voters.len() / 2 {
+    if remaining_voters <= voter_count / 2 {
         return Err(rejection(format!(
-            "the control plane would have no majority without host {name}. First give it three working nodes with \
-             `bulkhead host add-role HOST control-plane` or `bulkhead host replace`"
+            "the control plane would have no majority without host {name}. First give it three working nodes: start those \
+             that are down, or use `bulkhead host replace` or `bulkhead host add-role HOST control-plane`"
         )));
     }
 
     changes.revoke_host_token(&record);
     changes.put_host(name, &HostRecord { version: record.version + 1, ..record })?;
     Ok(CommandResult::Ok)
+}
+
+/// Rejects a command that takes a working node from the control plane while another node's host is revoked.
+pub(super) fn check_keeps_working_voters(
+    changes: &ChangeSet<'_>,
+    all_hosts: &[(HostName, HostRecord)],
+    command: &HostCommand,
+) -> ApplyResult<()> {
+    let (HostCommand::RemoveHost { name }
+    | HostCommand::InviteReplacement { name, .. }
+    | HostCommand::RemoveHostRole { name, role: HostRole::ControlPlane }) = command
+    else {
+        return Ok(());
+    };
+
+    let mut revoked_name = None;
+    let mut is_working_voter = false;
+    for (other_name, other) in all_hosts.iter().filter(|(_, other)| other.is_voter_candidate()) {
+        if read::hosts::is_revoked(changes.view, &other.token_digest)? {
+            revoked_name = Some(other_name);
+        } else {
+            is_working_voter |= other_name == name;
+        }
+    }
+
+    match revoked_name.filter(|_| is_working_voter) {
+        Some(revoked_name) => Err(rejection(format!(
+            "the control plane needs host {name}, because {revoked_name} is revoked; first run `bulkhead host replace \
+             {revoked_name}`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -67,9 +100,9 @@ mod tests {
         fixture
     }
 
-    fn revoke(fixture: &mut DirectoryFixture, n: u8, voter_count: u8) -> bool {
-        let voters = (1..=voter_count).map(|id| NodeId(id.into())).collect();
-        fixture.apply_host_command(HostCommand::RevokeHost { name: host_name(n), voters }).is_ok()
+    fn revoke(fixture: &mut DirectoryFixture, n: u8, ready_count: u8) -> bool {
+        let ready_voters = (1..=ready_count).map(|id| NodeId(id.into())).collect();
+        fixture.apply_host_command(HostCommand::RevokeHost { name: host_name(n), ready_voters, voter_count: 3 }).is_ok()
     }
 
     /// Returns the numbers of the hosts whose keys are revoked.
@@ -95,10 +128,26 @@ mod tests {
 
     #[test]
     fn revocation_leaves_the_control_plane_a_majority() {
-        assert_eq!([1, 2, 3].map(|voter_count| revoke(&mut fixture(), 1, voter_count)), [false, false, true]);
+        assert_eq!([1, 2, 3].map(|ready_count| revoke(&mut fixture(), 1, ready_count)), [false, false, true]);
 
         let mut fixture = fixture();
         assert_eq!([1, 1, 2, 4].map(|n| revoke(&mut fixture, n, 3)), [true, true, false, true]);
         assert_eq!(revoked_hosts(&fixture), [1, 4]);
+
+        let mut remove = |n| fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(n) });
+        assert!(remove(2).is_err_and(|reason| reason.contains("h1 is revoked")));
+        assert_eq!(remove(1), Ok(()));
+    }
+
+    #[test]
+    fn revoked_host_can_still_be_replaced_after_restrictions_are_merged() {
+        let mut fixture = fixture();
+        assert!(revoke(&mut fixture, 4, 3));
+
+        let restrictions = read::restrictions(&fixture.store, None).expect("readable");
+        fixture.apply_ok(MergeRestrictions { account: None, restrictions, must_send_to_cell: false });
+
+        let invitation_digest = "successor".into();
+        fixture.apply_ok(HostCommand::InviteReplacement { invitation_digest, name: host_name(4), lifetime_seconds: 9 });
     }
 }

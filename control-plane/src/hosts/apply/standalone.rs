@@ -23,7 +23,7 @@ use crate::{
 use bulkhead_api::CellState;
 use bulkhead_hosting::protocol::{NodeRef, standalone_cell};
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_raft_store::StateReader;
 
 const SERVER_REMOVED_MESSAGE: &str =
     "this server was removed from its fleet and cannot return; to start a new server, use an empty directory";

@@ -66,7 +66,10 @@ fn add_roles_and_replacements(lines: &mut GoldenLines) {
     let add = HostCommand::AddHostRole { name: name(), role: HostRole::Router, highest_member_id: NodeId(3) };
     lines.add_command("AddHostRole", add);
     lines.add_command("RemoveHostRole", HostCommand::RemoveHostRole { name: name(), role: HostRole::Worker });
-    lines.add_command("RevokeHost", HostCommand::RevokeHost { name: name(), voters: vec![NodeId(3)] });
+    lines.add_command(
+        "RevokeHost",
+        HostCommand::RevokeHost { name: name(), ready_voters: vec![NodeId(3)], voter_count: 2 },
+    );
 }
 
 fn add_standalone_server(lines: &mut GoldenLines) {
