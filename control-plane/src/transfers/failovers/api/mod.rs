@@ -9,7 +9,7 @@ use crate::{
     directory::{
         format::V13,
         read,
-        record::moves::{MovePurpose, StandbyPhase},
+        record::moves::{CopyState, MovePurpose, StandbyPhase},
     },
     http::{
         error::{ApiResult, HttpError},
@@ -133,7 +133,7 @@ async fn fail_over_to_copy(
     request: &FailoverRequest,
     reason: String,
 ) -> Result<Vec<String>, HttpError> {
-    let mut failover_copy = copies::choose_failover_copy(cx, id, request, reason).await?;
+    let mut failover_copy = copies::choose_failover_copy(cx, id, request, reason.clone()).await?;
     if !request.force && !is_current_cell_down(cx, current_cell, id).await? {
         let reason = format!(
             "there is no complete standby, and cell {current_cell} is still up; run `bulkhead account moves undo {id}` \
@@ -157,6 +157,16 @@ async fn fail_over_to_copy(
             .await?,
     );
 
+    let (to, was_stale) = (failover_copy.cell_client.cell.clone(), failover_copy.is_stale);
+    let Err(error) = copies::fail_over(cx, current_cell, failover_copy).await else { return Ok(warnings) };
+
+    // The copy may have become stale after it was chosen, for example because the account's cell was just recovered.
+    let copy = read::moves::account_copy(&cx.directory.linearizable_view().await?, id, &to)?;
+    if was_stale || copy.is_none_or(|copy| copy.state != CopyState::Stale) {
+        return Err(error);
+    }
+
+    let failover_copy = copies::choose_failover_copy(cx, id, request, reason).await?;
     copies::fail_over(cx, current_cell, failover_copy).await?;
     Ok(warnings)
 }
