@@ -13,7 +13,7 @@ use crate::{
     directory::{read, record::AuditRecord},
     limits::{
         AUDIT_ENTRIES_KEPT, HISTORY_ENTRIES_PER_RESPONSE,
-        backups::{AUDIT_BACKUP_INTERVAL, AUDIT_FILE_TEXT_BYTES, TARGET_CHECK_INTERVAL},
+        backups::{AUDIT_BACKUP_INTERVAL, AUDIT_BACKUP_TIMEOUT, AUDIT_FILE_TEXT_BYTES, TARGET_CHECK_INTERVAL},
     },
     transfers::backups::plan::target,
 };
@@ -24,11 +24,12 @@ use bulkhead_service::jobs::Job;
 use bulkhead_worker::backups::repository::{BackupError, BackupRepository};
 use futures::FutureExt as _;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub struct AuditBackupController {
     cx: Context,
     next_step_at: Instant,
+    time_limit: Duration,
     progress: TargetProgress,
 }
 
@@ -55,7 +56,12 @@ impl Job for AuditBackupController {
     async fn step(&mut self) -> Result<Duration, BackupError> {
         // The job runner would retry a failed step sooner.
         sleep_until(self.next_step_at).await;
-        let result = self.back_up_if_due().boxed().await;
+        let time_limit = self.time_limit;
+        let result = timeout(time_limit, self.back_up_if_due().boxed()).await;
+
+        // The search after a recovery can read many files, and must be able to finish.
+        self.time_limit = if result.is_ok() { AUDIT_BACKUP_TIMEOUT } else { time_limit.saturating_mul(2) };
+        let result = result.unwrap_or_else(|_| Err(BackupError::Unavailable("the backup target is too slow".into())));
 
         let pause = if result == Ok(true) { Duration::ZERO } else { AUDIT_BACKUP_INTERVAL };
         self.next_step_at = self.cx.env.clock.now() + pause;
@@ -69,7 +75,12 @@ impl Controller for AuditBackupController {
 
 impl AuditBackupController {
     pub fn new(cx: Context) -> Self {
-        Self { next_step_at: cx.env.clock.now(), cx, progress: TargetProgress::default() }
+        Self {
+            next_step_at: cx.env.clock.now(),
+            cx,
+            time_limit: AUDIT_BACKUP_TIMEOUT,
+            progress: TargetProgress::default(),
+        }
     }
 
     /// Writes at most one file. Returns whether another should follow at once.

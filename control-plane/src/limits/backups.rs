@@ -52,6 +52,8 @@ pub const NEW_TARGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The interval at which new entries of the audit log are written to the backup target.
 pub const AUDIT_BACKUP_INTERVAL: Duration = Duration::from_secs(10);
+/// The time limit for writing one audit file. It doubles after each timeout.
+pub const AUDIT_BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Verification reports an entry that is not backed up after this time.
 pub const AUDIT_BACKUP_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// An audit file takes no further entries once their text has this size.

@@ -16,6 +16,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_api::{AuditFindingKind, AuditVerification};
+use bulkhead_control_plane::limits::backups::AUDIT_BACKUP_DELAY_MAX;
 use bulkhead_model::FleetId;
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
@@ -196,8 +197,9 @@ impl Feature for BackupStore {
 /// No fault tampers with the audit log, so its backup must have every entry, and only a recovery may have lost some.
 async fn check_audit_log_backup(fleet: &Fleet) {
     let was_recovered = fleet.history().events.iter().any(|event| event.kind == "recover");
+    // A request to which the store never responded delays the backup until it times out.
     let result = fleet
-        .eventually(async || {
+        .retry_for(AUDIT_BACKUP_DELAY_MAX.as_secs() * 1_000, async || {
             let mut verification: AuditVerification = fleet.query_cli("audit --verify").await?;
             verification.findings.retain(|finding| !was_recovered || finding.kind != AuditFindingKind::LostEntries);
             if verification.findings.is_empty() { Ok(()) } else { Err(format!("{verification:?}")) }
