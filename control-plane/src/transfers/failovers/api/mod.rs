@@ -157,7 +157,8 @@ async fn fail_over_to_copy(
             .await?,
     );
 
-    let (to, was_stale) = (failover_copy.cell_client.cell.clone(), failover_copy.is_stale);
+    let to = failover_copy.cell_client.cell.clone();
+    let was_stale = failover_copy.is_stale;
     let Err(error) = copies::fail_over(cx, current_cell, failover_copy).await else { return Ok(warnings) };
 
     // The copy may have become stale after it was chosen, for example because the account's cell was just recovered.
