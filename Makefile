@@ -32,7 +32,7 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARG
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-import bench-standalone certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-standalone certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 .PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills
 
 help: ## list all commands
@@ -132,6 +132,10 @@ bench-standalone: $(if $(PROGRAMS),,build) ## compare `bulkhead server` with a s
 bench-import: $(if $(PROGRAMS),,build) ## compare `bulkhead import` with `rclone copy` from MinIO, and measure its memory (PROGRAMS=DIR; OPTIONS=--help lists the sizes)
 	@.ci/clients
 	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/imports.py $(or $(PROGRAMS),$(BIN)) $(OPTIONS)
+
+bench-guests: build ## measure the cost of a request for a bucket in another cell than the signer's
+	@.ci/clients
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/guests.py $(BIN)
 
 bench-disks: build ## measure throughput with one and six throttled disks per node, and the effect of a hung and a lost disk
 	@$(LOADTEST) disks

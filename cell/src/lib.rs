@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod command;
 pub mod config;
+mod delegations;
 mod disks;
 mod endpoint;
 pub mod node;

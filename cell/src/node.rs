@@ -15,7 +15,7 @@ pub use standalone::release_startup_reserve;
 use crate::{
     clock,
     config::Config,
-    disks,
+    delegations, disks,
     endpoint::{PublicEndpoint, Routes},
     redundancy, startup_keys,
 };
@@ -48,7 +48,7 @@ use bulkhead_cell_ops::{
     NodeContext, control_plane_client::ControlPlaneClient, encryption::startup, faults::FaultInjector,
     journal::Journals,
 };
-use bulkhead_cell_s3::{RequestGuards, S3Service};
+use bulkhead_cell_s3::{RequestGuards, S3Service, VoucherKeys};
 use bulkhead_model::{
     EffectiveLimits, NodeId,
     api::{cell::Member, control_plane::FleetProcess},
@@ -162,7 +162,6 @@ impl Node {
 
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (routes, index) = Routes::start(&config, index, &transport, &env).await;
-        let cell_key = CellKey::new(config.cell_key);
         let keyring = startup_keys::build_keyring(&config, &index.local_view(), &env.tasks)?;
         let control_plane = build_failover_client(&config, &transport);
         let control_plane_client = ControlPlaneClient::new(control_plane.clone(), env.clock.clone());
@@ -220,7 +219,7 @@ impl Node {
             job_runner,
             purge_requests,
             admission,
-            cell_key: cell_key.clone(),
+            cell_key: CellKey::new(config.cell_key),
             node_context: node_context.clone(),
             transfer_service: TransferService::new(node_context.clone(), &config.control_plane_token),
             default_account_limits: config.blueprint.account_limits,
@@ -234,7 +233,8 @@ impl Node {
 
         let readiness_check = Arc::clone(&admin_state.readiness_check);
         let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&readiness_check));
-        let s3 = build_s3_service(&config, node_context, cell_key, RequestGuards { limiter, quarantine });
+        let voucher_keys = delegations::start(&config, &node_context, control_plane.clone());
+        let s3 = build_s3_service(&config, node_context, voucher_keys, RequestGuards { limiter, quarantine });
         let metrics = bulkhead_cell_admin::with_gauges(metrics, admin_state.clone());
 
         let services = Services { peer: peer_routes, admin: admin_state, metrics: metrics.clone(), s3: s3.clone() };
@@ -544,15 +544,19 @@ fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
     }
 }
 
-fn build_s3_service(config: &Config, node_context: NodeContext, cell_key: CellKey, guards: RequestGuards) -> S3Service {
-    let voucher_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
+fn build_s3_service(
+    config: &Config,
+    node_context: NodeContext,
+    voucher_keys: VoucherKeys,
+    guards: RequestGuards,
+) -> S3Service {
     let identity = bulkhead_cell_s3::NodeIdentity {
         cell: config.file.cell.clone(),
         node: config.file.node,
         region: config.file.region.clone(),
         domains: config.file.domains.clone(),
     };
-    bulkhead_cell_s3::build_service(node_context, cell_key, voucher_key, guards, &identity)
+    bulkhead_cell_s3::build_service(node_context, CellKey::new(config.cell_key), voucher_keys, guards, &identity)
 }
 
 /// Loads the settings saved on disk, and keeps them in sync with the control plane.

@@ -15,6 +15,7 @@ pub mod certificate_authority;
 pub mod certification;
 pub mod config;
 pub mod context;
+pub mod delegations;
 pub mod directory;
 pub mod dispatch;
 #[cfg(any(test, fuzzing))]

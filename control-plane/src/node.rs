@@ -14,6 +14,7 @@ use crate::{
         Context, cell_monitor::CellMonitor, config::SnapshotConfig, directory_verification::DirectoryVerification,
         health::HealthState, process_reports::ProcessReportTracker,
     },
+    delegations::controller::SignedVoucherSwitch,
     directory::Directory,
     dispatch::{ControlPlaneLocation, Dispatcher},
     hosts::controller::HostController,
@@ -41,7 +42,7 @@ use crate::{
     },
     rollouts::controller::RolloutController,
     routing::publisher::{RoutingPublisher, RoutingTableJob},
-    server,
+    secrets, server,
     settings::controller::SettingsController,
     transfers::{
         backups::controller::{
@@ -54,13 +55,19 @@ use crate::{
         workers::controller::WorkerTracker,
     },
 };
-use bulkhead_hosting::bootstrap::{BootstrapError, BootstrapMode};
+use bulkhead_hosting::{
+    bootstrap::{BootstrapError, BootstrapMode},
+    error::HostError,
+    files,
+};
 use bulkhead_model::api::control_plane::FleetProcess;
 use bulkhead_raft_store::{FormGroupError, MembershipError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
+    auth::Token,
     client::{Client, FailoverClient},
     config::{self, ConfigError},
+    delegation::KeyPair,
     health,
     http::{self, ListenerOptions, ServerHandle},
     jobs::JobRunner,
@@ -77,6 +84,8 @@ use tokio::sync::{Notify, Semaphore};
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    File(#[from] HostError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -136,9 +145,9 @@ impl Node {
         metrics: Metrics,
         simulated: Option<SimulatedDependencies>,
     ) -> Result<Self, StartError> {
-        let tokens = load_tokens(&config, &env)?;
         let transport = TransportSecurity::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
         BootstrapMode::check_can_start(&config.data)?;
+        let tokens = load_tokens(&config, &env)?;
 
         let replica = open_replica(&config, simulated.as_ref(), &transport, &env).await?;
         // Refuse to start without data, unless the operator has asked for that with a `BootstrapMode`, such as starting
@@ -278,7 +287,7 @@ impl Node {
     }
 }
 
-fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, ConfigError> {
+fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, StartError> {
     let admin = config::read_token(&config.token_file)?;
     let machine = config::read_token(&config.machine_token_file)?;
     let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
@@ -290,7 +299,16 @@ fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, ConfigErr
         machine,
         worker_token_file: config.workers.token_file.clone().unwrap_or_else(default_worker_token_file),
         sessions,
+        delegation_key: KeyPair::for_control_plane(&peer.map_or_else(|| own_token(config, env), Ok)?),
     })
+}
+
+/// Returns the token that a single node uses if it has no peer token. It must survive restarts, because cells that
+/// know different keys of the control plane reject each other's vouchers.
+fn own_token(config: &Config, env: &Env) -> Result<Token, StartError> {
+    let file = config.data.join("delegation.token");
+    files::write_if_missing(&file, || secrets::generate_token(&env.rng))?;
+    Ok(config::read_token(&file)?)
 }
 
 fn new_transfer_dispatcher(
@@ -468,6 +486,7 @@ fn start_jobs(
     cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
     cx.start_controller(AuditBackupController::new(cx.clone()));
+    cx.start_controller(SignedVoucherSwitch::new(cx.clone()));
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
     }

@@ -346,6 +346,7 @@ pub fn test_tokens(env: &Env) -> ConfiguredTokens {
         machine: token(MACHINE_TOKEN),
         worker_token_file: PathBuf::new(),
         sessions,
+        delegation_key: bulkhead_service::delegation::KeyPair::for_control_plane(&token(PEER_TOKEN)),
     }
 }
 

@@ -38,7 +38,7 @@ use console::{ConsoleFactory, S3Ports};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
 use listeners::HttpsConfig;
-use phases::{response::ResponseBody, verified_connections::VerifiedConnections, voucher::VoucherCache};
+use phases::{response::ResponseBody, verified_connections::VerifiedConnections};
 use routing::{FleetMembership, FleetMembershipError, SavedTableError, SharedRoutingTable, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
@@ -70,7 +70,6 @@ pub struct Router {
     /// The client connections whose client is known to hold an account's access key, because a cell verified the
     /// signature of one of their requests.
     pub verified_connections: VerifiedConnections,
-    pub key_voucher_cache: VoucherCache,
     /// One permit for each request that waits for an unknown access key or bucket to appear in the routing table.
     pub table_wait_permits: Semaphore,
     /// One permit for each unsigned STS request whose form body is being read.
@@ -115,7 +114,6 @@ impl Router {
             buffer_byte_permits: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_MAX)),
             settings,
             verified_connections: VerifiedConnections::default(),
-            key_voucher_cache: VoucherCache::default(),
             table_wait_permits: Semaphore::new(limits::ROUTING_ENTRY_WAITERS_MAX),
             unsigned_sts_permits: Semaphore::new(limits::CONCURRENT_UNSIGNED_STS_MAX),
             local_cell: None,

@@ -236,14 +236,6 @@ pub const SYNC_BACKOFF_MAX: Duration = Duration::from_secs(5);
 pub const TABLE_SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub const TABLE_SAVE_PAUSE_FACTOR: u32 = 20;
 
-/// How long a voucher (a cell's attestation of an access key, for use by other cells) is used before a new one is
-/// requested. If the cell does not respond, the voucher is used up to `VOUCHER_AGE_MAX`. Cells accept a voucher for
-/// five minutes.
-pub const VOUCHER_REFRESH_AFTER: Duration = Duration::from_secs(60);
-pub const VOUCHER_AGE_MAX: Duration = Duration::from_secs(4 * 60);
-/// The number of cached vouchers, of up to 20 KiB each.
-pub const VOUCHERS_CACHED_MAX: usize = 1_024;
-
 /// How long background work may take to finish at shutdown.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of the requests that succeeded or got a `503`, one in this many is logged at level info.

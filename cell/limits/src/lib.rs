@@ -28,6 +28,7 @@ pub mod sqs;
 pub mod standalone;
 pub mod undo;
 pub mod usage;
+pub mod vouchers;
 
 pub use self::{admission::*, chunks::*, index::*, jobs::*, quarantine::*, s3::*};
 

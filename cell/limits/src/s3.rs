@@ -164,10 +164,6 @@ pub const CANONICAL_IDS_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 pub const CREDENTIAL_CACHE_TTL: Duration = Duration::from_millis(500);
 /// Cached credentials, of some 200 bytes each.
 pub const CREDENTIALS_CACHED_MAX: usize = 16_384;
-/// How long a voucher is valid. A voucher is a statement with which the cell that holds an access key attests to that
-/// key for another cell. A router requests a new voucher sooner, but continues to use the old one while the issuing
-/// cell does not respond.
-pub const VOUCHER_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// The longest region name whose signing key is cached with a credential. A request supplies the region before its
 /// signature is verified.
 pub const CACHED_REGION_BYTES_MAX: usize = 64;

@@ -6,6 +6,7 @@ use super::{
     chunked::{ChunkSignatureChain, Decoder, Trailers},
     error::{Code, Error},
     signature::SigningKey,
+    vouchers::BodyProofCheck,
 };
 use bulkhead_cell_admission::rates::Permit;
 use bulkhead_cell_limits::{DISCARD_TIMEOUT, DISCARDED_BODY_BYTES_MAX, DOCUMENT_BYTES_MAX, DOCUMENT_TIMEOUT};
@@ -29,6 +30,14 @@ use std::{
 
 /// A body as it comes from the connection.
 pub type IncomingBody = BoxBody<Bytes, BoxError>;
+
+/// How the signatures of a body's chunks are verified.
+pub enum ChunkVerification {
+    /// With the signing key, starting from the request's signature.
+    WithKey(SigningKey, String),
+    /// With a proof from the signer's cell, which is at the end of the body.
+    WithProof(Box<BodyProofCheck>),
+}
 
 /// Counts the bytes of a request and its response, and charges them against the account's bandwidth limits.
 pub struct TrafficMeter {
@@ -86,6 +95,16 @@ pub async fn discard(mut body: IncomingBody) {
         // If the client does not finish within the timeout, its connection is closed.
         let _ = tokio::time::timeout(DISCARD_TIMEOUT, read_to_end).await;
     }
+}
+
+/// Returns the next bytes of a body, without metering them, or `None` at its end.
+///
+/// # Errors
+/// Fails if the body is incomplete or too slow.
+pub async fn next_frame(body: &mut Option<IncomingBody>) -> Result<Option<Bytes>, BodyError> {
+    let Some(body) = body else { return Ok(None) };
+    let frame = body.frame().await.transpose().map_err(|error| to_body_error(&error))?;
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// Returns the data frames of a body, metered and paced to the account's rate limit. Read timeouts are enforced by the
@@ -175,7 +194,6 @@ pub async fn read_xml_body(
 }
 
 /// Returns the body as decoded object data, with the length and digests that the headers and the trailer declare.
-/// `chunk_signing` is the request's signing key and signature, if it was signed with Signature Version 4.
 ///
 /// # Errors
 /// Fails with `InvalidRequest` if the body's `aws-chunked` signatures cannot be verified.
@@ -183,14 +201,17 @@ pub fn object_body(
     body: Option<IncomingBody>,
     meter: Arc<TrafficMeter>,
     declaration: BodyDeclaration,
-    chunk_signing: Option<(SigningKey, String)>,
+    chunk_verification: Option<ChunkVerification>,
 ) -> Result<Body, Error> {
     let shared_trailers = SharedTrailers::default();
-    let decoder = match (declaration.framing, chunk_signing) {
+    let decoder = match (declaration.framing, chunk_verification) {
         (Framing::NotChunked, _) => None,
-        (Framing::UnsignedChunks, _) => Some(Decoder::unsigned()),
-        (Framing::SignedChunks { is_trailer_signed }, Some((key, previous_signature))) => {
-            Some(Decoder::signed(ChunkSignatureChain { key, previous_signature }, is_trailer_signed))
+        (Framing::UnsignedChunks, _) => Some((Decoder::unsigned(), None)),
+        (Framing::SignedChunks { is_trailer_signed }, Some(ChunkVerification::WithKey(key, signature))) => {
+            Some((Decoder::signed(ChunkSignatureChain::new(key, signature), is_trailer_signed), None))
+        }
+        (Framing::SignedChunks { is_trailer_signed }, Some(ChunkVerification::WithProof(check))) => {
+            Some((Decoder::signed(ChunkSignatureChain::unverified(), is_trailer_signed), Some(check)))
         }
         (Framing::SignedChunks { .. }, None) => {
             return Err(Error::new(Code::InvalidRequest, "Signed chunks require Signature Version 4."));
@@ -218,7 +239,7 @@ pub type SharedTrailers = Arc<Mutex<Option<Trailers>>>;
 /// would never be verified against the body.
 fn decode_stream<S>(
     frames: S,
-    decoder: Decoder,
+    (decoder, proof_check): (Decoder, Option<Box<BodyProofCheck>>),
     declared_trailer: Option<String>,
     shared_trailers: &SharedTrailers,
 ) -> BodyStream
@@ -227,26 +248,38 @@ where
 {
     struct DecodeState<S> {
         frames: Pin<Box<S>>,
-        input: Bytes,
+        /// The bytes to decode next, in order.
+        inputs: [Bytes; 2],
         decoder: Decoder,
+        proof_check: Option<Box<BodyProofCheck>>,
         declared_trailer: Option<String>,
         shared_trailers: SharedTrailers,
     }
 
     let shared_trailers = Arc::clone(shared_trailers);
-    let initial_state =
-        DecodeState { frames: Box::pin(frames), input: Bytes::new(), decoder, declared_trailer, shared_trailers };
+    let initial_state = DecodeState {
+        frames: Box::pin(frames),
+        inputs: Default::default(),
+        decoder,
+        proof_check,
+        declared_trailer,
+        shared_trailers,
+    };
     let stream = futures::stream::try_unfold(Some(initial_state), |state| async move {
         let Some(mut state) = state else { return Ok(None) };
         loop {
-            if let Some(payload) = state.decoder.next_payload(&mut state.input)? {
-                return Ok(Some((payload, Some(state))));
+            for index in 0..state.inputs.len() {
+                if let Some(payload) = state.decoder.next_payload(&mut state.inputs[index])? {
+                    return Ok(Some((payload, Some(state))));
+                }
             }
 
-            match state.frames.next().await {
-                Some(frame) => state.input = frame?,
-                None => {
-                    let trailers = state.decoder.finish()?;
+            match (state.frames.next().await, &mut state.proof_check) {
+                (Some(frame), None) => state.inputs[0] = frame?,
+                (Some(frame), Some(check)) => state.inputs = check.withhold_end(frame?),
+                (None, proof_check) => {
+                    let (trailers, digest) = state.decoder.finish()?;
+                    proof_check.as_ref().map_or(Ok(()), |check| check.verify(digest))?;
                     if let Some((name, _)) =
                         trailers.iter().find(|(name, _)| Some(name) != state.declared_trailer.as_ref())
                     {

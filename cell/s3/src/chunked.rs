@@ -18,13 +18,28 @@ use sha2::{Digest, Sha256};
 /// The chain of chunk signatures of one body. Each signature covers the previous one, starting with the signature of
 /// the request.
 pub struct ChunkSignatureChain {
-    pub key: SigningKey,
-    pub previous_signature: String,
+    key: Option<SigningKey>,
+    previous_signature: String,
+    /// Covers everything that the signatures so far cover.
+    digest: Sha256,
 }
 
 impl ChunkSignatureChain {
+    pub fn new(key: SigningKey, request_signature: String) -> Self {
+        Self { key: Some(key), previous_signature: request_signature, digest: Sha256::new() }
+    }
+
+    /// Creates a chain that accepts any signatures. The caller must verify the result of
+    /// [`Decoder::finish`] instead.
+    pub fn unverified() -> Self {
+        Self { key: None, previous_signature: String::new(), digest: Sha256::new() }
+    }
+
     fn verify(&mut self, algorithm: &str, hashes: &str, signature: &str) -> bool {
-        let is_valid = self.key.verify(algorithm, &format!("{}\n{hashes}", self.previous_signature), signature);
+        self.digest.update(algorithm);
+        self.digest.update(hashes);
+        let text = format!("{}\n{hashes}", self.previous_signature);
+        let is_valid = self.key.as_ref().is_none_or(|key| key.verify(algorithm, &text, signature));
         signature.clone_into(&mut self.previous_signature);
         is_valid
     }
@@ -122,11 +137,11 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Finishes decoding at the end of the input and returns the trailers.
+    /// Finishes decoding at the end of the input. Returns the trailers, and a digest of what the signatures cover.
     ///
     /// # Errors
     /// Fails if the body is incomplete, or if the trailer's signature is missing or does not match.
-    pub fn finish(mut self) -> Result<Trailers, BodyError> {
+    pub fn finish(mut self) -> Result<(Trailers, [u8; 32]), BodyError> {
         let is_complete = match self.state {
             State::Done => true,
             // The empty line after the last chunk is often left out.
@@ -155,7 +170,8 @@ impl Decoder {
             }
         }
 
-        Ok(self.trailers)
+        let digest = self.signing.map(|signing| signing.chain.digest).unwrap_or_default();
+        Ok((self.trailers, digest.finalize().into()))
     }
 
     /// Returns the next complete line without its line ending, or `None` if the input ends first.
@@ -264,7 +280,7 @@ mod tests {
                 payload.extend_from_slice(&bytes);
             }
         }
-        Ok((payload, decoder.finish()?))
+        Ok((payload, decoder.finish()?.0))
     }
 
     fn decode_unsigned(encoded: &[u8]) -> Result<(Vec<u8>, Trailers), BodyError> {
@@ -333,10 +349,7 @@ mod tests {
             date,
         );
 
-        ChunkSignatureChain {
-            key,
-            previous_signature: "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9".to_owned(),
-        }
+        ChunkSignatureChain::new(key, "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9".to_owned())
     }
 
     fn aws_example_body() -> Vec<u8> {

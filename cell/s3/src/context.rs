@@ -6,14 +6,13 @@
 use super::{
     S3Api, access_log,
     audit::{self, AffectedResources},
-    body::{IncomingBody, TrafficMeter, object_body},
+    body::{ChunkVerification, IncomingBody, TrafficMeter, object_body},
     body_declaration::BodyDeclaration,
     condition_values::RequestConditionValues,
     cross_cell_copy::CrossCellCopySide,
     error::{Code, Error},
     form::PostForm,
     head::RequestHead,
-    signature::SigningKey,
 };
 use bulkhead_cell_admission::{AdmittedRequest, quarantine::InFlightGuard};
 use bulkhead_cell_index::{command::Rejection, metering::Hour, traffic::ServedRequest};
@@ -83,9 +82,8 @@ pub struct RequestContext {
     /// The account whose limits and usage the request counts against: the account whose key signed it, or the bucket's
     /// owner.
     pub account: Option<AccountId>,
-    /// The signing key and the request's signature, which start the chain of chunk signatures in the body. Set only for
-    /// Signature Version 4.
-    pub chunk_signing_seed: Option<(SigningKey, String)>,
+    /// How to verify the signatures of the body's chunks. Set only for Signature Version 4.
+    pub chunk_verification: Option<ChunkVerification>,
     /// The number of rejections to count if this request is rejected. Most requests over a limit are rejected before
     /// their signature is verified, and are not counted. A random sample of them is verified, and each sampled request
     /// is counted in place of those that were not. See [`super::request_guards`].
@@ -179,7 +177,7 @@ impl RequestContext {
             identity_token_tags: None,
             requester: OnceLock::new(),
             account: None,
-            chunk_signing_seed: None,
+            chunk_verification: None,
             rejection_sample_weight: 1,
             traffic_meter: None,
             admitted_request: None,
@@ -328,7 +326,7 @@ impl RequestContext {
         }
         declaration.len = Some(len);
         let meter = self.traffic_meter()?;
-        object_body(self.body.take(), meter, declaration, self.chunk_signing_seed.take())
+        object_body(self.body.take(), meter, declaration, self.chunk_verification.take())
     }
 
     /// Records that the request panicked and returns the error for the client. The panic hook has already logged the

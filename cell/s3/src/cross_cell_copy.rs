@@ -126,7 +126,7 @@ pub fn source_response_head(head: &RequestHead) -> RequestHead {
 pub fn source_body(cx: &mut RequestContext, len: u64) -> Result<Body, Error> {
     let mut body_head = source_response_head(&cx.head);
     body_head.headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, HeaderValue::from(len))]);
-    cx.chunk_signing_seed = None;
+    cx.chunk_verification = None;
     cx.take_object_body(BodyDeclaration::from_headers(&body_head)?.with_default_checksum())
 }
 

@@ -102,14 +102,14 @@ fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result
             payload.extend_from_slice(&bytes);
         }
     }
-    Ok((payload, decoder.finish()?))
+    Ok((payload, decoder.finish()?.0))
 }
 
 /// Returns the signature chain with which the bodies in the fuzzer's seed corpus are signed.
 fn seed_signature_chain() -> ChunkSignatureChain {
     let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
     let date = parse_amz_date("20130524T000000Z").expect("a date");
-    ChunkSignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
+    ChunkSignatureChain::new(SigningKey::new([0; 32], &scope, date), "0".repeat(64))
 }
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 11] = [

@@ -49,9 +49,9 @@ mod xml;
 
 pub use reply::ResponseBody;
 pub use request_guards::RequestGuards;
-pub use vouchers::VoucherKey;
+pub use vouchers::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};
 
-use body::{IncomingBody, discard, is_discardable, read_xml_body};
+use body::{ChunkVerification, IncomingBody, discard, is_discardable, read_xml_body};
 use body_declaration::BodyDeclaration;
 use bulkhead_cell_index::{cell_key::CellKey, identity::AccessKeyLastUse};
 use bulkhead_cell_limits::{
@@ -70,6 +70,7 @@ use context::RequestContext;
 use cross_cell_copy::CrossCellCopySide;
 use error::{Code, Error};
 use futures::{FutureExt, future::BoxFuture};
+use head::RequestHead;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use reply::{NodeHeaders, Reply};
@@ -115,7 +116,7 @@ struct S3Api {
     domains: Vec<String>,
     node_headers: NodeHeaders,
     policy_cache: PolicyCache,
-    voucher_key: VoucherKey,
+    voucher_keys: VoucherKeys,
     identity_token_verifier: IdentityTokenVerifier,
     /// Limits how many bodies of IAM, STS and KMS requests are read concurrently.
     iam_body_read_permits: Arc<Semaphore>,
@@ -126,12 +127,11 @@ struct S3Api {
     unverified_body_budget: MemoryBudget,
 }
 
-/// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `voucher_key` decrypts vouchers. A
-/// voucher is a statement in which another cell confirms the identity of a signer whose account it serves.
+/// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys.
 pub fn build_service(
     node: NodeContext,
     cell_key: CellKey,
-    voucher_key: VoucherKey,
+    voucher_keys: VoucherKeys,
     guards: RequestGuards,
     identity: &NodeIdentity,
 ) -> S3Service {
@@ -147,7 +147,7 @@ pub fn build_service(
         guards,
         domains,
         policy_cache,
-        voucher_key,
+        voucher_keys,
         iam_body_read_permits: Arc::new(Semaphore::new(CONCURRENT_UNVERIFIED_READS_MAX)),
         post_form_read_permits: Arc::new(Semaphore::new(CONCURRENT_UNVERIFIED_READS_MAX)),
         unverified_body_budget: MemoryBudget::new(UNVERIFIED_BYTES_MAX),
@@ -232,7 +232,7 @@ impl S3Api {
         }
 
         if cx.head.headers.contains_key(KEY_VOUCHER_REQUEST) {
-            return self.issue_voucher(cx).await;
+            return Box::pin(self.vouch(cx)).await;
         }
 
         self.check_route_before_body(cx).await?;
@@ -348,12 +348,12 @@ impl S3Api {
         signature.check_time(self.node.env.clock.wall_time()).map_err(|error| self.unless_clock_may_be_wrong(error))?;
 
         cx.access_key_id = signature.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
-        if let Some(voucher) = self.attached_voucher(cx, &signature)? {
-            return self.authenticate_with_voucher(cx, call, &signature, voucher).await;
+        if let Some(voucher) = self.attached_voucher(cx, &signature).await? {
+            return Box::pin(self.authenticate_with_voucher(cx, call, &signature, voucher)).await;
         }
 
         self.reject_before_authentication(cx, call, &signature.access_key)?;
-        let (signer, signing_key) = self.verify_signature(cx, &signature).await?;
+        let (signer, signing_key) = self.verify_signature(cx, &cx.head, &signature).await?;
         let share_scope = signer.session.as_deref().and_then(ShareScope::from_session);
         cx.explains_denials = share_scope.is_none() && denials::is_explanation_requested(&signature, &cx.head);
         self.reject_if_signer_account_moved(cx, signer.credential.account)?;
@@ -376,7 +376,7 @@ impl S3Api {
             );
         }
 
-        cx.chunk_signing_seed = signing_key.map(|key| (key, signature.signature));
+        cx.chunk_verification = signing_key.map(|key| ChunkVerification::WithKey(key, signature.signature));
         cx.account = Some(signer.credential.account);
         cx.identity = signer.identity.clone();
         cx.policies = signer.policies.clone();
@@ -387,20 +387,22 @@ impl S3Api {
         rewrite_if_copy_source(cx, call)
     }
 
-    /// Returns the signer of a request, and the key for the signatures of the body's chunks.
+    /// Returns the signer of `head`, and the key for the signatures of the body's chunks. The credentials are those of
+    /// `cx`.
     async fn verify_signature(
         &self,
         cx: &RequestContext,
+        head: &RequestHead,
         signature: &RequestSignature,
     ) -> Result<(Arc<Signer>, Option<SigningKey>), Error> {
         let (mut signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
-        let mut result = signature.verify(&secret, &signer.signing_key_cache, &cx.head);
+        let mut result = signature.verify(&secret, &signer.signing_key_cache, head);
 
         // A custom key may have a new secret that this node does not know yet.
         if result.is_err() && signer.session.is_none() && signer.policies.bound_key.is_some() {
             Box::pin(self.access_keys.refresh(&signature.access_key, cx.deadline)).await?;
             let (current_signer, secret) = Box::pin(self.look_up_signer(cx, &signature.access_key)).await?;
-            result = signature.verify(&secret, &current_signer.signing_key_cache, &cx.head);
+            result = signature.verify(&secret, &current_signer.signing_key_cache, head);
             signer = current_signer;
         }
 

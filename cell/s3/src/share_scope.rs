@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareScope {
     pub object: SharedObject,
-    /// The cell that serves the bucket checks this time too, because a cached voucher can outlive the credentials.
+    /// The cell that serves the bucket checks this time too, because a voucher can outlive the credentials.
     pub expires: Timestamp,
 }
 

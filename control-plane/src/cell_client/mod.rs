@@ -43,6 +43,7 @@ use bulkhead_model::{
 use bulkhead_service::{
     Env,
     client::{Client, ClientError},
+    delegation::KeyPair,
     tls::TransportSecurity,
 };
 use disks::NodeStorageResponse;
@@ -108,6 +109,13 @@ impl CellError {
 /// The values for which a cached client is valid: the cell's creation time, and the id of this fleet.
 type ClientCacheKey = (Timestamp, Option<FleetId>);
 
+/// What is derived from a cell's admin token.
+#[derive(Clone)]
+struct CellCredentials {
+    client: Client,
+    voucher_key: KeyPair,
+}
+
 /// Client for all cells. Cheap to clone.
 #[derive(Clone)]
 pub struct CellAdminClient {
@@ -117,7 +125,7 @@ pub struct CellAdminClient {
     env: Env,
     /// The cached client of each cell, with the values for which it is valid. They are checked on each use, because
     /// another control plane node may have removed the cell and created one with the same name and a different token.
-    clients: Arc<Mutex<HashMap<CellId, (ClientCacheKey, Client)>>>,
+    clients: Arc<Mutex<HashMap<CellId, (ClientCacheKey, CellCredentials)>>>,
     /// The node of each cell that responded most recently. It is tried first, because each call to a hanging node costs
     /// a full timeout.
     last_responder: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
@@ -492,22 +500,33 @@ impl CellAdminClient {
         self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{fingerprint}"), None::<&()>).await
     }
 
+    /// Returns the public key that verifies the cell's vouchers.
+    pub async fn public_voucher_key(&self, cell: &CellId) -> Result<String, CellError> {
+        Ok(self.credentials(cell).await?.voucher_key.public_key())
+    }
+
     async fn admin_client(&self, cell: &CellId) -> Result<Client, CellError> {
+        Ok(self.credentials(cell).await?.client)
+    }
+
+    async fn credentials(&self, cell: &CellId) -> Result<CellCredentials, CellError> {
         let created_at = self.directory.cell_created_at(cell)?.unwrap_or_default();
         let fleet = read::fleet(&self.directory.local_view()).map_err(DirectoryError::from)?.map(|fleet| fleet.id);
-        if let Some((identity, client)) = self.clients.lock().get(cell)
+        if let Some((identity, credentials)) = self.clients.lock().get(cell)
             && *identity == (created_at, fleet)
         {
-            return Ok(client.clone());
+            return Ok(credentials.clone());
         }
 
-        let mut client = Client::new(Some(&self.tokens.admin_token(cell).await?), self.transport.client_config());
+        let token = self.tokens.admin_token(cell).await?;
+        let mut client = Client::new(Some(&token), self.transport.client_config());
         if let Some(fleet) = fleet {
             client = client.with_fleet_id(fleet);
         }
 
-        self.clients.lock().insert(cell.clone(), ((created_at, fleet), client.clone()));
-        Ok(client)
+        let credentials = CellCredentials { client, voucher_key: KeyPair::for_cell(&token) };
+        self.clients.lock().insert(cell.clone(), ((created_at, fleet), credentials.clone()));
+        Ok(credentials)
     }
 
     fn nodes_in_call_order(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {

@@ -1,7 +1,10 @@
 //! Stores the latest report of each process of the fleet: when its TLS certificates expire and, for a router, its S3
 //! address. The reports are kept in memory only, because processes report to every control plane node once a minute.
 
-use crate::limits::{PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX, TLS_REPORT_RETENTION, TLS_REPORTS_MAX};
+use crate::limits::{
+    OLDER_ROUTER_SILENCE_MIN, PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX, TLS_REPORT_RETENTION,
+    TLS_REPORTS_MAX,
+};
 use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
 use bulkhead_model::{
     Timestamp,
@@ -32,6 +35,7 @@ struct Report {
     reported_at: Timestamp,
     s3_address: Option<SocketAddr>,
     certificates: Vec<TlsCertificateInfo>,
+    supports_signed_vouchers: bool,
 }
 
 impl ProcessReportTracker {
@@ -42,7 +46,7 @@ impl ProcessReportTracker {
 
     /// Stores a report, replacing the previous report of the same process.
     pub fn record_report(&self, report: ReportTlsCertificates) {
-        let ReportTlsCertificates { process, mut certificates, s3_address } = report;
+        let ReportTlsCertificates { process, mut certificates, s3_address, supports_signed_vouchers } = report;
         certificates.sort_by_key(|certificate| certificate.expires_at);
         certificates.truncate(TLS_CERTIFICATES_PER_PROCESS_MAX);
 
@@ -51,7 +55,8 @@ impl ProcessReportTracker {
         if !(certificates.is_empty() && is_cell_node)
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
-            reports.insert(process, Report { reported_at: self.clock.machine_time(), s3_address, certificates });
+            let reported_at = self.clock.machine_time();
+            reports.insert(process, Report { reported_at, s3_address, certificates, supports_signed_vouchers });
         }
     }
 
@@ -61,6 +66,17 @@ impl ProcessReportTracker {
         without_cell_nodes(&self.reports.lock())
             .map(|(process, report)| (process.clone(), report.reported_at))
             .collect()
+    }
+
+    /// Returns a router that has reported recently, and whose build does not support signed vouchers.
+    pub fn router_without_signed_vouchers(&self) -> Option<FleetProcess> {
+        let cutoff = self.clock.machine_time().minus(OLDER_ROUTER_SILENCE_MIN);
+        let reports = self.reports.lock();
+        let mut routers =
+            without_cell_nodes(&reports).filter(|(process, _)| matches!(process, FleetProcess::Router { .. }));
+        let (router, _) =
+            routers.find(|(_, report)| report.reported_at >= cutoff && !report.supports_signed_vouchers)?;
+        Some(router.clone())
     }
 
     /// Returns the S3 addresses of the routers. Routers that have stopped reporting are omitted, because they may have
@@ -86,6 +102,7 @@ impl ProcessReportTracker {
             process: self.own_process.clone(),
             certificates: self.transport.active_certificates(),
             s3_address: None,
+            supports_signed_vouchers: true,
         });
 
         let now = self.clock.machine_time();
@@ -177,7 +194,12 @@ mod tests {
             file: "/tls/node.crt".into(),
             expires_at: NOW.plus(DAY * valid_days),
         };
-        ReportTlsCertificates { process, certificates: vec![certificate], s3_address: None }
+        ReportTlsCertificates {
+            process,
+            certificates: vec![certificate],
+            s3_address: None,
+            supports_signed_vouchers: true,
+        }
     }
 
     fn new_tracker() -> (ProcessReportTracker, Clock) {

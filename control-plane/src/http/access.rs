@@ -17,7 +17,10 @@ use axum::{
 };
 use bulkhead_api::{CreatedSession, Role};
 use bulkhead_model::{FleetId, headers};
-use bulkhead_service::auth::{self, Token};
+use bulkhead_service::{
+    auth::{self, Token},
+    delegation::KeyPair,
+};
 use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
@@ -72,6 +75,8 @@ pub struct ConfiguredTokens {
     pub worker_token_file: std::path::PathBuf,
     /// Issues and checks the tokens of sessions.
     pub sessions: Sessions,
+    /// Signs the delegations that allow cells to vouch for their accounts.
+    pub delegation_key: KeyPair,
 }
 
 /// Authenticates callers by the tokens of the configuration and of the directory.

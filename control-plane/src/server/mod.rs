@@ -11,7 +11,7 @@ use crate::{
     access::{self, api::tokens::InitialToken},
     accounts, acme, audit_backup, buckets, cell_recovery, cells,
     context::Context,
-    host_config, hosts,
+    delegations, host_config, hosts,
     http::{
         access::{Authenticator, ConfiguredTokens, token_digest},
         account_names,
@@ -37,6 +37,7 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     backups::api::routes,
     buckets::api::routes,
     cells::api::routes,
+    delegations::api::routes,
     host_config::api::routes,
     hosts::api::routes,
     membership::api::routes,

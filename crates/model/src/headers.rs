@@ -27,11 +27,19 @@ pub const WEBSITE_BUCKET: &str = "x-bulkhead-website";
 /// Set by the router to request a [`KEY_VOUCHER`] from the cell of the account that signed a request, when that request
 /// is routed to another cell. The value is the request's SigV4 credential scope.
 pub const KEY_VOUCHER_REQUEST: &str = "x-bulkhead-vouch";
-/// A *voucher*: proof that the request's access key is valid. The cell of the signer's account issues it when the
-/// request is routed to another cell, which does not know the key. Only cells can read it.
+/// Accompanies [`KEY_VOUCHER_REQUEST`]. The body starts with the head of the client's request, which has this many
+/// bytes. With `POST`, the cell returns a voucher. With `PUT`, the client's body follows, and the cell returns a proof
+/// that the signatures of its chunks are valid.
+pub const VOUCHED_HEAD_BYTES: &str = "x-bulkhead-vouch-head-bytes";
+/// A *voucher*: proof that the request's signature is valid. The cell of the signer's account issues it when the
+/// request is routed to another cell, which does not know the key.
 pub const KEY_VOUCHER: &str = "x-bulkhead-voucher";
+/// Starts every voucher except those that are encrypted with the machine token, for older builds.
+pub const SIGNED_VOUCHER_PREFIX: &str = "signed.";
 /// The maximum length of a voucher. It must fit into a request's header section together with the client's own headers.
-pub const VOUCHER_CHARACTERS_MAX: usize = 16 << 10;
+pub const VOUCHER_CHARACTERS_MAX: usize = ENCRYPTED_VOUCHER_CHARACTERS_MAX + 512;
+/// The maximum length that older builds accept. Their vouchers include no delegation.
+pub const ENCRYPTED_VOUCHER_CHARACTERS_MAX: usize = 16 << 10;
 /// Set by the router on the two requests of a cross-cell copy. With `source`, the cell responds with the source object.
 /// With `target`, the request's body is that object, whose headers are included with [`COPY_SOURCE_PREFIX`].
 pub const CROSS_CELL_COPY: &str = "x-bulkhead-copy";

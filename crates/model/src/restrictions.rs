@@ -131,6 +131,8 @@ pub enum Restriction {
     NewerBackup(Timestamp),
     /// The fleet no longer accepts the TLS certificates of the host whose public key has this digest.
     RevokedHostKey(String),
+    /// The cells no longer issue or accept vouchers that are encrypted with the machine token.
+    RevokedSharedVoucherKey,
 }
 
 impl Restriction {
@@ -179,7 +181,8 @@ impl Restriction {
             | Self::RevokedShareLinks(_)
             | Self::RevokedOperatorSession(_)
             | Self::AllOperatorSessions(_)
-            | Self::RevokedHostKey(_) => None,
+            | Self::RevokedHostKey(_)
+            | Self::RevokedSharedVoucherKey => None,
             // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),

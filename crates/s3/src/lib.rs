@@ -16,6 +16,7 @@ pub mod messaging;
 pub mod minio;
 pub mod query;
 mod table;
+pub mod vouched_request;
 
 pub use actions::Action;
 pub use address::{BucketAndKey, InvalidBucketOrKey};

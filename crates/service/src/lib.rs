@@ -8,6 +8,7 @@ pub mod buffers;
 pub mod build;
 pub mod client;
 pub mod config;
+pub mod delegation;
 pub mod durable;
 pub mod durable_dir;
 pub mod env;

@@ -93,7 +93,7 @@ fn is_small_write(method: &Method, body: &RequestBody) -> bool {
 
 /// Buffers a small body of known length if buffer memory is available, so that the request can be sent again. Any other
 /// body is streamed once its first bytes have arrived or, with `expects_continue`, once the cell requests it.
-async fn read_body(
+pub(super) async fn read_body(
     router: &Router,
     body: RequestBody,
     expects_continue: bool,
@@ -121,7 +121,7 @@ async fn read_body(
 
 /// Memory reserved for a body, against both the router's limit for the cell and its total limit. It is held until the
 /// response starts.
-type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
+pub(super) type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
 
 fn reserve_buffer(router: &Router, cx: &RequestContext, bytes: u64) -> Option<BufferReservation> {
     let cell_permit = cx.cell.as_ref()?.reserve_buffer(cx.quota_owner, bytes)?;
@@ -160,7 +160,7 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
         headers.insert(headers::RETRY_OF_UNKNOWN_OUTCOME, HeaderValue::from_static("1"));
     }
     if let Some(voucher) = &cx.voucher {
-        headers.insert(headers::KEY_VOUCHER, voucher.clone());
+        headers.insert(headers::KEY_VOUCHER, voucher.text.clone());
     }
 
     if let Some(copy_source) = &cx.copy_source {

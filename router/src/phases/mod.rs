@@ -2,6 +2,7 @@
 
 pub mod admit;
 pub(crate) mod attempts;
+mod body_proof;
 pub mod copy;
 pub mod forward;
 pub mod identify;
@@ -28,7 +29,7 @@ use admit::RequestPermits;
 use bulkhead_model::{NodeId, RequestId, routing::AccountRoute};
 use bulkhead_service::http::{ClientAddress, RequestBody, TlsVersion};
 use copy::CopySource;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
 use identify::RequestIdentity;
 use response::ResponseBody;
 use std::{
@@ -40,7 +41,7 @@ use tracing::{Instrument as _, Span};
 use verified_connections::Connection;
 
 /// Serves one request in these phases: identify its bucket and access key, locate its cell, apply admission control,
-/// fetch a voucher (an attestation of the access key from the signing account's cell), fetch the source object of a
+/// fetch a voucher (an attestation of the signature from the signing account's cell), fetch the source object of a
 /// copy from another cell, forward the request, and record it in logs and metrics.
 pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<ResponseBody> {
     let extensions = request.extensions();
@@ -88,7 +89,7 @@ async fn run_phases(
 
     admit::run(router, &head, &body, cx)?; // Checks method, length, throttle and circuit breaker.
     if let Some(rejection) = voucher::run(router, &head, cx).await? {
-        return Ok(rejection); // The signer's own cell rejected the key.
+        return Ok(rejection); // The signer's own cell rejected the signature.
     }
 
     let body = match copy::run(router, &head, body, cx).await? {
@@ -96,7 +97,11 @@ async fn run_phases(
         copy::CopyBody::Rejected(rejection) => return Ok(*rejection), // The source's cell rejected the copy.
     };
 
-    let outcome = forward::run(router, head, body, cx).await; // Sends the request, with retries.
+    let outcome = if body_proof::is_needed(&head, &body, cx) {
+        Box::pin(body_proof::forward(router, head, body, cx)).await // Also sends the body to the signer's cell.
+    } else {
+        forward::run(router, head, body, cx).await // Sends the request, with retries.
+    };
     admit::record_response(router, cx, &outcome); // Updates the throttle and records whether the cell verified the signature.
     outcome
 }
@@ -133,9 +138,9 @@ pub struct RequestContext {
     pub tls_version: Option<TlsVersion>,
     /// The account or source address against whose share of the router's permits and buffers the request counts.
     pub quota_owner: QuotaOwner,
-    /// A statement from the signer's cell that attests the access key. It is needed if a different cell serves the
+    /// A statement from the signer's cell that attests the signature. It is needed if a different cell serves the
     /// bucket.
-    pub voucher: Option<HeaderValue>,
+    pub voucher: Option<voucher::Voucher>,
     /// The source object of a copy, if it is in another cell.
     pub copy_source: Option<CopySource>,
     /// Whether the request has been added to the count of recent requests that is used to throttle its account.

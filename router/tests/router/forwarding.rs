@@ -75,11 +75,7 @@ async fn signer_cell_issues_voucher_for_key_unknown_to_bucket_cell() {
         .map(|received| received.header(headers::KEY_VOUCHER_REQUEST).map(str::to_owned))
         .collect();
 
-    assert_eq!(
-        voucher_requests,
-        [Some(credential_scope.clone()), Some(credential_scope.clone())],
-        "a rejection must not be cached, but a voucher must be"
-    );
+    assert_eq!(voucher_requests, vec![Some(credential_scope.clone()); 3], "each request needs its own voucher");
 
     let vouchers: Vec<_> = bucket_owner_node
         .received_requests()

@@ -2,7 +2,6 @@
 
 import io
 import os
-from datetime import UTC, datetime, timedelta
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -12,7 +11,6 @@ from support.errors import DENIED, error
 from support.fleet import DEADLINE_SECONDS, read
 from support.identities import accounts_in_two_cells, create_user
 from support.policies import allow, policy
-from support.processes import processes
 from support.sessions import connect, keys_of
 from support.tools import script
 
@@ -32,21 +30,6 @@ def get_presigned(account, location, signature_version):
 
 def test_everyone_reads_a_public_file_and_pages_of_an_allowed_origin_upload(account):
     account.run(*script("clients/access"))
-
-
-def test_cell_issues_no_signing_key_for_a_later_day(fleet, account):
-    account.s3.list_buckets()
-    node = next(node for node in processes(fleet, role="cell") if node.cell == account.cell())
-
-    def request_voucher(days_ahead):
-        date = datetime.now(UTC) + timedelta(days=days_ahead)
-        scope = f"{account.key['access_key_id']}/{date:%Y%m%d}/us-east-1/s3/aws4_request"
-        values = {"account": account.id, "signer": account.id, "epoch": "1", "vouch": scope}
-        return node.request("s3", "GET", "/", headers={f"x-bulkhead-{name}": value for name, value in values.items()})
-
-    assert [request_voucher(days)[0] for days in (-6, 0)] == [200, 200]
-    status, body = request_voucher(2)
-    assert status == 403 and "RequestTimeTooSkewed" in body
 
 
 def test_an_account_uses_a_bucket_of_another_cell(fleet):

@@ -290,7 +290,6 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
         allow_identity_providers(fleet, url)
         audit_names_the_person(near, url, listed_roles_can_be_assumed(near, far, url, sign))
 
-    # The router now caches a voucher for longer than the link lasts.
     follow(near, brief["far"], "far")
     wait("the later link to expire", lambda: follow(near, brief["near"]) == "ExpiredToken")
     assert follow(near, brief["far"], "far") == "ExpiredToken"

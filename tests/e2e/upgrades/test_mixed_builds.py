@@ -1,5 +1,6 @@
 """Nodes of this build and of the last release form one cell. They use different versions of the Raft library."""
 
+import json
 import os
 import subprocess
 import uuid
@@ -8,9 +9,12 @@ from pathlib import Path
 
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
-from support.fleet import Fleet, wait
+from support.fleet import Fleet, read, wait
 from support.minio_client import Mc
+from support.policies import allow, policy
 from support.processes import http_request, processes, wait_for_leader, wait_until_ready
+from support.sessions import tenants
+from support.signed_chunks import ChunkedUpload
 from support.tools import REPOSITORY
 from support.traffic import repeating
 
@@ -68,6 +72,40 @@ def test_cell_of_mixed_builds_loses_no_write_when_leaders_are_killed(released_fl
     assert distinct_builds == [2, 2, 2, 2, 1]
     account.assert_holds("data", acknowledged)
     print(f"read {len(acknowledged)} objects back")
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("roles", [("cell", "router", "control-plane"), ("control-plane", "router", "cell")], ids="-".join)
+def test_requests_between_cells_work_at_every_step_of_an_upgrade(released_fleet, programs, roles):
+    fleet = released_fleet
+    near, far = tenants(fleet)
+    pairs = [(near, far, "far"), (far, near, "near")]
+    for guest, owner, bucket in pairs:
+        statement = allow("s3:*", f"arn:aws:s3:::{bucket}/*", Principal={"AWS": guest.id})
+        owner.s3.put_bucket_policy(Bucket=bucket, Policy=policy(statement))
+
+    def upload_in_both_directions():
+        for guest, _, bucket in pairs:
+            data = os.urandom(100_000)
+            upload = ChunkedUpload(guest, f"/{bucket}/key", data)
+            assert http_request(fleet.s3_address, "PUT", upload.path, headers=upload.headers, body=upload.body) == (200, "")
+            assert read(guest.s3, bucket, "key") == data
+
+    servers = processes(fleet)
+    for server in (server for role in roles for server in servers if server.role == role):
+        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        wait_until_ready(servers)
+        for guest, _, _ in pairs:
+            wait("the router to reach the cell", guest.s3.list_buckets)
+        upload_in_both_directions()
+
+    def all_nodes_sign_vouchers():
+        upload_in_both_directions()
+        files = [Path(node.config()["data"], "delegations.json") for node in servers if node.role == "cell"]
+        return all(file.exists() and "signed" in json.loads(file.read_text())["scheme"] for file in files)
+
+    wait("the switch to signed vouchers", all_nodes_sign_vouchers, seconds=300)
+    upload_in_both_directions()
 
 
 @pytest.mark.release

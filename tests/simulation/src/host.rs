@@ -561,7 +561,7 @@ impl BootConfig {
         let s3 = bulkhead_cell_s3::build_service(
             node_context.clone(),
             cell_key(self.cell_index),
-            bulkhead_cell_s3::VoucherKey::new(&token()),
+            bulkhead_cell_s3::VoucherKeys::new(&token(), &token()).0,
             request_guards,
             &identity,
         );

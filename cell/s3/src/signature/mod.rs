@@ -318,6 +318,19 @@ impl RequestSignature {
         }
     }
 
+    /// Returns a digest of a version 4 signature and of everything that it covers. It needs no key, so a cell can use it
+    /// to recognise a request that another cell has verified.
+    ///
+    /// # Errors
+    /// Fails for other kinds of signature, and if the request has no valid `x-amz-content-sha256`.
+    pub fn request_digest(&self, head: &RequestHead) -> Result<[u8; 32], Error> {
+        let SignatureKind::SigV4 { scope, date, signed_headers, valid_seconds } = &self.kind else {
+            return Err(Code::SignatureDoesNotMatch.into());
+        };
+        let signed_hash = payload_hash(head, valid_seconds.is_some() && scope.service == "s3", signed_headers)?;
+        Ok(v4::request_digest(head, (scope, *date), signed_headers, signed_hash, &self.signature))
+    }
+
     /// Verifies a version 4 signature with the signing key of its scope, and returns the key for the signatures of the
     /// body's chunks.
     ///

@@ -140,6 +140,22 @@ pub fn verify(
     Err(Code::SignatureDoesNotMatch.into())
 }
 
+/// Returns a digest of a signature and of the request, scope and date that it covers. Cells compare it, so it must be
+/// the same in all builds.
+pub fn request_digest(
+    head: &RequestHead,
+    (scope, date): (&CredentialScope, Timestamp),
+    signed_headers: &[String],
+    payload_hash: &str,
+    signature: &str,
+) -> [u8; 32] {
+    let target = (head.uri.path(), &*canonical_query(head, ValueOrder::Sorted));
+    let request_hash = canonical_request_hash((head.method.as_str(), head), target, signed_headers, payload_hash);
+    let CredentialScope { access_key, region, service, .. } = scope;
+    let credential = format!("{access_key}/{}/{region}/{service}/{signature}", amz_date(date));
+    Sha256::new_with_prefix(request_hash).chain_update(credential).finalize().into()
+}
+
 /// The hash of the canonical request.
 fn canonical_request_hash(
     (method, head): (&str, &RequestHead),

@@ -65,8 +65,9 @@ fn first_node_s3_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
         domains: vec![],
     };
 
-    let voucher_key = bulkhead_cell_s3::VoucherKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
-    bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), voucher_key, guards, &identity)
+    let token = Token::new(&"t".repeat(32)).expect("long enough");
+    let (voucher_keys, _) = bulkhead_cell_s3::VoucherKeys::new(&token, &token);
+    bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), voucher_keys, guards, &identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -68,6 +68,10 @@ fn directory_format_13_encodings_match_release() {
     host_key.impose(Restriction::RevokedHostKey("a".into()), Timestamp(3));
     lines.add("RevokedHostKey", &StoredRestrictions(host_key));
 
+    let mut voucher_key = Restrictions::default();
+    voucher_key.impose(Restriction::RevokedSharedVoucherKey, Timestamp(3));
+    lines.add("RevokedSharedVoucherKey", &StoredRestrictions(voucher_key));
+
     let mut expulsion = Restrictions::default();
     expulsion
         .impose(Restriction::ExpelledNode { cell: sample_cell_id(), node: bulkhead_model::NodeId(2) }, Timestamp(3));

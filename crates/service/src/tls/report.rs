@@ -34,7 +34,12 @@ pub async fn report_certificates_until_stopped(
             return;
         }
 
-        let report = ReportTlsCertificates { process: process.clone(), certificates, s3_address };
+        let report = ReportTlsCertificates {
+            process: process.clone(),
+            certificates,
+            s3_address,
+            supports_signed_vouchers: true,
+        };
         let broadcast = control_plane.broadcast(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
         let Some(failures) = stop_token.run_until_cancelled(broadcast).await else { return };
         for (node, error) in &failures {

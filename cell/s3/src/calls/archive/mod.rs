@@ -107,7 +107,7 @@ fn byte_count_parameter(cx: &RequestContext, parameter: &str) -> Result<Option<u
 /// Returns the caller, and requires a signature in the Authorization header. Presigned URLs are rejected because their
 /// signature does not cover the body, so the holder of one could access any object that the signer can.
 fn signed_caller(cx: &RequestContext) -> Result<Caller, Error> {
-    if cx.chunk_signing_seed.is_none() || !cx.head.headers.contains_key(header::AUTHORIZATION) {
+    if cx.chunk_verification.is_none() || !cx.head.headers.contains_key(header::AUTHORIZATION) {
         let message = "The archive protocol requires Signature Version 4 in the Authorization header.";
         return Err(Error::new(Code::AccessDenied, message));
     }

@@ -80,4 +80,7 @@ pub struct ReportTlsCertificates {
     #[serde(default)]
     #[serde(rename = "s3")]
     pub s3_address: Option<SocketAddr>,
+    /// False for an older build, which depends on vouchers that are encrypted with the machine token.
+    #[serde(default)]
+    pub supports_signed_vouchers: bool,
 }

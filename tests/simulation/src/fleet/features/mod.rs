@@ -19,6 +19,7 @@ mod coding;
 pub mod disasters;
 mod disks;
 pub mod endpoints;
+mod guests;
 mod health;
 pub mod imports;
 mod inline_cap;
@@ -52,6 +53,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<root_keys::RootKeys>::default(),
         Box::new(cells::Cells),
         Box::new(accounts::Accounts),
+        Box::new(guests::Guests),
         Box::new(large_cells::LargeCells),
         Box::new(written_off_cells::WrittenOffCells),
         Box::new(operator_revocations::OperatorRevocations),

@@ -1,0 +1,176 @@
+//! Fetches the delegations with which this node vouches for the cell's accounts in other cells.
+//!
+//! They are fetched before they are needed and are saved, so that requests between cells continue while the control
+//! plane is down.
+
+use crate::config::Config;
+use bulkhead_cell_index::{index::IndexHandle, inventory};
+use bulkhead_cell_limits::vouchers::{
+    DELEGATION_CALL_TIMEOUT, DELEGATION_CHECK_INTERVAL, DELEGATION_POLL_INTERVAL, DELEGATION_POLL_PAUSE,
+    DELEGATION_WAITERS_MAX,
+};
+use bulkhead_cell_ops::NodeContext;
+use bulkhead_cell_s3::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DELEGATIONS_PATH, DelegationRequest, DelegationResponse},
+};
+use bulkhead_service::{
+    Env,
+    client::{ClientError, FailoverClient},
+    durable, durable_dir,
+};
+use futures::FutureExt as _;
+use http::{Method, StatusCode};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+use tokio::sync::oneshot;
+
+const FILE: &str = "delegations.json";
+
+/// Loads the saved delegations, and keeps them up to date until the node stops.
+pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient) -> VoucherKeys {
+    let (keys, updater) = VoucherKeys::new(&config.admin_token, &config.control_plane_token);
+    let file = config.file.data.join(FILE);
+    let saved = load(&file);
+    updater.trust.send_replace(saved.clone());
+
+    let env = node.env.clone();
+    let cell = config.file.cell.clone();
+    let fetcher = DelegationFetcher { cell, index: node.index.clone(), control_plane, updater, file, saved, env };
+    let tasks = &node.env.tasks;
+    tasks.spawn("delegations", tasks.stop_token().run_until_cancelled_owned(fetcher.run()).map(drop));
+    keys
+}
+
+fn load(file: &Path) -> VoucherTrust {
+    fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::error!(file = %file.display(), %error, "cannot read the saved delegations; fetching them again");
+        }
+        VoucherTrust::default()
+    })
+}
+
+struct DelegationFetcher {
+    cell: CellId,
+    index: IndexHandle,
+    control_plane: FailoverClient,
+    updater: VoucherTrustUpdater,
+    file: PathBuf,
+    saved: VoucherTrust,
+    env: Env,
+}
+
+impl DelegationFetcher {
+    /// Polls the control plane at once if a request waits or the cell has a new account, at growing intervals while a
+    /// delegation is missing, and otherwise rarely. A cell without accounts has no use for vouchers, and does not poll.
+    async fn run(mut self) {
+        let clock = self.env.clock.clone();
+        let mut known_accounts = Vec::new();
+        let mut next_poll_at = clock.now();
+        let mut retry_delay = DELEGATION_CHECK_INTERVAL;
+        loop {
+            let waiters = self.wait_for_requests().await;
+            let accounts = match self.list_accounts().await {
+                Ok(accounts) => accounts,
+                Err(error) => {
+                    tracing::error!(%error, "cannot list the accounts that need delegations");
+                    continue;
+                }
+            };
+            if accounts != known_accounts {
+                known_accounts = accounts;
+                next_poll_at = clock.now();
+                retry_delay = DELEGATION_CHECK_INTERVAL;
+            }
+            if waiters.is_empty() && (known_accounts.is_empty() || clock.now() < next_poll_at) {
+                continue;
+            }
+
+            let result = self.poll(&known_accounts).await;
+            drop(waiters);
+            self.save().await;
+
+            if result.is_ok() && self.lacking_delegation(&known_accounts).is_empty() {
+                retry_delay = DELEGATION_CHECK_INTERVAL;
+                next_poll_at = clock.now() + DELEGATION_POLL_INTERVAL;
+            } else {
+                tracing::debug!(error = result.err().map(tracing::field::display), "some delegations were not renewed");
+                next_poll_at = clock.now() + retry_delay;
+                retry_delay = DELEGATION_POLL_INTERVAL.min(retry_delay * 2);
+            }
+            tokio::time::sleep(DELEGATION_POLL_PAUSE).await;
+        }
+    }
+
+    /// Returns the requests that wait for an update, or none if it is time to look for new accounts.
+    async fn wait_for_requests(&mut self) -> Vec<oneshot::Sender<()>> {
+        let mut waiters = Vec::new();
+        tokio::select! {
+            biased;
+            1.. = self.updater.requests.recv_many(&mut waiters, DELEGATION_WAITERS_MAX) => {}
+            () = self.env.clock.sleep_coarse(DELEGATION_CHECK_INTERVAL) => {}
+        }
+        waiters
+    }
+
+    async fn list_accounts(&self) -> anyhow::Result<Vec<AccountId>> {
+        let view = self.index.local_view();
+        Ok(self.env.tasks.run_blocking_work(move || inventory::account_ids(view.reader())).await??)
+    }
+
+    fn lacking_delegation(&self, accounts: &[AccountId]) -> Vec<AccountId> {
+        let trust = self.updater.trust.borrow();
+        let now = self.env.clock.wall_time();
+        let needs_delegation = |account: &AccountId| trust.needs_delegation(*account, &self.updater.public_key, now);
+        accounts.iter().copied().filter(needs_delegation).collect()
+    }
+
+    /// Fetches the control plane's key first, because it determines which delegations are still usable.
+    async fn poll(&self, accounts: &[AccountId]) -> Result<(), ClientError> {
+        self.fetch(&[]).await?;
+        for page in self.lacking_delegation(accounts).chunks(ACCOUNTS_PER_REQUEST_MAX) {
+            self.fetch(page).await?;
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, accounts: &[AccountId]) -> Result<(), ClientError> {
+        let request = DelegationRequest { cell: self.cell.clone(), accounts: accounts.to_vec() };
+        let call = self.control_plane.call_json_idempotent(
+            Method::POST,
+            DELEGATIONS_PATH,
+            Some(&request),
+            DELEGATION_CALL_TIMEOUT,
+        );
+        let response = match call.await {
+            // The control plane runs an older build.
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => DelegationResponse::default(),
+            result => result?,
+        };
+        self.updater.trust.send_modify(|trust| trust.update(response, self.env.clock.wall_time()));
+        Ok(())
+    }
+
+    /// Saves the delegations if they have changed. The next poll retries a failed save.
+    async fn save(&mut self) {
+        let trust = self.updater.trust.borrow().clone();
+        if trust == self.saved {
+            return;
+        }
+
+        let file = self.file.clone();
+        let write = move || {
+            file.parent().map_or(Ok(()), durable_dir::create_durably)?;
+            durable::replace(&file, durable::DEFAULT_MODE, &serde_json::to_vec(&trust)?).map(|()| trust)
+        };
+        match self.env.tasks.run_blocking_work(write).await {
+            Ok(Ok(trust)) => self.saved = trust,
+            Ok(Err(error)) => tracing::error!(%error, "cannot save the delegations"),
+            Err(error) => tracing::error!(%error, "saving the delegations did not finish"),
+        }
+    }
+}

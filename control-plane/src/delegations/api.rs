@@ -1,0 +1,55 @@
+//! Issues delegations. Any machine may fetch those of any cell, because a delegation is useless without the cell's
+//! private key.
+
+use super::{endpoints, read};
+use crate::{
+    context::Context,
+    http::{
+        access::Authenticator,
+        error::{ApiResult, HttpError},
+        extract::JsonBody,
+        routes::Routes,
+    },
+    limits::DELEGATION_LIFETIME,
+    routing::publisher::RoutingPublisher,
+};
+use axum::{Extension, Json, extract::State};
+use bulkhead_model::api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DelegationRequest, DelegationResponse};
+use std::sync::Arc;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::ISSUE, issue)
+}
+
+async fn issue(
+    State(cx): State<Context>,
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
+    Extension(authenticator): Extension<Arc<Authenticator>>,
+    JsonBody(DelegationRequest { cell, mut accounts }): JsonBody<DelegationRequest>,
+) -> ApiResult<DelegationResponse> {
+    if accounts.len() > ACCOUNTS_PER_REQUEST_MAX {
+        return Err(HttpError::bad_request(format!("request at most {ACCOUNTS_PER_REQUEST_MAX} accounts at a time")));
+    }
+
+    cx.require_directory_verified().await?;
+    if !read::uses_signed_vouchers(&cx.directory.linearizable_view().await?)? {
+        return Ok(Json(DelegationResponse::default()));
+    }
+
+    if !accounts.is_empty() {
+        publisher.ensure_generation_started(&cx.directory).await?;
+        publisher.sync_with_leader(&cx.directory).await?;
+        let table = publisher.table();
+        accounts.retain(|account| table.accounts.get(account).is_some_and(|route| route.cell == cell));
+    }
+
+    let issuer = &authenticator.tokens.delegation_key;
+    let mut delegations = Vec::new();
+    if !accounts.is_empty() {
+        let cell_key = cx.cell_admin.public_voucher_key(&cell).await?;
+        let expires_at = cx.env.clock.wall_time().plus(DELEGATION_LIFETIME);
+        delegations.extend(accounts.into_iter().map(|account| issuer.delegate(account, &cell_key, expires_at)));
+    }
+
+    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), delegations }))
+}
