@@ -123,7 +123,7 @@ struct BodyWithProof {
 impl BodyWithProof {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Interruption>> {
         if let Some(sender) = &mut self.frame_sender {
-            // The channel closes as soon as the copy has its declared length, so that is a failure only if data follows.
+            // The channel closes once the copy has its declared length. That is a failure only if data follows.
             let is_open = ready!(sender.poll_ready(cx)).is_ok();
             let frame = ready!(Pin::new(&mut self.client_body).poll_frame(cx)).transpose();
             let frame = frame.map_err(|error| Interruption::Client(forward::client_body_error(&error)))?;

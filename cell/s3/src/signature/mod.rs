@@ -318,8 +318,8 @@ impl RequestSignature {
         }
     }
 
-    /// Returns a digest of a version 4 signature and of everything that it covers. It needs no key, so a cell can use it
-    /// to recognise a request that another cell has verified.
+    /// Returns a digest of a version 4 signature and of everything that it covers. It needs no key, so a cell can use
+    /// it to recognise a request that another cell has verified.
     ///
     /// # Errors
     /// Fails for other kinds of signature, and if the request has no valid `x-amz-content-sha256`.
