@@ -15,7 +15,7 @@ impl Feature for Guests {
         &[CROSS_CELL_WRITES_COUNTER]
     }
 
-    /// The check runs late, because it adds a bucket that the other checks do not expect.
+    /// The check runs late, because it adds a bucket for a moment, which the other checks do not expect.
     async fn run_destructive_checks(&self, fleet: &Fleet) {
         if !fleet.history().missing_accounts.is_empty() {
             return;
@@ -51,5 +51,8 @@ async fn write_as_guest(fleet: &Fleet, owner: usize, guest: usize) -> Result<(),
     if write.cell() != send(guest, Request::new("GET", "")).await?.cell() {
         fleet.increment_counter(CROSS_CELL_WRITES_COUNTER.into());
     }
+
+    send(owner, Request::new("DELETE", format!("{bucket}/key"))).await?;
+    send(owner, Request::new("DELETE", &bucket)).await?;
     Ok(())
 }
