@@ -151,6 +151,7 @@ pub fn usage_page(
     }
 
     let metering_started_at = move_state::load(view, account)?.metered_since.unwrap_or(cell_state.metering_started_at);
+    let has_metered = metering_started_at != Timestamp::default() && metering_started_at < cell_state.last_applied_at;
     bucket_names.insert(BucketId(0), String::new());
     let mut reports = Vec::new();
     let mut bucket_names = bucket_names.split_off(&from).into_iter();
@@ -181,7 +182,10 @@ pub fn usage_page(
 
         let periods: Vec<_> = periods.collect();
         let quota = quotas.remove(&bucket);
-        if quota.is_some() || periods.iter().any(|period| !period.is_empty()) {
+        // In a new cell, the periods are empty until metering has started and time has passed.
+        let has_unmetered_data =
+            !has_metered && bucket_states.get(&bucket).is_some_and(|state| state.usage.objects > 0);
+        if quota.is_some() || has_unmetered_data || periods.iter().any(|period| !period.is_empty()) {
             reports.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,

@@ -116,6 +116,22 @@ proptest! {
 }
 
 #[test]
+fn bucket_with_data_is_reported_before_anything_is_metered() {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.create_bucket("filled", 1);
+    put_chunked(&mut test_index, bucket, "key", 1, 100_000);
+    let hour = Hour::containing(test_index.time);
+    let current_bytes = |test_index: &TestIndex| {
+        let reports = usage(&test_index.store, account(1), &[hour, Hour(hour.0 + 1)]).expect("in-memory read");
+        Some(find_usage(&reports, "filled")?.current_size?.logical_bytes)
+    };
+    assert_eq!(current_bytes(&test_index), Some(100_000));
+
+    test_index.run_ok(Command::Metering(MeteringCommand::Start));
+    assert_eq!(current_bytes(&test_index), Some(100_000));
+}
+
+#[test]
 fn traffic_is_summed_per_bucket_and_hour_and_expires() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
