@@ -5,6 +5,7 @@ import os
 import subprocess
 import uuid
 from contextlib import ExitStack, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,25 @@ def test_requests_between_cells_work_at_every_step_of_an_upgrade(released_fleet,
 
     wait("the switch to signed vouchers", all_nodes_sign_vouchers, seconds=300)
     upload_in_both_directions()
+
+
+@pytest.mark.release
+def test_upgraded_node_issues_no_signing_key_for_a_later_day_while_the_fleet_needs_such_keys(released_fleet, programs):
+    fleet = released_fleet
+    account = fleet.account("signer")
+    node = processes(fleet, cell=account.cell())[0]
+    fleet.run("node", "switch", Path(fleet.data, "run"), node.name, programs)
+    wait_until_ready([node])
+
+    def request_voucher(days_ahead):
+        date = datetime.now(UTC) + timedelta(days=days_ahead)
+        scope = f"{account.key['access_key_id']}/{date:%Y%m%d}/us-east-1/s3/aws4_request"
+        values = {"account": account.id, "signer": account.id, "epoch": "1", "vouch": scope}
+        return node.request("s3", "GET", "/", headers={f"x-bulkhead-{name}": value for name, value in values.items()})
+
+    assert [request_voucher(days)[0] for days in (-6, 0)] == [200, 200]
+    status, body = request_voucher(2)
+    assert status == 403 and "RequestTimeTooSkewed" in body
 
 
 @pytest.mark.release
