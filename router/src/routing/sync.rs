@@ -201,17 +201,15 @@ impl TableSync {
     async fn save_on_change(self) {
         let stop_token = self.env.tasks.stop_token();
         let mut table_updates = self.table.watch();
-        let save_loop = async {
-            while table_updates.changed().await.is_ok() {
-                let started_at = self.env.clock.now();
-                self.save_now().await;
-                let elapsed = self.env.clock.now().saturating_duration_since(started_at);
-                tokio::time::sleep(limits::TABLE_SAVE_INTERVAL_MIN.max(elapsed * limits::TABLE_SAVE_PAUSE_FACTOR))
-                    .await;
-            }
-        };
+        // A running save is never cancelled. Its thread would continue, and write the same file as the final save.
+        while let Some(Ok(())) = stop_token.run_until_cancelled(table_updates.changed()).await {
+            let started_at = self.env.clock.now();
+            self.save_now().await;
+            let elapsed = self.env.clock.now().saturating_duration_since(started_at);
+            let pause = limits::TABLE_SAVE_INTERVAL_MIN.max(elapsed * limits::TABLE_SAVE_PAUSE_FACTOR);
+            stop_token.run_until_cancelled(tokio::time::sleep(pause)).await;
+        }
 
-        stop_token.run_until_cancelled(save_loop).await;
         self.save_now().await;
     }
 
