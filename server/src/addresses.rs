@@ -4,7 +4,7 @@ use crate::environment::Environment;
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cli::server::ServerOptions;
 use bulkhead_hosting::{protocol::ports, server_state::InternalAddresses};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _};
 
 /// The listeners that clients use.
 #[derive(Debug, Clone, Copy)]
@@ -36,13 +36,27 @@ impl PortFinder {
         Ok(bound_address)
     }
 
+    /// Also leaves a connection to the port in TIME_WAIT. For the next minute, the kernel then does not assign the port
+    /// to another socket, but the server can bind it.
+    fn bind_any_port(&mut self, ip: IpAddr) -> std::io::Result<SocketAddr> {
+        let listener = TcpListener::bind((ip, 0))?;
+        let address = listener.local_addr()?;
+        let client = TcpStream::connect(address)?;
+        // The side that closes first enters TIME_WAIT.
+        drop(listener.accept()?);
+        drop(client);
+
+        self.listeners.push(listener);
+        Ok(address)
+    }
+
     fn require(&mut self, address: SocketAddr, option: &str) -> anyhow::Result<SocketAddr> {
         self.bind(address).map_err(|error| anyhow::anyhow!("cannot listen on {address}: {error}; change {option}"))
     }
 
     /// Returns `address` if it is free, and otherwise any free port at its IP address.
     fn prefer(&mut self, address: SocketAddr) -> anyhow::Result<SocketAddr> {
-        let result = self.bind(address).or_else(|_| self.bind(SocketAddr::new(address.ip(), 0)));
+        let result = self.bind(address).or_else(|_| self.bind_any_port(address.ip()));
         result.with_context(|| format!("cannot listen on {}", address.ip()))
     }
 
