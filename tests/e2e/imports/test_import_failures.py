@@ -10,7 +10,7 @@ from imports.contents import Bucket
 from imports.sources import KMS_KEY_NAME, Minio
 from support.errors import error
 from support.files import MIB
-from support.fleet import read
+from support.fleet import read, wait
 from support.policies import allow, deny
 
 ENTRY = rb"<(Version|DeleteMarker|Contents)>.*?</\1>"
@@ -194,7 +194,9 @@ def test_deny_that_cannot_be_expressed_disables_the_key(server, minio, importer)
     assert readers(minio) == ["ordinary"]
     skipped = importer("run", status=SKIPPED).subjects("skipped")
     assert "restricted" in skipped and "session-job" in skipped
-    assert readers(server) == ["ordinary"]
+    assert "session-job" not in readers(server)
+    # The node has cached the keys that were just used, and a revocation takes up to a second to reach them.
+    wait("the revocation of the cached keys", lambda: readers(server) == ["ordinary"])
 
 
 def test_bandwidth_limit_slows_the_copy(root, minio, importer):
