@@ -33,7 +33,7 @@ pub struct AuditBackupController {
     progress: TargetProgress,
 }
 
-/// What this node knows about the current backup target.
+/// This node's progress in writing the audit log to the current backup target.
 #[derive(Default)]
 struct TargetProgress {
     target_changed_at: Timestamp,

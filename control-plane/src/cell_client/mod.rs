@@ -109,7 +109,7 @@ impl CellError {
 /// The values for which a cached client is valid: the cell's creation time, and the id of this fleet.
 type ClientCacheKey = (Timestamp, Option<FleetId>);
 
-/// What is derived from a cell's admin token.
+/// The HTTP client and the key pair that are derived from a cell's admin token.
 #[derive(Clone)]
 struct CellCredentials {
     client: Client,

@@ -43,8 +43,8 @@ impl SharedKey {
 pub struct Voucher {
     /// The access key, date, region and service of the signature.
     pub scope: [String; 4],
-    /// What the receiving cell checks the request against. A signed voucher has the digest of the one request that its
-    /// issuer has verified. An encrypted voucher has the signing key for `scope`.
+    /// In a signed voucher, the digest of the one request that the issuer has verified. In an encrypted voucher, the
+    /// signing key for `scope`.
     pub verifier: [u8; 32],
     pub expires: Timestamp,
     pub holder: Identity,

@@ -31,8 +31,8 @@ pub(super) enum Authority {
     Delegated(Delegation),
 }
 
-/// What a node has learned about vouchers from the control plane. It contains no secret. A node that has learned
-/// nothing neither issues nor accepts vouchers.
+/// The voucher scheme and the delegations that a node has fetched from the control plane. They contain no secret. A
+/// node that has fetched nothing neither issues nor accepts vouchers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoucherTrust {
     scheme: Option<Scheme>,
