@@ -43,7 +43,7 @@ pub async fn apply(
     account: AccountId,
     declared: &BTreeMap<String, AnonymousAccess>,
 ) -> anyhow::Result<()> {
-    let selection = ResourceSelection { buckets: Vec::new(), users: Vec::new() };
+    let selection = ResourceSelection::default();
     let existing = api.call_with_body(READ_RESOURCES.with_ids(&account), &selection).await?.bucket_names;
 
     let mut changes = Vec::new();

@@ -160,6 +160,9 @@ pub struct ResourceSelection {
     pub buckets: Vec<String>,
     /// Each user must exist.
     pub users: Vec<String>,
+    /// Whether to fill in [`BucketSettings::is_empty`], which needs a listing of each bucket.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub check_empty: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -185,6 +188,9 @@ pub struct BucketSettings {
     /// Whether the import is unfinished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_importing: bool,
+    /// Whether the bucket has neither versions nor delete markers. Present only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_empty: Option<bool>,
 }
 
 /// How long Object Lock protects new objects. Exactly one of `days` and `years` is set.

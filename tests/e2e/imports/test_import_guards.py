@@ -1,6 +1,7 @@
 """Who can change a bucket during its import, and when `plan`, `finish` and `cancel` refuse."""
 
 import json
+from datetime import UTC, datetime
 
 from imports import permissions
 from imports.answers import list_versions, locks
@@ -148,6 +149,33 @@ def test_plan_changes_nothing_and_reports_conflicts(server, root, minio, importe
 
     assert importer("run", status=FAILED).states() == {"filled": "blocked", "foreign": "blocked", "free": "open"}
     assert [version.key for version in list_versions(root.s3, "filled")] == list(own)
+
+
+def test_plan_does_not_take_a_bucket_without_data_for_an_empty_one(root, minio, importer):
+    for name in ("empty", "markers", "zero-bytes"):
+        Bucket(minio.root(), name).put("file")
+        root.bucket(name)
+    root.s3.put_bucket_versioning(Bucket="markers", VersioningConfiguration={"Status": "Enabled"})
+    root.s3.delete_object(Bucket="markers", Key="gone")
+    root.s3.put_object(Bucket="zero-bytes", Key="nothing")
+
+    assert importer("plan", status=FAILED).states() == {"empty": "new", "markers": "blocked", "zero-bytes": "blocked"}
+
+
+def test_change_of_only_a_header_that_minio_does_not_list_is_copied(root, minio, importer):
+    bucket = Bucket(minio.root(), "data")
+    file = {"Bucket": "data", "Key": "file"}
+    bucket.put("file", ContentType="text/plain", Expires=datetime(2040, 1, 1, tzinfo=UTC))
+    importer("run")
+    assert importer("run", "--trust-listings").changes() == 0
+
+    changed = {"ContentType": "text/plain", "Expires": datetime(2041, 1, 1, tzinfo=UTC)}
+    bucket.s3.copy_object(**file, CopySource=file, MetadataDirective="REPLACE", **changed)
+    assert "data/file" in importer("finish", "--yes", status=FAILED).subjects("difference")
+
+    importer("run")
+    importer("verify")
+    assert root.s3.head_object(**file)["Expires"] == changed["Expires"]
 
 
 def test_rehearsal_of_a_compliance_bucket_can_be_cancelled(root, minio, importer):

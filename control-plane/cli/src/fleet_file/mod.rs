@@ -24,7 +24,6 @@ mod tables;
 mod tests;
 
 pub use export::Export;
-pub use resources::fetch as fetch_resources;
 
 use crate::{
     CliError, Connection, GlobalOptions, Output, account::format_created_account, custom_key::format_saved_key,

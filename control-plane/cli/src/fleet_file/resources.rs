@@ -167,7 +167,7 @@ fn normalise(value: Json, is_principal: bool) -> Json {
 }
 
 /// Reads the settings of buckets and the policies of existing users.
-pub async fn fetch(
+pub(super) async fn fetch(
     api: &Connection,
     id: AccountId,
     mut buckets: Vec<String>,
@@ -178,6 +178,7 @@ pub async fn fetch(
         let selection = ResourceSelection {
             buckets: buckets.split_off(buckets.len().saturating_sub(SELECTED_RESOURCES_MAX)),
             users: users.split_off(users.len().saturating_sub(SELECTED_RESOURCES_MAX)),
+            check_empty: false,
         };
         let page = api.call_with_body(accounts::READ_RESOURCES.with_ids(&id), &selection).await?;
         resources.buckets.extend(page.buckets);

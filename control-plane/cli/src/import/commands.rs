@@ -70,6 +70,11 @@ pub async fn run(
         let message = "MinIO lists only the buckets that this key may use. To be sure of all, use the root credentials";
         session.options.findings.warning("buckets", message);
     }
+    session.options.trusts_listings = options.trust_listings;
+    if options.trust_listings && session.options.source_kind == SourceKind::MinioAsRoot {
+        let message = "the Expires and website redirect headers of copied versions were not compared";
+        session.options.findings.warning("--trust-listings", message);
+    }
     if selection.is_minio && options.hidden_keys.is_none() {
         session.options.findings.warning(
             "hidden keys",

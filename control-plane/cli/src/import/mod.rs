@@ -136,6 +136,10 @@ pub struct ImportOptions {
     /// Number of concurrent transfers.
     #[arg(long, value_name = "N", default_value_t = PARALLEL_DEFAULT, value_parser = parallel_parser())]
     parallel: usize,
+    /// Compare copied versions by MinIO's listings alone. This is much faster, but misses a change of only the
+    /// Expires or website redirect header.
+    #[arg(long)]
+    trust_listings: bool,
     /// Include MinIO's users, policies and keys even after a bucket has been finished.
     #[arg(long)]
     identities: bool,

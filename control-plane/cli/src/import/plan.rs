@@ -8,10 +8,12 @@ use super::{
 use crate::{
     CliError,
     endpoints::{accounts::BucketSettings, monitoring, placement},
-    fleet_file::fetch_resources,
 };
 use bulkhead_api::Account;
-use bulkhead_control_plane::{accounts::endpoints::READ_RESOURCES, buckets::endpoints as bucket_names};
+use bulkhead_control_plane::{
+    accounts::endpoints::{READ_RESOURCES, ResourceSelection, SELECTED_RESOURCES_MAX},
+    buckets::endpoints as bucket_names,
+};
 use bulkhead_import::{
     Findings,
     buckets::{self, BucketState, Occupant},
@@ -40,7 +42,7 @@ pub async fn run(target: &Target, import: &Import<'_, AccountKeys<'_>>) -> Resul
     check_clocks(&import.selection.source, &target.destination, findings).await?;
 
     let usage = fetch_usage(target).await?;
-    let occupants = fetch_occupants(target, &import.selection.buckets, &usage).await?;
+    let occupants = fetch_occupants(target, &import.selection.buckets).await?;
     let plan = import.plan(&occupants).await?;
 
     let needed = amounts_to_copy(&plan.report, &usage);
@@ -85,22 +87,24 @@ async fn fetch_usage(target: &Target) -> Result<BTreeMap<String, Amounts>, CliEr
 async fn fetch_occupants(
     target: &Target,
     selected_names: &BTreeSet<String>,
-    usage: &BTreeMap<String, Amounts>,
 ) -> Result<BTreeMap<String, Occupant>, CliError> {
     let Target { api, account, .. } = target;
-    let own_names =
-        api.call_with_body(READ_RESOURCES.with_ids(&account.account_id), &Default::default()).await?.bucket_names;
+    let endpoint = || READ_RESOURCES.with_ids(&account.account_id);
+    let own_names = api.call_with_body(endpoint(), &ResourceSelection::default()).await?.bucket_names;
 
     let mut occupants = BTreeMap::new();
-    for (name, settings) in fetch_resources(api, account.account_id, own_names, Vec::new()).await?.buckets {
-        let occupant = match settings {
-            BucketSettings { import_source: Some(source), is_importing: is_open, .. } => {
-                Occupant::Import(BucketImport { source, is_open })
-            }
-            _ if usage.get(&name).is_some_and(|amounts| *amounts != Amounts::default()) => Occupant::FilledBucket,
-            _ => Occupant::EmptyBucket,
-        };
-        occupants.insert(name, occupant);
+    for names in own_names.chunks(SELECTED_RESOURCES_MAX) {
+        let selection = ResourceSelection { buckets: names.to_vec(), users: Vec::new(), check_empty: true };
+        for (name, settings) in api.call_with_body(endpoint(), &selection).await?.buckets {
+            let occupant = match settings {
+                BucketSettings { import_source: Some(source), is_importing: is_open, .. } => {
+                    Occupant::Import(BucketImport { source, is_open })
+                }
+                BucketSettings { is_empty: Some(true), .. } => Occupant::EmptyBucket,
+                _ => Occupant::FilledBucket,
+            };
+            occupants.insert(name, occupant);
+        }
     }
 
     for name in selected_names {

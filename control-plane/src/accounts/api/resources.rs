@@ -153,7 +153,10 @@ async fn read_selected(session: &mut RootSession, selection: ResourceSelection) 
     let mut resources = AccountResources { bucket_names, ..AccountResources::default() };
     for bucket in selection.buckets {
         if resources.bucket_names.contains(&bucket) {
-            let settings = read_bucket(session, &bucket).await?;
+            let mut settings = read_bucket(session, &bucket).await?;
+            if selection.check_empty {
+                settings.is_empty = Some(is_empty(session, &bucket).await?);
+            }
             resources.buckets.insert(bucket, settings);
         }
     }
@@ -185,7 +188,14 @@ async fn read_bucket(session: &mut RootSession, bucket: &str) -> Result<BucketSe
         quota: parse_quota(&quota),
         is_importing: import.as_ref().is_some_and(|import| import.is_open),
         import_source: import.map(|import| import.source),
+        is_empty: None,
     })
+}
+
+async fn is_empty(session: &mut RootSession, bucket: &str) -> Result<bool, HttpError> {
+    let request = Request::new(Method::GET, bucket, "").query("versions", "").query("max-keys", "1");
+    let listing = session.send(&request, &[]).await?.map(to_text).unwrap_or_default();
+    Ok(element_texts(&listing, "IsTruncated") == ["false"] && element_texts(&listing, "Key").is_empty())
 }
 
 async fn read_user_policies(session: &mut RootSession, user: &str) -> Result<BTreeMap<String, String>, HttpError> {

@@ -42,6 +42,8 @@ pub enum Mode {
 #[derive(Clone)]
 pub struct Options {
     pub source_kind: SourceKind,
+    /// Saves a HEAD request for each version that is already copied, and so misses changes that MinIO does not list.
+    pub trusts_listings: bool,
     /// The number of transfers that run at once, up to [`limits::PARALLEL_MAX`].
     pub parallel: usize,
     /// The limit for all reads from the source together.
@@ -59,6 +61,7 @@ impl Options {
         let parallel = limits::PARALLEL_DEFAULT;
         Self {
             source_kind: SourceKind::Other,
+            trusts_listings: false,
             parallel,
             bytes_per_second: None,
             hidden_keys: None,

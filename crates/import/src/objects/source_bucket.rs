@@ -121,7 +121,8 @@ impl SourceBucket {
     }
 
     /// Reads the headers, locks and tags of a version. Returns false if the version is gone or has been replaced.
-    pub async fn read_details(&self, key: &str, version: &mut Version) -> Result<bool> {
+    /// `only_headers` saves the requests for tags and hidden locks, if the listing has already shown them.
+    pub async fn read_details(&self, key: &str, version: &mut Version, only_headers: bool) -> Result<bool> {
         let headers = match self.find(key, Some(&version.id)).await? {
             Presence::Object(headers) => headers,
             Presence::CustomerEncrypted => {
@@ -134,10 +135,13 @@ impl SourceBucket {
         version.set_response_headers(&headers);
         version.has_details = true;
         let Some(object) = &mut version.object else { return Ok(false) };
+        let is_same_write = header(&headers, "etag").map(|etag| etag.trim_matches('"')) == Some(&object.etag);
+        if only_headers {
+            return Ok(is_same_write);
+        }
+
         let Some(tags) = self.read_tags(key, &version.id).await? else { return Ok(false) };
         object.tags = tags;
-
-        let is_same_write = header(&headers, "etag").map(|etag| etag.trim_matches('"')) == Some(&object.etag);
         Ok(is_same_write && self.confirm_absent_locks(key, &version.id, object).await?)
     }
 

@@ -68,15 +68,22 @@ async fn add_details(pass: &Pass, key: &str, versions: Vec<Version>, copies: &[V
     let copies: HashMap<_, _> = copies.iter().map(|copy| (copy.id.as_str(), copy)).collect();
 
     let complete = |mut version: Version| {
-        // A listing can spell a header differently from HEAD, and the copy has the spelling of HEAD.
-        let copy = copies.get(version.id.as_str());
-        let is_doubtful = copy.is_some_and(|copy| version.is_same_write(copy) && !version.has_same_headers(copy));
+        let copy = copies.get(version.id.as_str()).filter(|copy| version.is_same_write(copy));
+        let is_doubtful = copy.is_some_and(|copy| {
+            if !pass.options.trusts_listings {
+                return true;
+            }
+
+            // A listing can spell a header differently from HEAD, and the copy has the spelling of HEAD.
+            version.assume_unlisted_headers(copy);
+            !version.has_same_headers(copy)
+        });
         // A listing silently omits the tags and locks that a policy hides from the source's key.
         let is_complete = version.has_details && pass.options.source_kind == SourceKind::MinioAsRoot;
         let needs_details = version.object.is_some() && version.skip_reason.is_none() && (is_doubtful || !is_complete);
 
         async move {
-            if needs_details && !pass.source.read_details(key, &mut version).await? {
+            if needs_details && !pass.source.read_details(key, &mut version, is_complete).await? {
                 if matches!(pass.mode, Some(Mode::Verify { .. })) {
                     pass.findings().difference(pass.subject(key, &version), "changed in the source during the pass");
                 }

@@ -1,7 +1,7 @@
 //! Counts what a bucket of the source contains, and estimates how long copying it takes.
 
 use super::{
-    Options, Totals,
+    Options, SourceKind, Totals,
     pass::Pass,
     source_bucket::is_gone,
     source_history::{ListedKey, read_history},
@@ -37,13 +37,19 @@ pub async fn survey(source: &Source, bucket: &str, options: &Options) -> Result<
 
     let started_at = clock.now();
     pass.for_each_key(None, &|listed| survey_key(pass.clone(), sample.clone(), listed).boxed()).await?;
-    let listing_time = clock.now() - started_at;
+    let mut listing_time = clock.now() - started_at;
     let totals = pass.totals();
 
     // A copy takes a read and a write, which is assumed to be twice as slow.
     let sample = std::mem::take(&mut *sample.lock());
     let (latency, _) = read_sample(&pass, &sample, 1).await;
-    let request_seconds = 3.0 * latency.as_secs_f64() * totals.versions as f64 / sample.len().max(1) as f64;
+    let one_request_each = latency.mul_f64(totals.versions as f64 / sample.len().max(1) as f64);
+    let request_seconds = 3.0 * one_request_each.as_secs_f64();
+
+    // Later passes send a HEAD request for each copied version. For other sources, this pass has done so too.
+    if options.source_kind == SourceKind::MinioAsRoot && !options.trusts_listings {
+        listing_time += one_request_each;
+    }
 
     let (time, bytes) = read_sample(&pass, &sample, limits::SAMPLE_OBJECT_BYTES_MAX).await;
     let byte_seconds = time.saturating_sub(latency).as_secs_f64() * totals.bytes as f64 / bytes.max(1) as f64;

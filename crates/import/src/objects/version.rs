@@ -17,7 +17,7 @@ pub const NULL_ID: &str = "null";
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
 const ASCII_HEADERS: [&str; 4] = ["cache-control", "content-encoding", "content-language", "content-type"];
-/// MinIO's listings omit these headers.
+/// MinIO's listings omit these headers, and a copy of an object onto itself changes them without changing its date.
 const UNLISTED_HEADERS: [&str; 2] = ["expires", "x-amz-website-redirect-location"];
 /// The classes that Bulkhead has, other than `STANDARD`.
 const STORAGE_CLASSES: [&str; 7] =
@@ -96,12 +96,15 @@ impl Version {
     }
 
     pub fn has_same_headers(&self, copy: &Self) -> bool {
-        self.listed_headers().eq(copy.listed_headers())
+        self.object.as_ref().map(|object| &object.headers) == copy.object.as_ref().map(|object| &object.headers)
     }
 
-    fn listed_headers(&self) -> impl Iterator<Item = (&String, &String)> {
-        let headers = self.object.iter().flat_map(|object| &object.headers);
-        headers.filter(|(name, _)| !UNLISTED_HEADERS.contains(&name.as_str()))
+    /// Takes the headers that a listing omits from the copy, assuming that they have not changed.
+    pub fn assume_unlisted_headers(&mut self, copy: &Self) {
+        if let Some((object, copy)) = self.object.as_mut().zip(copy.object.as_ref()) {
+            let unlisted = copy.headers.iter().filter(|(name, _)| UNLISTED_HEADERS.contains(&name.as_str()));
+            object.headers.extend(unlisted.map(|(name, value)| (name.clone(), value.clone())));
+        }
     }
 
     /// Returns the reason why Bulkhead would refuse this version.
