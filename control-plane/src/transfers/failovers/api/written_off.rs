@@ -5,7 +5,7 @@
 
 use super::copies::{self, failover_rejection};
 use crate::{
-    accounts::plan::{account_sync::deliver_account_state, restrictions},
+    accounts::plan::{account_sync::deliver_account_state, key_claims::KeyClaims, restrictions},
     context::Context,
     directory::{caller, read, record::moves::StandbyPhase, rules::account::normalize_email},
     http::error::HttpError,
@@ -211,6 +211,10 @@ async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), 
     }
 
     deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await?;
+    for conflict in Box::pin(KeyClaims::new(cx).restore_for_account(&cell, account)).await? {
+        cx.directory_verification.add_conflict(conflict);
+    }
+
     let record = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, &cell)?;
     if let Some(record) = record {
         cx.directory.propose(MoveCommand::DeleteCopyRecord { account, cell, copy_epoch: record.start_epoch }).await?;
