@@ -177,8 +177,9 @@ impl BenchmarkBucket {
 
         let object_count = view.bucket_usage(bucket.id)?.context("the bucket has no usage")?.objects;
         let wrapped_key = view.account_key(bucket.owner)?.context("the account has no key")?;
-        let account_key =
-            Keyring::from_cell_key(node_config.cell_key).unwrap_account_key(bucket.owner, &wrapped_key).await?;
+        let account_key = Keyring::from_cell_key(node_config.cell_key.original_bytes())
+            .unwrap_account_key(bucket.owner, &wrapped_key)
+            .await?;
         Ok(Self { id: bucket.id, object_count, template_object, account_key })
     }
 

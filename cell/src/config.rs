@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_model::{Az, Blueprint, CellId, NodeId};
 use bulkhead_router::endpoint::EndpointConfig;
 use bulkhead_service::{
@@ -60,8 +61,10 @@ pub struct ConfigFile {
     pub root_keys_file: Option<PathBuf>,
     /// API addresses of the control plane, which the node uses to reserve bucket names.
     pub control_plane: Vec<SocketAddr>,
-    /// File containing the token used to authenticate to the control plane.
-    pub control_plane_token_file: PathBuf,
+    /// File containing the machine token. Omit it once all processes have certificates with roles (see
+    /// docs/operators/tls.md).
+    #[schemars(required)]
+    pub control_plane_token_file: Option<PathBuf>,
     /// Region reported to S3 clients.
     pub region: String,
     /// Base domains for virtual-hosted-style requests (`bucket.<domain>`).
@@ -197,6 +200,8 @@ impl Validate for ConfigFile {
             }
         }
 
+        let token_file = self.control_plane_token_file.as_deref();
+        bulkhead_service::tls::check_has_credentials(self.tls.as_ref(), "control_plane_token_file", token_file)?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &self.internal_listen_addresses())?;
         if let Some(endpoint) = &self.endpoint {
             endpoint.validate(&self.domains, &self.internal_listen_addresses())?;
@@ -213,7 +218,7 @@ pub struct Config {
     pub admin_token: Token,
     pub peer_token: Token,
     pub control_plane_token: Token,
-    pub cell_key: [u8; 32],
+    pub cell_key: CellKey,
     /// The error from loading `NAME.endpoint.toml`, if any. The node then runs without an endpoint.
     pub endpoint_error: Option<String>,
 }
@@ -245,10 +250,10 @@ impl Config {
 
         Ok(Self {
             blueprint,
-            admin_token: config::read_token(&file.admin_token_file)?,
-            peer_token: config::read_token(&file.peer_token_file)?,
-            control_plane_token: config::read_token(&file.control_plane_token_file)?,
-            cell_key: config::read_key(&file.cell_key_file)?,
+            admin_token: Token::watch(&file.admin_token_file)?,
+            peer_token: Token::watch(&file.peer_token_file)?,
+            control_plane_token: Token::watch_machine_token(file.control_plane_token_file.as_deref())?,
+            cell_key: CellKey::watch(&file.cell_key_file)?,
             endpoint_error,
             file,
         })

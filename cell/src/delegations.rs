@@ -6,8 +6,8 @@
 use crate::config::Config;
 use bulkhead_cell_index::{index::IndexHandle, inventory};
 use bulkhead_cell_limits::vouchers::{
-    DELEGATION_CALL_TIMEOUT, DELEGATION_CHECK_INTERVAL, DELEGATION_POLL_INTERVAL, DELEGATION_POLL_PAUSE,
-    DELEGATION_WAITERS_MAX,
+    DELEGATION_CALL_TIMEOUT, DELEGATION_CHECK_INTERVAL, DELEGATION_FAILURE_REPORTED_AFTER, DELEGATION_POLL_INTERVAL,
+    DELEGATION_POLL_PAUSE, DELEGATION_WAITERS_MAX,
 };
 use bulkhead_cell_ops::NodeContext;
 use bulkhead_cell_s3::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};
@@ -17,21 +17,28 @@ use bulkhead_model::{
 };
 use bulkhead_service::{
     Env,
+    auth::Token,
     client::{ClientError, FailoverClient},
+    delegation::KeyPair,
     durable, durable_dir,
+    env::Clock,
+    jobs::{Job, JobRunner},
 };
 use futures::FutureExt as _;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 const FILE: &str = "delegations.json";
 
 /// Loads the saved delegations, and keeps them up to date until the node stops.
-pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient) -> VoucherKeys {
+pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient, jobs: &JobRunner) -> VoucherKeys {
     let (keys, updater) = VoucherKeys::new(&config.admin_token, &config.control_plane_token);
     let file = config.file.data.join(FILE);
     let saved = load(&file);
@@ -39,7 +46,12 @@ pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient)
 
     let env = node.env.clone();
     let cell = config.file.cell.clone();
-    let fetcher = DelegationFetcher { cell, index: node.index.clone(), control_plane, updater, file, saved, env };
+    let failure = Arc::default();
+    jobs.start(RenewalCheck { failure: Arc::clone(&failure), clock: env.clock.clone() });
+
+    let index = node.index.clone();
+    let admin_token = config.admin_token.clone();
+    let fetcher = DelegationFetcher { cell, admin_token, index, control_plane, updater, file, saved, failure, env };
     let tasks = &node.env.tasks;
     tasks.spawn("delegations", tasks.stop_token().run_until_cancelled_owned(fetcher.run()).map(drop));
     keys
@@ -54,13 +66,40 @@ fn load(file: &Path) -> VoucherTrust {
     })
 }
 
+/// The time since which every poll has failed, and the last error.
+type Failure = Arc<Mutex<Option<(Instant, String)>>>;
+
+/// A job that fails while the delegations cannot be renewed, so that `bulkhead health` reports it before they expire.
+struct RenewalCheck {
+    failure: Failure,
+    clock: Clock,
+}
+
+impl Job for RenewalCheck {
+    const NAME: &'static str = "delegations";
+    type Error = io::Error;
+
+    async fn step(&mut self) -> Result<Duration, io::Error> {
+        match &*self.failure.lock() {
+            Some((since, error)) if self.clock.now() >= *since + DELEGATION_FAILURE_REPORTED_AFTER => {
+                Err(io::Error::other(format!(
+                    "cannot renew the delegations, so requests to other cells will fail within eight days: {error}"
+                )))
+            }
+            Some(_) | None => Ok(DELEGATION_POLL_INTERVAL),
+        }
+    }
+}
+
 struct DelegationFetcher {
     cell: CellId,
+    admin_token: Token,
     index: IndexHandle,
     control_plane: FailoverClient,
     updater: VoucherTrustUpdater,
     file: PathBuf,
     saved: VoucherTrust,
+    failure: Failure,
     env: Env,
 }
 
@@ -70,6 +109,7 @@ impl DelegationFetcher {
     async fn run(mut self) {
         let clock = self.env.clock.clone();
         let mut known_accounts = Vec::new();
+        let mut known_token = self.admin_token.current_value();
         let mut next_poll_at = clock.now();
         let mut retry_delay = DELEGATION_CHECK_INTERVAL;
         loop {
@@ -81,8 +121,10 @@ impl DelegationFetcher {
                     continue;
                 }
             };
-            if accounts != known_accounts {
+            if accounts != known_accounts || self.admin_token.current_value() != known_token {
                 known_accounts = accounts;
+                known_token = self.admin_token.current_value();
+                self.failure.lock().take_if(|_| known_accounts.is_empty());
                 next_poll_at = clock.now();
                 retry_delay = DELEGATION_CHECK_INTERVAL;
             }
@@ -93,6 +135,7 @@ impl DelegationFetcher {
             let result = self.poll(&known_accounts).await;
             drop(waiters);
             self.save().await;
+            self.record_outcome(&result);
 
             if result.is_ok() && self.lacking_delegation(&known_accounts).is_empty() {
                 retry_delay = DELEGATION_CHECK_INTERVAL;
@@ -104,6 +147,12 @@ impl DelegationFetcher {
             }
             tokio::time::sleep(DELEGATION_POLL_PAUSE).await;
         }
+    }
+
+    fn record_outcome(&self, result: &Result<(), ClientError>) {
+        let mut failure = self.failure.lock();
+        let since = failure.as_ref().map_or_else(|| self.env.clock.now(), |(since, _)| *since);
+        *failure = result.as_ref().err().map(|error| (since, error.to_string()));
     }
 
     /// Returns the requests that wait for an update, or none if it is time to look for new accounts.
@@ -125,7 +174,8 @@ impl DelegationFetcher {
     fn lacking_delegation(&self, accounts: &[AccountId]) -> Vec<AccountId> {
         let trust = self.updater.trust.borrow();
         let now = self.env.clock.wall_time();
-        let needs_delegation = |account: &AccountId| trust.needs_delegation(*account, &self.updater.public_key, now);
+        let public_key = KeyPair::for_cell(&self.admin_token).public_key();
+        let needs_delegation = |account: &AccountId| trust.needs_delegation(*account, &public_key, now);
         accounts.iter().copied().filter(needs_delegation).collect()
     }
 

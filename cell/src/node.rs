@@ -36,8 +36,7 @@ use bulkhead_cell_chunks::{
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{
-    apply::IndexStateMachine, cell_key::CellKey, day_length::DayLengthSource, encryption::encrypted_size, format::V15,
-    index::IndexHandle,
+    apply::IndexStateMachine, day_length::DayLengthSource, encryption::encrypted_size, format::V15, index::IndexHandle,
 };
 use bulkhead_cell_jobs::{
     JobContext, JobRunner, MaintenanceJobs, coding, purge::PurgeRequests, startup_reserve::StartupReserve,
@@ -57,6 +56,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::{MemoryDisk, Replica, ReplicaConfig, StateMachine};
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener, Role},
     auth::Token,
     build,
     client::{Client, FailoverClient},
@@ -148,7 +148,8 @@ impl Node {
         disks: Option<SimulatedDisks>,
     ) -> Result<Self, StartError> {
         let config_file = &config.file;
-        let transport = TransportSecurity::open(
+        let transport = TransportSecurity::open_as(
+            Some(Role::Node(config_file.cell.clone())),
             config_file.tls.as_ref(),
             &[config_file.s3, config_file.admin, config_file.peer],
             &env,
@@ -183,7 +184,7 @@ impl Node {
 
         // Only development cells apply `cell.lifecycle-day-seconds`, which shortens a day to speed up tests.
         let day_length = DayLengthSource::new(config.blueprint.is_dev().then(|| settings.clone()));
-        let node_context = node_context.with_settings(settings, day_length).with_cell_key(&config.cell_key);
+        let node_context = node_context.with_settings(settings, day_length).with_cell_key(config.cell_key.clone());
         let job_runner = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
         let node_context = with_journals(node_context, &config, &job_runner)?;
         startup_reserve_job.into_iter().for_each(|job| job_runner.start(job));
@@ -219,7 +220,7 @@ impl Node {
             job_runner,
             purge_requests,
             admission,
-            cell_key: CellKey::new(config.cell_key),
+            cell_key: config.cell_key.clone(),
             node_context: node_context.clone(),
             transfer_service: TransferService::new(node_context.clone(), &config.control_plane_token),
             default_account_limits: config.blueprint.account_limits,
@@ -233,7 +234,7 @@ impl Node {
 
         let readiness_check = Arc::clone(&admin_state.readiness_check);
         let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&readiness_check));
-        let voucher_keys = delegations::start(&config, &node_context, control_plane.clone());
+        let voucher_keys = delegations::start(&config, &node_context, control_plane.clone(), &admin_state.job_runner);
         let s3 = build_s3_service(&config, node_context, voucher_keys, RequestGuards { limiter, quarantine });
         let metrics = bulkhead_cell_admin::with_gauges(metrics, admin_state.clone());
 
@@ -307,9 +308,15 @@ async fn serve(
         summary_collector.routes(config.admin_token.clone(), config.peer_token.clone());
     let admin_routes = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), services.metrics);
     let s3 = endpoint.with_status_handler(services.s3.clone(), config.control_plane_token.clone());
-    let [peer_options, admin_options, s3_options] =
-        [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_listener_options()]
-            .map(|options| options.with_transport_security(transport));
+    let [peer_options, admin_options, s3_options] = [
+        (ListenerOptions::new("peer"), Listener::NodePeer),
+        (ListenerOptions::new("admin"), Listener::NodeAdmin),
+        (s3_listener_options(), Listener::NodeS3),
+    ]
+    .map(|(options, listener)| {
+        let gate = Gate::new(listener, &config.control_plane_token).in_cell(&config_file.cell);
+        options.with_transport_security(transport, gate)
+    });
     let peer_routes = services.peer.merge(node_summary_routes).merge(endpoint.peer_api(config.peer_token.clone()));
     let peer_server =
         listen("peer", config_file.peer, http::serve(&node_context.env, config_file.peer, peer_options, peer_routes))
@@ -429,7 +436,7 @@ fn with_journals(
     config: &Config,
     job_runner: &JobRunner,
 ) -> Result<NodeContext, StartError> {
-    let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key));
+    let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key.original_bytes()));
     journals.access_logs.refresh_logged_buckets(&node_context.index.local_view())?;
     bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, &config.file.region, job_runner);
     Ok(NodeContext { journals: Some(journals), ..node_context })
@@ -449,7 +456,7 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Mai
 
     bulkhead_cell_jobs::start_deferred_work_and_encryption_jobs(
         node_context,
-        (config.file.root_keys_path(), config.cell_key),
+        (config.file.root_keys_path(), config.cell_key.clone()),
         maintenance_jobs.census_interval,
         job_runner,
     );
@@ -556,7 +563,7 @@ fn build_s3_service(
         region: config.file.region.clone(),
         domains: config.file.domains.clone(),
     };
-    bulkhead_cell_s3::build_service(node_context, CellKey::new(config.cell_key), voucher_keys, guards, &identity)
+    bulkhead_cell_s3::build_service(node_context, config.cell_key.clone(), voucher_keys, guards, &identity)
 }
 
 /// Loads the settings saved on disk, and keeps them in sync with the control plane.

@@ -2,7 +2,7 @@
 //! reject every request, and might store secrets that no other node can read.
 
 use crate::config::Config;
-use bulkhead_cell_index::{cell_key::CellKey, view::IndexView};
+use bulkhead_cell_index::view::IndexView;
 use bulkhead_cell_limits::encryption::CELL_KEY_CHECK_SAMPLE_SIZE;
 use bulkhead_cell_ops::encryption::{
     Keyring, RootKeyError,
@@ -41,7 +41,7 @@ pub enum StartupKeyError {
 /// # Errors
 /// Fails if a key is wrong or missing. The error identifies the key and its file.
 pub fn build_keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result<Keyring, StartupKeyError> {
-    let cell_key = CellKey::new(config.cell_key);
+    let cell_key = &config.cell_key;
     let credentials = view.credentials(CELL_KEY_CHECK_SAMPLE_SIZE)?;
     if !credentials.is_empty()
         && credentials.iter().all(|(id, credential)| cell_key.decrypt_secret(id, credential).is_err())
@@ -50,9 +50,9 @@ pub fn build_keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result
     }
 
     let file = config.file.root_keys_path();
-    let root_keys = RootKey::open_all(&RootKeyList::read(&file, config.cell_key)?, tasks)?;
+    let root_keys = RootKey::open_all(&RootKeyList::read(&file, cell_key)?, tasks)?;
     let available = root_keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let keyring = Keyring::from_cell_key(config.cell_key);
+    let keyring = Keyring::from_cell_key(cell_key.original_bytes());
     keyring.set_root_keys(root_keys, view.root_keys()?.as_ref()).map_err(|reason| StartupKeyError::MissingRootKey {
         reason,
         available,

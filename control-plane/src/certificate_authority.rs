@@ -2,12 +2,13 @@
 
 use bulkhead_model::{Timestamp, api::control_plane::TlsPurpose};
 use bulkhead_service::{
+    access::{Identity, Role},
     env::{Clock, Rng},
     tls::{CertificateAuthority, TlsError, expiry, key_digest, x509},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey as _,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm, SigningKey as _,
 };
 use std::{
     fs, io,
@@ -41,8 +42,22 @@ pub fn create_ca(days: u32, clock: &Clock) -> Result<CertificateAndKey, Error> {
 /// # Errors
 /// Fails if `ca_key` is not a valid key.
 pub fn issue(ca_key: &str, name: &str, hosts: &[String], days: u32, clock: &Clock) -> Result<CertificateAndKey, Error> {
+    issue_with_role(ca_key, (name, None), hosts, days, clock)
+}
+
+/// Like [`issue`], but the certificate can state a role.
+///
+/// # Errors
+/// Fails if `ca_key` is not a valid key.
+pub fn issue_with_role(
+    ca_key: &str,
+    subject: (&str, Option<Role>),
+    hosts: &[String],
+    days: u32,
+    clock: &Clock,
+) -> Result<CertificateAndKey, Error> {
     let key = KeyPair::generate()?;
-    Ok(CertificateAndKey { certificate: sign(ca_key, name, hosts, &key, days, clock)?, key: key.serialize_pem() })
+    Ok(CertificateAndKey { certificate: sign(ca_key, subject, hosts, &key, days, clock)?, key: key.serialize_pem() })
 }
 
 /// Like [`issue`], but for a P-256 public key that was generated elsewhere and is given as a curve point. Returns the
@@ -52,13 +67,13 @@ pub fn issue(ca_key: &str, name: &str, hosts: &[String], days: u32, clock: &Cloc
 /// Fails if `ca_key` is not a valid key.
 pub fn issue_for_public_key(
     ca_key: &str,
-    name: &str,
+    (name, role): (&str, Role),
     address: IpAddr,
     key: &[u8],
     days: u32,
     clock: &Clock,
 ) -> Result<String, Error> {
-    sign(ca_key, name, &[address.to_string()], &EcPublicKey(key), days, clock)
+    sign(ca_key, (name, Some(role)), &[address.to_string()], &EcPublicKey(key), days, clock)
 }
 
 /// Returns the digest by which a host's key is revoked. `public_key` is a P-256 point in hexadecimal.
@@ -80,7 +95,7 @@ impl PublicKeyData for EcPublicKey<'_> {
 
 fn sign(
     ca_key: &str,
-    name: &str,
+    (name, role): (&str, Option<Role>),
     hosts: &[String],
     key: &impl PublicKeyData,
     days: u32,
@@ -88,6 +103,10 @@ fn sign(
 ) -> Result<String, Error> {
     let issuer = Issuer::new(ca_params(days, clock)?, KeyPair::from_pem(ca_key)?);
     let mut leaf_params = certificate_params(hosts.to_vec(), name, days, clock)?;
+    if let Some(role) = role {
+        let uri = Identity { role, host: name.to_owned() }.to_uri();
+        leaf_params.subject_alt_names.push(SanType::URI(uri.try_into()?));
+    }
     leaf_params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     leaf_params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(leaf_params.signed_by(key, &issuer)?.pem())

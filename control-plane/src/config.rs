@@ -21,7 +21,7 @@ use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
     config::{DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_plain_http_allowed},
+    tls::{TlsConfig, check_has_credentials, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -44,8 +44,10 @@ pub struct Config {
     pub peer: SocketAddr,
     /// File containing the admin token.
     pub token_file: PathBuf,
-    /// File containing the token that routers and cells authenticate with.
-    pub machine_token_file: PathBuf,
+    /// File containing the machine token. Omit it once all processes have certificates with roles (see
+    /// docs/operators/tls.md).
+    #[schemars(required)]
+    pub machine_token_file: Option<PathBuf>,
     /// File containing the token that control plane nodes use to authenticate each other and to sign operator
     /// sessions. Optional for a single node, whose sessions then end when it restarts.
     #[serde(default)]
@@ -74,6 +76,9 @@ pub struct Config {
     pub moves: MovesConfig,
     #[serde(default)]
     pub workers: WorkersConfig,
+    /// Issues TLS certificates to machines that run `bulkhead tls request`. Disabled if omitted, and unused on hosts.
+    #[serde(default)]
+    pub enrolment: Option<EnrolmentConfig>,
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the
     /// same value on all nodes.
     #[serde(default = "default_undelete_days")]
@@ -105,6 +110,18 @@ pub struct Config {
     /// Allows plain HTTP between machines when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
+}
+
+/// Certificates for machines that are not hosts.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EnrolmentConfig {
+    /// Listen address for certificate requests. They carry no secrets, and use plain HTTP.
+    pub listen: SocketAddr,
+    /// File containing the CA's certificate and key, followed by the certificates of other trusted CAs.
+    pub authority_file: PathBuf,
+    /// File containing the token with which routers request their certificates.
+    pub router_token_file: PathBuf,
 }
 
 /// Transfer workers.
@@ -257,6 +274,11 @@ at_once = 4
 bytes_per_second = 268435456
 automatic = false
 
+[enrolment]
+listen = "10.64.33.10:9004"
+authority_file = "/etc/bulkhead/authority.pem"
+router_token_file = "/etc/bulkhead/router.token"
+
 [workers]
 token_file = "/etc/bulkhead/worker.token"
 region = "us-east-1"
@@ -405,6 +427,7 @@ impl Validate for Config {
             snapshots.validate()?;
         }
 
+        check_has_credentials(self.tls.as_ref(), "machine_token_file", self.machine_token_file.as_deref())?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("api", self.api), ("peer", self.peer)])?;
         self.telemetry.validate()
     }

@@ -263,7 +263,8 @@ pub const FORMAT_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 pub const ENDPOINT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Deadline of one call to the admin API of one node of a cell.
 pub const CELL_CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// How often a cell's public key is fetched again. The key changes only if the cell loses that part of its index.
+/// How often a cell's public key is fetched again. Apart from rotations, which reset the cache, the key changes only
+/// if the cell loses that part of its index.
 pub const PUBLIC_KEY_CACHE_TTL: Duration = Duration::from_secs(600);
 /// How long the control plane remembers that a cell's build does not support tickets before it queries the cell again.
 pub const TICKETS_UNSUPPORTED_CACHE_TTL: Duration = Duration::from_secs(1);
@@ -457,3 +458,15 @@ pub const MOVES_DELETED_PER_COMMAND: usize = 4_096;
 /// How often the records of old moves are deleted, and the moves that the control plane proposes automatically are
 /// started.
 pub const MOVES_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long no process must have needed the machine token before a fleet on hosts retires it by itself.
+pub const MACHINE_TOKEN_SILENCE_MIN: Duration = Duration::from_secs(10 * 60);
+/// How often a running rotation of secrets checks whether the hosts have finished its step.
+pub const ROTATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a rotation may take before `bulkhead health` reports it.
+pub const ROTATION_DURATION_EXPECTED: Duration = Duration::from_secs(15 * 60);
+/// The maximum number of values in the file of a key. Each rotation adds one.
+pub const KEY_HISTORY_MAX: usize = 500;
+/// How long a certificate from `bulkhead tls request` is valid.
+pub const REQUESTED_CERTIFICATE_VALIDITY_DAYS: u32 = 90;
+pub const ROTATED_CA_VALIDITY_DAYS: u32 = 20 * 365;

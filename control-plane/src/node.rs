@@ -8,8 +8,10 @@ use crate::{
     cell_client::CellAdminClient,
     cell_recovery::controller::{CellRecoveryController, ExpelledWritesSaver, FreshnessMarkerWriter},
     cells::controller::{CellController, CertificationCanceller},
+    certificate_requests,
     certification::CertificateVerifier,
     config::Config,
+    config::EnrolmentConfig,
     context::{
         Context, cell_monitor::CellMonitor, config::SnapshotConfig, directory_verification::DirectoryVerification,
         health::HealthState, process_reports::ProcessReportTracker,
@@ -64,16 +66,16 @@ use bulkhead_model::api::control_plane::FleetProcess;
 use bulkhead_raft_store::{FormGroupError, MembershipError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener},
     auth::Token,
     client::{Client, FailoverClient},
     config::{self, ConfigError},
-    delegation::KeyPair,
     health,
     http::{self, ListenerOptions, ServerHandle},
     jobs::JobRunner,
     shutdown,
     telemetry::Metrics,
-    tls::{self, TlsConfig, TlsError, TlsFiles, TransportSecurity},
+    tls::{self, TlsError, TransportSecurity},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -159,7 +161,8 @@ impl Node {
         }
 
         let outdated_copy_detector = OutdatedCopyDetector::new(&config);
-        let peer_server = start_peer_server(&config, &replica, &outdated_copy_detector, &transport, &env).await?;
+        let [api_options, peer_options] = listener_options(&transport, &tokens.machine);
+        let peer_server = start_peer_server(&config, &replica, &outdated_copy_detector, peer_options, &env).await?;
         let voters = match config.voters() {
             // Do not form the group if it exists or this node is joining one. Its members may have changed since the
             // configuration was written.
@@ -193,7 +196,8 @@ impl Node {
             provisioner,
             certificate_verifier,
             cell_monitor: CellMonitor::new(env.clock.clone()),
-            process_reports: ProcessReportTracker::new(own_process.clone(), transport.clone(), env.clock.clone()),
+            process_reports: ProcessReportTracker::new(own_process.clone(), transport.clone(), env.clock.clone())
+                .with_machine_token(&tokens.machine),
             headroom_config: config.headroom,
             moves_config: config.moves,
             undelete_window_days: config.undelete_days,
@@ -209,30 +213,23 @@ impl Node {
             health: HealthState::new(env.clock.now(), config.snapshots.clone()),
         };
 
-        let enrolment_server = start_enrolment_server(&cx, config.tls.as_ref()).await?;
+        let enrolment_server = start_enrolment_server(&cx, &transport, config.enrolment, &tokens).await?;
         let publisher = Arc::new(RoutingPublisher::new());
         start_jobs(&cx, Arc::clone(&publisher), config.data, config.snapshots, config.probe_seconds);
 
-        let tls_transport = transport.clone();
-        env.tasks.spawn(
-            "report certificates",
-            tls::report_certificates_until_stopped(
-                own_process,
-                None,
-                move || tls_transport.active_certificates(),
-                other_nodes_client,
-                env.clone(),
-            ),
-        );
+        let process_reports = cx.process_reports.clone();
+        let token_user = move || process_reports.local_machine_token_user();
+        let certificates = move || transport.active_certificates();
+        let report =
+            tls::report_with_token_user(own_process, None, certificates, token_user, other_nodes_client, env.clone());
+        env.tasks.spawn("report certificates", report);
 
         let readiness_check = readiness_check(replica.clone());
         let notify_systemd_when_ready = health::notify_systemd(Arc::clone(&readiness_check));
         let metrics = with_fleet_gauges(metrics, cx.clone());
         let routes =
             server::build_api_router(cx, publisher, tokens).merge(health::routes(metrics.clone(), readiness_check));
-        let api_server =
-            http::serve(&env, config.api, api_listener_options().with_transport_security(&transport), routes);
-        let api_server = api_server.await.map_err(listen_error(config.api))?;
+        let api_server = http::serve(&env, config.api, api_options, routes).await.map_err(listen_error(config.api))?;
         env.tasks.spawn("tell systemd", notify_systemd_when_ready);
         Ok(Self {
             env,
@@ -288,18 +285,19 @@ impl Node {
 }
 
 fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, StartError> {
-    let admin = config::read_token(&config.token_file)?;
-    let machine = config::read_token(&config.machine_token_file)?;
-    let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
+    let admin = Token::watch(&config.token_file)?;
+    let machine = Token::watch_machine_token(config.machine_token_file.as_deref())?;
+    let peer = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
-    let default_worker_token_file = || config.machine_token_file.with_file_name("worker.token");
+    let default_worker_token_file =
+        || config.machine_token_file.as_ref().unwrap_or(&config.token_file).with_file_name("worker.token");
 
     Ok(ConfiguredTokens {
         admin,
         machine,
         worker_token_file: config.workers.token_file.clone().unwrap_or_else(default_worker_token_file),
         sessions,
-        delegation_key: KeyPair::for_control_plane(&peer.map_or_else(|| own_token(config, env), Ok)?),
+        delegation_token: peer.map_or_else(|| own_token(config, env), Ok)?,
     })
 }
 
@@ -329,24 +327,26 @@ fn new_transfer_dispatcher(
     Dispatcher::new(directory.clone(), cell_admin.clone(), location, config.moves.bytes_per_second, env.clone())
 }
 
-fn api_listener_options() -> ListenerOptions {
-    ListenerOptions {
+/// Returns the options of the API listener and of the peer listener.
+fn listener_options(transport: &TransportSecurity, machine_token: &Token) -> [ListenerOptions; 2] {
+    let api = ListenerOptions {
         connections_max: API_CONNECTIONS_MAX,
         connections_per_source_max: API_CONNECTIONS_MAX,
         // A revoked host must be able to learn that it has to stop.
         path_for_revoked_clients: Some(crate::hosts::endpoints::REPORT.spec.path),
         ..ListenerOptions::new("api")
-    }
+    };
+    [(api, Listener::ControlPlaneApi), (ListenerOptions::new("peer"), Listener::ControlPlanePeer)]
+        .map(|(options, listener)| options.with_transport_security(transport, Gate::new(listener, machine_token)))
 }
 
 async fn start_peer_server(
     config: &Config,
     replica: &Replica,
     outdated_copy_detector: &OutdatedCopyDetector,
-    transport: &TransportSecurity,
+    options: ListenerOptions,
     env: &Env,
 ) -> Result<ServerHandle, StartError> {
-    let options = ListenerOptions::new("peer").with_transport_security(transport);
     let routes = outdated_copy_detector.guard(replica.peer_api());
     let server = http::serve(env, config.peer, options, routes).await.map_err(listen_error(config.peer))?;
 
@@ -357,20 +357,32 @@ async fn start_peer_server(
     Ok(server)
 }
 
-/// Starts the listener through which new hosts join the fleet, if the fleet runs on hosts.
-async fn start_enrolment_server(cx: &Context, tls: Option<&TlsConfig>) -> Result<Option<ServerHandle>, StartError> {
-    let Some((hosts, TlsConfig { certificate, key, .. })) = cx.provisioner.host_provisioner().zip(tls.cloned()) else {
-        return Ok(None);
+/// Starts the listener through which machines without a certificate get one, if the fleet has such a listener.
+async fn start_enrolment_server(
+    cx: &Context,
+    transport: &TransportSecurity,
+    config: Option<EnrolmentConfig>,
+    tokens: &ConfiguredTokens,
+) -> Result<Option<ServerHandle>, StartError> {
+    let (address, tls, routes) = match (cx.provisioner.host_provisioner().zip(transport.mutual_tls()), config) {
+        (Some((hosts, tls)), _) => (
+            hosts.config.enrolment_address,
+            Some(tls.server_config_without_client_auth()?),
+            cx.clone().enrolment_routes(),
+        ),
+        (None, Some(config)) => {
+            (config.listen, None, certificate_requests::routes(cx.clone(), config, tokens.worker_token_file.clone()))
+        }
+        (None, None) => return Ok(None),
     };
+
     let options = ListenerOptions {
-        tls: Some(tls::open_public_tls(&[TlsFiles { certificate, key }], false, &cx.env)?.server_config),
+        tls,
         connections_max: ENROLMENT_CONNECTIONS_MAX,
         connections_per_source_max: ENROLMENT_CONNECTIONS_PER_SOURCE_MAX,
         ..ListenerOptions::new("enrolment")
     };
-
-    let address = hosts.config.enrolment_address;
-    http::serve(&cx.env, address, options, cx.clone().enrolment_routes()).await.map(Some).map_err(listen_error(address))
+    http::serve(&cx.env, address, options, routes).await.map(Some).map_err(listen_error(address))
 }
 
 fn new_provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisioner {
@@ -409,7 +421,7 @@ async fn open_replica(
     transport: &TransportSecurity,
     env: &Env,
 ) -> Result<Replica, StartError> {
-    let peer_token = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
+    let peer_token = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
     let replica_config = ReplicaConfig {
         dir: config.data.join("directory"),
         node_id: config.node,
@@ -487,10 +499,12 @@ fn start_jobs(
     cx.start_controller(RestrictionImporter::new(cx.clone()));
     cx.start_controller(AuditBackupController::new(cx.clone()));
     cx.start_controller(SignedVoucherSwitch::new(cx.clone()));
+    cx.start_controller(crate::rotation::controller::RotationController(cx.clone()));
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
     }
     if let Some(hosts) = provisioner.host_provisioner() {
+        cx.start_controller(crate::rotation::controller::MachineTokenRetirement(cx.clone()));
         cx.start_controller(HostController::new(cx.clone(), Arc::clone(hosts)));
     }
     cx.start_per_cell_controller(CellController::new(directory, cell_admin, provisioner, certificate_verifier, env));

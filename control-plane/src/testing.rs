@@ -346,7 +346,7 @@ pub fn test_tokens(env: &Env) -> ConfiguredTokens {
         machine: token(MACHINE_TOKEN),
         worker_token_file: PathBuf::new(),
         sessions,
-        delegation_key: bulkhead_service::delegation::KeyPair::for_control_plane(&token(PEER_TOKEN)),
+        delegation_token: token(PEER_TOKEN),
     }
 }
 
@@ -387,8 +387,12 @@ fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> 
 
     let rng = env.rng.clone();
     let machine_token_file = temp_dir.join("machine.token");
-    let fleet_node_settings =
-        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
+    let fleet_node_settings = FleetNodeSettings {
+        control_plane_addresses: Vec::new(),
+        machine_token_file: Some(machine_token_file),
+        tls: None,
+        rng,
+    };
     let key_file = temp_dir.join("certification.key");
     Provisioner::new(
         &ProvisionConfig::Local(config),

@@ -24,8 +24,10 @@ pub struct Config {
     pub admin: SocketAddr,
     /// API addresses of the control plane nodes. Only one needs to be reachable.
     pub control_plane: Vec<SocketAddr>,
-    /// File containing the token used to authenticate to the control plane and to nodes.
-    pub control_plane_token_file: PathBuf,
+    /// File containing the machine token. Omit it once all processes have certificates with roles (see
+    /// docs/operators/tls.md).
+    #[schemars(required)]
+    pub control_plane_token_file: Option<PathBuf>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
     /// Mutual TLS for the admin listener and for connections to nodes and the control plane. If omitted, these use
@@ -71,6 +73,8 @@ impl Validate for Config {
             return Err(format!("listen and admin ({}) must differ", self.admin));
         }
 
+        let token_file = self.control_plane_token_file.as_deref();
+        bulkhead_service::tls::check_has_credentials(self.tls.as_ref(), "control_plane_token_file", token_file)?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }

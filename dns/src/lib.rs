@@ -19,8 +19,9 @@ use authority::Authority;
 use bulkhead_router::routing::{self, FleetMembership, SharedRoutingTable};
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener, Role},
+    auth::Token,
     client::{Client, FailoverClient},
-    config::read_token,
     health::{self, ReadinessCheck},
     http::{ListenerOptions, ServerHandle, serve},
     telemetry::Metrics,
@@ -33,8 +34,9 @@ use zone::CurrentZone;
 
 /// Starts the DNS server from its saved state. Returns the HTTP server for health checks and metrics.
 async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
-    let transport_security = TransportSecurity::open(config.tls.as_ref(), &[config.admin], env)?;
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client_config());
+    let transport_security = TransportSecurity::open_as(Some(Role::Dns), config.tls.as_ref(), &[config.admin], env)?;
+    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
+    let client = Client::new(Some(&token), transport_security.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client.clone(), &config.control_plane);
 
@@ -76,7 +78,8 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
     let admin_server = serve(
         env,
         config.admin,
-        ListenerOptions::new("admin").with_transport_security(&transport_security),
+        ListenerOptions::new("admin")
+            .with_transport_security(&transport_security, Gate::new(Listener::DnsAdmin, &token)),
         health::routes(metrics, readiness_check),
     );
 

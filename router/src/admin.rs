@@ -6,6 +6,7 @@ use axum::{Json, extract::Path, routing::get};
 use bulkhead_model::{CellId, NodeId, request_stats::RequestStats};
 use bulkhead_service::{
     health::{self, ReadinessCheck},
+    listed,
     telemetry::Metrics,
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -18,7 +19,7 @@ pub fn routes(metrics: Metrics, readiness_check: ReadinessCheck, upstreams: Arc<
 
 pub(crate) fn node_stats_route(upstreams: Arc<Upstreams>) -> axum::Router {
     let handler = async move |Path(cell): Path<CellId>| Json(node_stats(&upstreams, &cell));
-    axum::Router::new().route("/tallies/{cell}", get(handler))
+    axum::Router::new().route(listed!("/tallies/{cell}"), get(handler))
 }
 
 fn node_stats(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, RequestStats> {

@@ -24,8 +24,10 @@ use acme::CertificateManager;
 use bulkhead_model::{RoutingTable, api::control_plane::FleetProcess};
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener, Role},
+    auth::Token,
     client::{Client, FailoverClient},
-    config::{ConfigError, read_token},
+    config::ConfigError,
     health,
     http::{Handler, ListenerOptions, RequestBody, ServerHandle, serve},
     settings::LiveSettings,
@@ -218,8 +220,8 @@ async fn start_inner(
     console_factory: ConsoleFactory,
     local_node: Option<(LocalNode, SocketAddr)>,
 ) -> Result<RunningRouter, StartError> {
-    let transport = TransportSecurity::open(config.tls.as_ref(), &[config.admin], &env)?;
-    let token = read_token(&config.control_plane_token_file)?;
+    let transport = TransportSecurity::open_as(Some(Role::Router), config.tls.as_ref(), &[config.admin], &env)?;
+    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
     let client = Client::new(Some(&token), transport.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client, &config.control_plane);
@@ -273,7 +275,7 @@ async fn start_inner(
     let admin = serve(
         &env,
         config.admin,
-        relay::listener_options().with_transport_security(&transport),
+        relay::listener_options().with_transport_security(&transport, Gate::new(Listener::RouterAdmin, &token)),
         relay::handler(router, &token, admin),
     );
 

@@ -8,10 +8,7 @@ use crate::{
     },
 };
 use anyhow::{Context as _, bail};
-use bulkhead_agent::{
-    client::{ControlPlaneClient, certificate_expires_at},
-    disks, machine,
-};
+use bulkhead_agent::{client::ControlPlaneClient, disks, machine, secrets};
 use bulkhead_cli::fleet_secrets;
 use bulkhead_control_plane::hosts::endpoints::REGISTER_SERVER;
 use bulkhead_hosting::{
@@ -26,9 +23,10 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::api::error::REVOKED_CODE;
 use bulkhead_service::{
-    Env, build,
+    Env,
+    auth::Token,
+    build,
     client::{Client, ClientError, FailoverClient},
-    config,
     tls::TransportSecurity,
 };
 use std::net::SocketAddr;
@@ -57,6 +55,7 @@ pub struct Agent<'a> {
     desired_state: Option<HostDesiredState>,
     desired_state_etag: Option<String>,
     applied_version: u64,
+    loaded_rotation_step: Option<String>,
     /// The capacity with which the server has registered since it started.
     registered_capacity: Option<u64>,
     /// Set once the control plane has answered a report, which shows that its directory is up to date.
@@ -72,8 +71,7 @@ impl<'a> Agent<'a> {
     pub fn new(layout: &'a Layout, running_configs: &'a Configs, env: &Env) -> anyhow::Result<Self> {
         let host_dir = layout.host_dir.clone();
         let transport = TransportSecurity::open(Some(&host_dir.mutual_tls_files()), &[], env)?;
-        let client =
-            |token_file| anyhow::Ok(Client::new(Some(&config::read_token(token_file)?), transport.client_config()));
+        let client = |token_file| anyhow::Ok(Client::new(Some(&Token::watch(token_file)?), transport.client_config()));
         let host_token_file = host_dir.token_file();
         let admin_token_file = host_dir.secret_file(FleetSecret::AdminToken);
 
@@ -86,6 +84,7 @@ impl<'a> Agent<'a> {
             host_client: ControlPlaneClient { client: client(&host_token_file)?, host_dir },
             desired_state_etag: None,
             applied_version: 0,
+            loaded_rotation_step: None,
             registered_capacity: None,
             is_connected: watch::Sender::new(false),
             errors: Vec::new(),
@@ -114,6 +113,10 @@ impl<'a> Agent<'a> {
             let Err(reason) = result else {
                 if let Some(instruction) = self.apply_desired_state()? {
                     return Ok(instruction);
+                }
+                if let Err(reason) = self.apply_secrets().await {
+                    tracing::error!(reason, "cannot use the fleet's secrets");
+                    self.errors.push(reason);
                 }
                 continue;
             };
@@ -235,10 +238,10 @@ impl<'a> Agent<'a> {
             processes: part_names.into_iter().flatten().map(describe_part).collect(),
             router_serves_only_plain_http: bulkhead_agent::router_serves_only_plain_http(host_dir),
             errors: self.errors.clone(),
-            certificate_expires_at: certificate_expires_at(host_dir),
+            rotation_step: self.loaded_rotation_step.clone(),
             revoked_keys_digest: self.desired_state.as_ref().and_then(|state| revoked_keys_digest(&state.revoked_keys)),
             last_desired_state_etag: self.desired_state_etag.clone(),
-            ..HostReport::default()
+            ..secrets::add_certificates(host_dir, HostReport::default())
         })
     }
 
@@ -272,6 +275,19 @@ impl<'a> Agent<'a> {
         self.applied_version = desired_state.version;
         self.is_connected.send_replace(true);
         Ok(None)
+    }
+
+    async fn apply_secrets(&mut self) -> Result<(), String> {
+        let Some(desired_state) = &self.desired_state else { return Ok(()) };
+        let host_dir = &self.layout.host_dir;
+        secrets::store(host_dir, desired_state).map_err(|error| error.to_string())?;
+
+        let step = desired_state.rotation.as_ref().map(|step| step.id.clone());
+        if step.is_some() && step != self.loaded_rotation_step {
+            secrets::reload(host_dir, &self.host_client.client, &self.env).await?;
+            self.loaded_rotation_step = step;
+        }
+        Ok(())
     }
 
     /// Stores the shared configuration, and returns whether it changes the configuration of a part.

@@ -1,10 +1,10 @@
 //! Checks and prepares the data directory, which has the layout of a host's.
 
 use anyhow::{Context as _, bail, ensure};
-use bulkhead_agent::{client::certificate_expires_at, node_files};
+use bulkhead_agent::{node_files, secrets::describe_certificate};
 use bulkhead_api::CellNode;
 use bulkhead_cli::fleet_secrets;
-use bulkhead_control_plane::{limits::hosts::TLS_CERTIFICATE_RENEWAL_MARGIN, provision::tokens::derive_cell_secret};
+use bulkhead_control_plane::{limits::hosts::TLS_CERTIFICATE_RENEWAL_MARGIN, provision::fleet_key::FleetKey};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     files::{create_private_dir, to_toml, write_if_changed, write_if_missing},
@@ -128,7 +128,8 @@ pub fn update_identity(
 
     let is_changed = host_dir.load_identity()?.as_ref() != Some(&identity);
     let renewal_time = clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN / 2);
-    if !is_new && (is_changed || certificate_expires_at(host_dir).is_none_or(|expiry| expiry < renewal_time)) {
+    let certificate = describe_certificate(&host_dir.mutual_tls_files().certificate);
+    if !is_new && (is_changed || certificate.is_none_or(|certificate| certificate.expires_at < renewal_time)) {
         fleet_secrets::issue_certificate(host_dir, &identity.name, address)?;
     }
     if is_changed {
@@ -141,8 +142,12 @@ pub fn update_identity(
 pub fn prepare_node(host_dir: &HostDir, node: &NodeRef) -> anyhow::Result<()> {
     let dir = host_dir.node_dir(node);
     write_if_changed(&dir.join("blueprint.toml"), &to_toml(&Blueprint::standalone()))?;
-    for (name, purpose) in [("admin.token", "admin"), ("peer.token", "peer"), ("cell.key", "key")] {
-        let secret = derive_cell_secret(&host_dir.secret_file(FleetSecret::FleetKey), &node.cell, purpose)?;
+    let fleet_key = FleetKey::read(&host_dir.secret_file(FleetSecret::FleetKey))?;
+    for (name, secret) in [
+        ("admin.token", fleet_key.cell_token(&node.cell, "admin")),
+        ("peer.token", fleet_key.cell_token(&node.cell, "peer")),
+        ("cell.key", fleet_key.cell_key(&node.cell)),
+    ] {
         write_if_missing(&dir.join(name), || secret)?;
     }
     Ok(())

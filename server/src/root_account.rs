@@ -8,7 +8,7 @@ use bulkhead_cli::Connection;
 use bulkhead_control_plane::{
     accounts::endpoints::{CREATE, DELETE_KEY, SET_CUSTOM_KEY},
     directory::rules::standalone::ROOT_ACCOUNT_NAME,
-    provision::tokens::derive_cell_secret,
+    provision::fleet_key::FleetKey,
     secrets,
 };
 use bulkhead_hosting::{
@@ -51,7 +51,7 @@ impl Credentials {
 
     fn digest(&self, host_dir: &HostDir) -> anyhow::Result<String> {
         let label = format!("root credentials\n{}\n{}", self.access_key_id, self.secret.0);
-        Ok(derive_cell_secret(&host_dir.secret_file(FleetSecret::FleetKey), &standalone_cell(), &label)?)
+        Ok(FleetKey::read(&host_dir.secret_file(FleetSecret::FleetKey))?.stable_digest(&standalone_cell(), &label))
     }
 }
 

@@ -27,12 +27,13 @@ use bulkhead_model::{
     AccessKeyId, AccountId,
     api::custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
 };
+use bulkhead_service::listed;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route("/admin/v1/holdings/key-ids", get(list_all_ids))
-        .route("/admin/v1/accounts/{account}/custom-keys", get(list).post(change))
-        .route("/admin/v1/accounts/{account}/custom-keys/settle", post(settle_claims))
+        .route(listed!("/admin/v1/holdings/key-ids"), get(list_all_ids))
+        .route(listed!("/admin/v1/accounts/{account}/custom-keys"), get(list).post(change))
+        .route(listed!("/admin/v1/accounts/{account}/custom-keys/settle"), post(settle_claims))
 }
 
 async fn list_all_ids(

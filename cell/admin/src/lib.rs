@@ -31,6 +31,7 @@ mod recovery;
 mod reserved_capacity;
 mod restrictions;
 mod rewind;
+mod secrets;
 mod storage;
 pub mod summary;
 mod usage;
@@ -64,6 +65,7 @@ use bulkhead_service::{
     Env,
     auth::{self, Token},
     health::{self, ReadinessCheck},
+    listed,
     telemetry::Metrics,
 };
 use error::AdminError;
@@ -194,66 +196,77 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
     recovery::routes()
         .merge(restrictions::routes())
         .merge(custom_keys::routes())
-        .route("/admin/v1/form", post(cell::form_raft_group))
-        .route("/admin/v1/status", get(cell::status))
-        .route("/admin/v1/replica", get(cell::replica_status))
-        .route("/admin/v1/fleet", put(fleet::join))
-        .route("/admin/v1/holdings", get(fleet::inventory_digest))
-        .route("/admin/v1/holdings/accounts", get(fleet::list_accounts))
-        .route("/admin/v1/holdings/buckets", get(fleet::list_buckets))
-        .route("/admin/v1/holdings/copies", get(fleet::list_copies))
-        .route("/admin/v1/holdings/tombstones", get(fleet::list_tombstones))
-        .route("/admin/v1/holdings/configuration", get(fleet::get_fleet_configuration))
+        .route(listed!("/admin/v1/form"), post(cell::form_raft_group))
+        .route(listed!("/admin/v1/status"), get(cell::status))
+        .route(listed!("/admin/v1/replica"), get(cell::replica_status))
+        .route(listed!("/admin/v1/fleet"), put(fleet::join))
+        .route(listed!("/admin/v1/holdings"), get(fleet::inventory_digest))
+        .route(listed!("/admin/v1/holdings/accounts"), get(fleet::list_accounts))
+        .route(listed!("/admin/v1/holdings/buckets"), get(fleet::list_buckets))
+        .route(listed!("/admin/v1/holdings/copies"), get(fleet::list_copies))
+        .route(listed!("/admin/v1/holdings/tombstones"), get(fleet::list_tombstones))
+        .route(listed!("/admin/v1/holdings/configuration"), get(fleet::get_fleet_configuration))
         .route(
-            "/admin/v1/fleet/notes",
+            listed!("/admin/v1/fleet/notes"),
             put(fleet::put_fleet_recovery_notes).layer(DefaultBodyLimit::max(FLEET_RECOVERY_DATA_BYTES_MAX)),
         )
-        .route("/admin/v1/holdings/largest", get(fleet::list_largest_accounts))
-        .route("/admin/v1/storage", get(storage::get_report))
-        .route("/admin/v1/disks", post(disks::add))
-        .route("/admin/v1/disks/remove", post(disks::remove))
-        .route("/admin/v1/disks/replace", post(disks::replace))
-        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list_lost_chunks))
-        .route(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable_chunks))
-        .route("/admin/v1/load", get(load::get_load))
-        .route("/admin/v1/jobs", get(jobs::list))
-        .route("/admin/v1/changes", post(audit_log::search))
-        .route("/admin/v1/probe", post(probe::create_probe_account))
-        .route("/admin/v1/lifecycle", get(lifecycle::get_reports))
-        .route("/admin/v1/quarantine", get(quarantine::list))
-        .route("/admin/v1/quarantine/{shape}", delete(quarantine::lift))
-        .route("/admin/v1/drill", put(faults::enable_faults).get(faults::status).delete(faults::disable_faults))
-        .route("/admin/v1/drill/left", get(faults::list_leftover_buckets))
-        .route("/admin/v1/drill/fault", post(faults::inject_fault))
-        .route("/admin/v1/drill/ballast", put(faults::set_simulated_usage))
-        .route("/admin/v1/claims/settle", post(cell::resolve_claim))
-        .route("/admin/v1/destinations/check", post(destinations::check_object_lock))
-        .route("/admin/v1/accounts/{account}/resend", post(destinations::resend))
-        .route("/admin/v1/accounts/{account}/principals", post(users::principal_ids))
-        .route("/admin/v1/members", post(members::add))
-        .route("/admin/v1/scrub", post(members::request_scrub))
-        .route("/admin/v1/voters", put(members::set_voters))
-        .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::get_usage).delete(accounts::delete))
-        .route("/admin/v1/accounts/{account}/document", put(accounts::put_desired_state))
-        .route("/admin/v1/accounts/{account}/locks", post(locks::find_locks))
-        .route("/admin/v1/accounts/{account}/usage", post(usage::for_account))
-        .route("/admin/v1/usage", post(usage::for_all_accounts))
-        .route("/admin/v1/accounts/{account}/purge", post(purge::continue_purge))
-        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::get_undo_log).put(rewind::set_retention_days))
-        .route("/admin/v1/accounts/{account}/restores", post(rewind::start))
-        .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::preview_rewind))
-        .route("/admin/v1/accounts/{account}/restores/cancel", post(rewind::cancel))
-        .route("/admin/v1/accounts/{account}/timers", get(paused_actions::get_paused_actions))
-        .route("/admin/v1/accounts/{account}/timers/confirm", post(paused_actions::resume_paused_actions))
-        .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
-        .route("/admin/v1/accounts/{account}/access", post(access::explain))
-        .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))
-        .route("/admin/v1/accounts/{account}/settings", put(accounts::put_settings))
+        .route(listed!("/admin/v1/holdings/largest"), get(fleet::list_largest_accounts))
+        .route(listed!("/admin/v1/storage"), get(storage::get_report))
+        .route(listed!("/admin/v1/disks"), post(disks::add))
+        .route(listed!("/admin/v1/disks/remove"), post(disks::remove))
+        .route(listed!("/admin/v1/disks/replace"), post(disks::replace))
+        .route(listed!(bulkhead_transfer::damage::LOST_CHUNKS_PATH), get(damage::list_lost_chunks))
+        .route(listed!(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH), get(damage::list_unavailable_chunks))
+        .route(listed!("/admin/v1/secrets/rotate"), post(secrets::rotate))
+        .route(listed!("/admin/v1/accounts/{account}/rekey"), post(secrets::rekey_account))
+        .route(listed!("/admin/v1/load"), get(load::get_load))
+        .route(listed!("/admin/v1/jobs"), get(jobs::list))
+        .route(listed!("/admin/v1/changes"), post(audit_log::search))
+        .route(listed!("/admin/v1/probe"), post(probe::create_probe_account))
+        .route(listed!("/admin/v1/lifecycle"), get(lifecycle::get_reports))
+        .route(listed!("/admin/v1/quarantine"), get(quarantine::list))
+        .route(listed!("/admin/v1/quarantine/{shape}"), delete(quarantine::lift))
         .route(
-            "/admin/v1/accounts/{account}/keys/{key}",
+            listed!("/admin/v1/drill"),
+            put(faults::enable_faults).get(faults::status).delete(faults::disable_faults),
+        )
+        .route(listed!("/admin/v1/drill/left"), get(faults::list_leftover_buckets))
+        .route(listed!("/admin/v1/drill/fault"), post(faults::inject_fault))
+        .route(listed!("/admin/v1/drill/ballast"), put(faults::set_simulated_usage))
+        .route(listed!("/admin/v1/claims/settle"), post(cell::resolve_claim))
+        .route(listed!("/admin/v1/destinations/check"), post(destinations::check_object_lock))
+        .route(listed!("/admin/v1/accounts/{account}/resend"), post(destinations::resend))
+        .route(listed!("/admin/v1/accounts/{account}/principals"), post(users::principal_ids))
+        .route(listed!("/admin/v1/members"), post(members::add))
+        .route(listed!("/admin/v1/scrub"), post(members::request_scrub))
+        .route(listed!("/admin/v1/voters"), put(members::set_voters))
+        .route(
+            listed!("/admin/v1/accounts/{account}"),
+            put(accounts::put).get(accounts::get_usage).delete(accounts::delete),
+        )
+        .route(listed!("/admin/v1/accounts/{account}/document"), put(accounts::put_desired_state))
+        .route(listed!("/admin/v1/accounts/{account}/locks"), post(locks::find_locks))
+        .route(listed!("/admin/v1/accounts/{account}/usage"), post(usage::for_account))
+        .route(listed!("/admin/v1/usage"), post(usage::for_all_accounts))
+        .route(listed!("/admin/v1/accounts/{account}/purge"), post(purge::continue_purge))
+        .route(
+            listed!("/admin/v1/accounts/{account}/undo-log"),
+            get(rewind::get_undo_log).put(rewind::set_retention_days),
+        )
+        .route(listed!("/admin/v1/accounts/{account}/restores"), post(rewind::start))
+        .route(listed!("/admin/v1/accounts/{account}/restores/plan"), post(rewind::preview_rewind))
+        .route(listed!("/admin/v1/accounts/{account}/restores/cancel"), post(rewind::cancel))
+        .route(listed!("/admin/v1/accounts/{account}/timers"), get(paused_actions::get_paused_actions))
+        .route(listed!("/admin/v1/accounts/{account}/timers/confirm"), post(paused_actions::resume_paused_actions))
+        .route(listed!("/admin/v1/accounts/{account}/users"), get(users::list).post(users::change))
+        .route(listed!("/admin/v1/accounts/{account}/access"), post(access::explain))
+        .route(listed!("/admin/v1/accounts/{account}/limits"), put(accounts::put_limits))
+        .route(listed!("/admin/v1/accounts/{account}/settings"), put(accounts::put_settings))
+        .route(
+            listed!("/admin/v1/accounts/{account}/keys/{key}"),
             put(accounts::put_access_key).delete(accounts::delete_access_key),
         )
-        .route(bulkhead_transfer::ticket::PUBLIC_KEY_PATH, post(moves::key_pair::public_key))
+        .route(listed!(bulkhead_transfer::ticket::PUBLIC_KEY_PATH), post(moves::key_pair::public_key))
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets))
         .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require_token))
         .merge(transfer_routes.route_layer(from_fn_with_state(auth_state, moves::tickets::authenticate)))

@@ -41,7 +41,7 @@ pub(super) async fn create_probe_account(
                 version: 1,
                 ..AccountSettingsRecord::default()
             },
-            new_key: Some((key, credential)),
+            new_key: Some((key.clone(), credential)),
             deleted_keys: Vec::new(),
         };
 
@@ -52,6 +52,13 @@ pub(super) async fn create_probe_account(
             Ok(_) | Err(AdminError::Rejected(Rejection::BucketAlreadyOwnedByYou)) => {}
             Err(error) => return Err(error),
         }
+    }
+
+    // The secret changes with the cell key.
+    let stored = admin.index.linearizable_view(admin.deadline()).await?.credential(&key)?;
+    if stored.is_some_and(|stored| admin.cell_key.decrypt_secret(&key, &stored).as_ref() != Ok(&secret)) {
+        let credential = admin.cell_key.encrypt_secret(&admin.env.rng, account, &key, &secret);
+        admin.execute(Command::PutCredential { key, credential }).await?;
     }
 
     Ok(Json(PlaintextSecretKey { secret_access_key: secret }))

@@ -25,6 +25,7 @@ use bulkhead_model::{
     Timestamp,
     api::cell::{INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopyStatus, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
+use bulkhead_service::listed;
 use bulkhead_transfer::{
     ticket::PublicKey,
     unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
@@ -33,15 +34,15 @@ use http::StatusCode;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route("/admin/v1/recovery", post(start_recovery).get(get_latest_recovery))
-        .route("/admin/v1/recovery/index", get(get_index_status))
-        .route("/admin/v1/recovery/expel", post(expel).delete(clear_expulsion))
-        .route(EXPELLED_INDEX_PATH, get(get_expelled_index))
-        .route(EXPELLED_KEY_PATH, get(get_expelled_node_public_key))
-        .route("/admin/v1/recovery/accounts/{account}", put(resume_account).delete(mark_account_checked))
-        .route("/admin/v1/recovery/checkpoint", put(write_freshness_marker))
-        .route("/admin/v1/recovery/finish", post(finish_recovery))
-        .route("/admin/v1/holdings/unchecked", get(list_unchecked_accounts))
+        .route(listed!("/admin/v1/recovery"), post(start_recovery).get(get_latest_recovery))
+        .route(listed!("/admin/v1/recovery/index"), get(get_index_status))
+        .route(listed!("/admin/v1/recovery/expel"), post(expel).delete(clear_expulsion))
+        .route(listed!(EXPELLED_INDEX_PATH), get(get_expelled_index))
+        .route(listed!(EXPELLED_KEY_PATH), get(get_expelled_node_public_key))
+        .route(listed!("/admin/v1/recovery/accounts/{account}"), put(resume_account).delete(mark_account_checked))
+        .route(listed!("/admin/v1/recovery/checkpoint"), put(write_freshness_marker))
+        .route(listed!("/admin/v1/recovery/finish"), post(finish_recovery))
+        .route(listed!("/admin/v1/holdings/unchecked"), get(list_unchecked_accounts))
 }
 
 async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexCopyStatus>, AdminError> {

@@ -23,15 +23,16 @@ use bulkhead_model::{
     restrictions::Restrictions,
 };
 use bulkhead_raft_store::{StoreError, record::append_unversioned};
+use bulkhead_service::listed;
 use http::StatusCode;
 use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route("/admin/v1/holdings/restrictions", get(list))
-        .route("/admin/v1/recovery/restrictions", get(list_local))
-        .route("/admin/v1/accounts/{account}/restrictions", get(get_for_account).post(merge))
-        .route("/admin/v1/accounts/{account}/activation", post(activate_copy))
+        .route(listed!("/admin/v1/holdings/restrictions"), get(list))
+        .route(listed!("/admin/v1/recovery/restrictions"), get(list_local))
+        .route(listed!("/admin/v1/accounts/{account}/restrictions"), get(get_for_account).post(merge))
+        .route(listed!("/admin/v1/accounts/{account}/activation"), post(activate_copy))
         .layer(DefaultBodyLimit::max(RESTRICTIONS_BODY_BYTES_MAX))
 }
 

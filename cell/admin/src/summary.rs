@@ -11,6 +11,7 @@ use bulkhead_model::api::{
 use bulkhead_service::{
     auth::{self, Token},
     client::Client,
+    listed,
 };
 use futures::future::{BoxFuture, join, join_all};
 use http::Method;
@@ -30,9 +31,9 @@ impl SummaryCollector {
     /// Returns the routes for the admin API's port and for the port that the cell's other nodes call, in that order.
     pub fn routes(self, admin_token: Token, peer_token: Token) -> [Router; 2] {
         let admin = Router::new()
-            .route(CELL_SUMMARY_PATH, get(cell_summary))
+            .route(listed!(CELL_SUMMARY_PATH), get(cell_summary))
             .route_layer(from_fn_with_state(self.admin.clone(), fleet::reject_other_fleets));
-        let peer = Router::new().route(PEER_PATH, get(node_summary));
+        let peer = Router::new().route(listed!(PEER_PATH), get(node_summary));
         let state = Arc::new(self);
         [(admin, admin_token), (peer, peer_token)].map(|(routes, token)| {
             let tokens = Arc::<[Token]>::from([token]);

@@ -4,19 +4,22 @@
 //! result. The account and the access key id are authenticated as associated data, so a secret that is copied to
 //! another access key cannot be decrypted.
 
-use super::{keys, move_state::AccountSecret, record::Credential};
+use super::{keys, move_state::AccountSecret, record::Credential, restrictions};
 use aes_gcm::{
     Aes256Gcm, KeyInit, Nonce,
     aead::{Aead, Payload},
 };
-use bulkhead_model::{AccessKeyId, AccountId};
+use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
-use bulkhead_service::env::Rng;
+use bulkhead_service::{config::ConfigError, env::Rng, reload::Watched, secret_file::SecretFile};
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
+use std::path::Path;
 
 /// The length of the nonce that precedes an encrypted secret.
 const NONCE_BYTES: usize = 12;
+
+const SEED_ASSOCIATED_DATA: &[u8] = b"seed of account secrets";
 
 /// The length of a secret access key, as in AWS.
 const SECRET_CHARACTERS: usize = 40;
@@ -37,12 +40,30 @@ pub enum DecryptError {
 #[error("a cell key must be 64 hex digits (32 bytes)")]
 pub struct InvalidCellKey;
 
-/// The cell's encryption key. All nodes of the cell have the same key, and it never leaves them.
+/// The cell's encryption key. All nodes of the cell have the same key.
+///
+/// After a rotation it is a list: the first key encrypts, all keys decrypt, and the last is the cell's original key.
 #[derive(Clone)]
-pub struct CellKey {
+pub struct CellKey(Keys);
+
+#[derive(Clone)]
+enum Keys {
+    Single(Box<Key>),
+    List(Watched<Vec<Key>>),
+}
+
+#[derive(Clone)]
+struct Key {
+    bytes: [u8; 32],
     cipher: Aes256Gcm,
     /// The key from which the secrets of users' access keys are derived.
     derivation_key: [u8; 32],
+}
+
+impl Key {
+    fn new(bytes: [u8; 32]) -> Self {
+        Self { bytes, cipher: Aes256Gcm::new(&bytes.into()), derivation_key: hmac(&bytes, b"secrets of access keys") }
+    }
 }
 
 impl std::fmt::Debug for CellKey {
@@ -54,7 +75,55 @@ impl std::fmt::Debug for CellKey {
 impl CellKey {
     /// Creates a key from its 32 bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
-        Self { cipher: Aes256Gcm::new(&bytes.into()), derivation_key: hmac(&bytes, b"secrets of access keys") }
+        Self(Keys::Single(Box::new(Key::new(bytes))))
+    }
+
+    /// Reads the key file, and follows its later changes unless they would drop a key.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or is invalid.
+    pub fn watch(file: &Path) -> Result<Self, ConfigError> {
+        let parse = |text: &str, previous: Option<&Vec<Key>>| {
+            let keys = SecretFile::parse(text)?.keys()?;
+            let keeps_keys = previous.is_none_or(|previous| {
+                previous.iter().all(|key| keys.contains(&key.bytes))
+                    && previous.last().map(|key| &key.bytes) == keys.last()
+            });
+            if !keeps_keys {
+                return Err("it must list every earlier key, and end with the cell's original key".into());
+            }
+            Ok(keys.into_iter().map(Key::new).collect())
+        };
+        Ok(Self(Keys::List(Watched::open(file, parse)?)))
+    }
+
+    fn with_keys<T>(&self, use_keys: impl FnOnce(&Key, &[Key]) -> T) -> T {
+        match &self.0 {
+            Keys::Single(key) => use_keys(key, std::slice::from_ref(key)),
+            Keys::List(keys) => {
+                let keys = keys.get();
+                use_keys(&keys[0], &keys)
+            }
+        }
+    }
+
+    /// Returns the current key alone.
+    pub fn current(&self) -> Self {
+        self.with_keys(|current, _| Self::new(current.bytes))
+    }
+
+    /// Returns the bytes of all keys, starting with the current one.
+    pub fn all_bytes(&self) -> Vec<[u8; 32]> {
+        self.with_keys(|_, keys| keys.iter().map(|key| key.bytes).collect())
+    }
+
+    /// Returns the bytes of the cell's original key, for hashes that must stay the same.
+    pub fn original_bytes(&self) -> [u8; 32] {
+        self.with_keys(|current, keys| keys.last().unwrap_or(current).bytes)
+    }
+
+    pub fn has_been_rotated(&self) -> bool {
+        self.with_keys(|_, keys| keys.len() > 1)
     }
 
     /// Parses a key from 64 hex digits, as in the key file.
@@ -71,7 +140,8 @@ impl CellKey {
     /// retry of a request that creates the access key returns the same secret.
     pub fn derive_user_key_secret(&self, key: &AccessKeyId) -> String {
         const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-        let bytes = (0..3_u8).flat_map(|part| hmac(&self.derivation_key, &[key.as_str().as_bytes(), &[part]].concat()));
+        let derivation_key = self.with_keys(|current, _| current.derivation_key);
+        let bytes = (0..3_u8).flat_map(|part| hmac(&derivation_key, &[key.as_str().as_bytes(), &[part]].concat()));
         let bytes: Vec<u8> = bytes.collect();
         // Using two bytes per character keeps the bias between characters to about one in a thousand.
         let character =
@@ -79,18 +149,42 @@ impl CellKey {
         bytes.chunks_exact(2).take(SECRET_CHARACTERS).map(character).collect()
     }
 
-    /// Returns the secret from which an account's session credentials and upload ids are derived. The secret is derived
-    /// from the cell key of the account's first cell, and moves with the account.
+    /// Returns the secret from which an account's session credentials and upload ids are derived. The secret moves with
+    /// the account. If none is stored, it is derived from the cell's original key.
     ///
     /// # Errors
     /// Fails if the store cannot be read, or the stored secret cannot be decrypted.
     pub fn account_secret(&self, view: &dyn StateReader, account: AccountId) -> Result<[u8; 32], StoreError> {
         let Some(stored_secret) = keys::accounts::secret(account).get(view)? else {
-            return Ok(hmac(&self.derivation_key, format!("secret of account {account}").as_bytes()));
+            let derivation_key = self.with_keys(|current, keys| keys.last().unwrap_or(current).derivation_key);
+            return Ok(derive_account_secret(&derivation_key, account));
         };
         let to_store_error =
             |error: DecryptError| StoreError::Corrupt { subject: "an account's secret", reason: error.to_string() };
         self.decrypt_account_secret(account, &stored_secret).map_err(to_store_error)
+    }
+
+    /// Returns the key that protects an account's sessions and share links.
+    ///
+    /// # Errors
+    /// Fails like [`CellKey::account_secret`].
+    pub fn session_key(&self, view: &dyn StateReader, account: AccountId) -> Result<Self, StoreError> {
+        let secret = self.account_secret(view, account)?;
+        if restrictions::load_restriction_state(view, account, &revocation_of(&secret))?.is_none() {
+            return Ok(Self::new(secret));
+        }
+
+        // A failover or a restore has brought back a secret that was replaced. Add this cell's key, which the cells
+        // that know the secret do not have.
+        Ok(Self::new(self.with_keys(|current, _| hmac(&current.derivation_key, &secret))))
+    }
+
+    /// Returns a new random seed, encrypted. Stored as the secret of an account, it gives each account a different
+    /// secret.
+    pub fn new_account_secret_seed(&self, rng: &Rng) -> AccountSecret {
+        let mut seed = [0; 32];
+        rng.fill(&mut seed);
+        AccountSecret(self.encrypt_bytes(rng, &seed, SEED_ASSOCIATED_DATA))
     }
 
     pub fn encrypt_account_secret(&self, rng: &Rng, account: AccountId, secret: &[u8; 32]) -> AccountSecret {
@@ -104,9 +198,10 @@ impl CellKey {
         account: AccountId,
         encrypted: &AccountSecret,
     ) -> Result<[u8; 32], DecryptError> {
-        self.decrypt_bytes(&encrypted.0, account.to_string().as_bytes())?
-            .try_into()
-            .map_err(|_| DecryptError::AuthenticationFailed)
+        match self.decrypt_bytes(&encrypted.0, account.to_string().as_bytes()) {
+            Ok(secret) => secret.try_into().map_err(|_| DecryptError::AuthenticationFailed),
+            Err(_) => Ok(derive_account_secret(&self.decrypt_bytes(&encrypted.0, SEED_ASSOCIATED_DATA)?, account)),
+        }
     }
 
     /// Encrypts the secret of an access key.
@@ -123,7 +218,8 @@ impl CellKey {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill(&mut nonce);
         let payload = Payload { msg: bytes, aad: associated_data };
-        let encrypted = self.cipher.encrypt(&Nonce::from(nonce), payload).expect("the message is far below 64 GiB");
+        let encrypted = self.with_keys(|current, _| current.cipher.encrypt(&Nonce::from(nonce), payload));
+        let encrypted = encrypted.expect("the message is far below 64 GiB");
         [&nonce[..], &encrypted].concat()
     }
 
@@ -133,8 +229,9 @@ impl CellKey {
     /// Returns [`DecryptError`] if the bytes were not encrypted with this key and this `associated_data`.
     pub fn decrypt_bytes(&self, encrypted: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let (nonce, encrypted) = encrypted.split_first_chunk::<NONCE_BYTES>().ok_or(DecryptError::TooShort)?;
-        let payload = Payload { msg: encrypted, aad: associated_data };
-        self.cipher.decrypt(&Nonce::from(*nonce), payload).map_err(|_| DecryptError::AuthenticationFailed)
+        let decrypt =
+            |key: &Key| key.cipher.decrypt(&Nonce::from(*nonce), Payload { msg: encrypted, aad: associated_data }).ok();
+        self.with_keys(|_, keys| keys.iter().find_map(decrypt)).ok_or(DecryptError::AuthenticationFailed)
     }
 
     /// Decrypts the secret of an access key.
@@ -146,6 +243,15 @@ impl CellKey {
             self.decrypt_bytes(&credential.encrypted_secret, &access_key_associated_data(credential.account, key))?;
         String::from_utf8(secret).map_err(|_| DecryptError::NotUtf8)
     }
+}
+
+/// Returns the restriction that revokes an account secret.
+pub fn revocation_of(account_secret: &[u8; 32]) -> Restriction {
+    Restriction::RevokedAccountSecret(hex::encode(&hmac(account_secret, b"fingerprint")[..16]))
+}
+
+fn derive_account_secret(key: &[u8], account: AccountId) -> [u8; 32] {
+    hmac(key, format!("secret of account {account}").as_bytes())
 }
 
 fn access_key_associated_data(account: AccountId, key: &AccessKeyId) -> Vec<u8> {

@@ -46,6 +46,7 @@ pub mod replication;
 pub mod resend;
 pub mod restrictions;
 pub mod rewind;
+pub mod secrets;
 pub mod sharing;
 pub mod storage_class;
 pub mod testing;

@@ -271,7 +271,7 @@ pub struct BucketMetadata {
 }
 
 /// The secret from which an account's session credentials and upload ids are derived, encrypted with the cell's key.
-/// Only an account that came from another cell has this row.
+/// An account has this row once it has moved or been rekeyed, or once its cell has rotated its secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountSecret(pub Vec<u8>);
 

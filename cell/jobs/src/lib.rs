@@ -128,7 +128,7 @@ impl MaintenanceJobs {
 /// two censuses (comparisons of a node's chunks with the index). The job that rewrites packs uses the same pause.
 pub fn start_deferred_work_and_encryption_jobs(
     node_cx: &NodeContext,
-    key_file_and_cell_key: (PathBuf, [u8; 32]),
+    key_file_and_cell_key: (PathBuf, bulkhead_cell_index::cell_key::CellKey),
     census_interval: Duration,
     runner: &JobRunner,
 ) {

@@ -54,3 +54,6 @@ pub const OLD_OBJECT_ATTEMPTS: u32 = 5;
 pub const OLD_OBJECTS_PASS_PAUSE: Duration = Duration::from_secs(60 * 60);
 /// The number of secret access keys that a node tries to decrypt with the cell's key at startup. One success is enough.
 pub const CELL_KEY_CHECK_SAMPLE_SIZE: usize = 8;
+/// How many accounts one call of a rotation handles, and how many secrets one command encrypts again.
+pub const REENCRYPTED_ACCOUNTS_PER_CALL_MAX: usize = 50;
+pub const REENCRYPTIONS_PER_COMMAND_MAX: usize = 200;

@@ -13,6 +13,8 @@ pub const DELEGATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const DELEGATION_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The shortest time between two calls for delegations.
 pub const DELEGATION_POLL_PAUSE: Duration = Duration::from_millis(100);
+/// How long renewals may fail before the node reports it.
+pub const DELEGATION_FAILURE_REPORTED_AFTER: Duration = Duration::from_hours(1);
 pub const DELEGATION_CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a request waits for a missing delegation or key, and how many requests may wait.
 pub const DELEGATION_WAIT_TIMEOUT: Duration = Duration::from_secs(3);

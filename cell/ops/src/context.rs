@@ -174,8 +174,8 @@ impl NodeContext {
     }
 
     /// Sets the cell's key, from which the secrets of accounts are derived.
-    pub fn with_cell_key(self, cell_key: &[u8; 32]) -> Self {
-        Self { cell_key: CellKey::new(*cell_key), legacy_initiator_tagger: InitiatorTagger::new(cell_key), ..self }
+    pub fn with_cell_key(self, cell_key: CellKey) -> Self {
+        Self { legacy_initiator_tagger: InitiatorTagger::new(&cell_key.original_bytes()), cell_key, ..self }
     }
 
     /// Returns whether all nodes of the cell support account moves, and therefore per-account secrets, as far as this

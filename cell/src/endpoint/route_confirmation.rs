@@ -14,6 +14,7 @@ use bulkhead_service::{
     auth::{self, Token},
     client::Client,
     env::Clock,
+    listed,
     tls::TransportSecurity,
 };
 use futures::future::join_all;
@@ -36,7 +37,7 @@ impl PublicEndpoint {
             get(async move || Json(routes.is_confirmed.load(Relaxed).then(|| routes.known_routes.borrow().clone())));
         let tokens = Arc::<[Token]>::from([token]);
         axum::Router::new()
-            .route(PEER_ROUTES_PATH, handler)
+            .route(listed!(PEER_ROUTES_PATH), handler)
             .route_layer(from_fn_with_state(tokens, auth::require_token))
     }
 }

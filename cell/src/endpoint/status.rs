@@ -8,6 +8,7 @@ use bulkhead_service::{
     auth::{self, Token},
     env::Clock,
     http::{Handler, RequestBody},
+    listed,
 };
 use futures::{FutureExt as _, TryFutureExt as _, future::ok};
 use http::Request;
@@ -22,7 +23,7 @@ impl PublicEndpoint {
         let tokens = Arc::<[Token]>::from([token]);
         let handler = get(async move || Json(endpoint.admin_status().await));
         axum::Router::new()
-            .route(ENDPOINT_STATUS_PATH, handler)
+            .route(listed!(ENDPOINT_STATUS_PATH), handler)
             .route_layer(from_fn_with_state(tokens, auth::require_token))
     }
 
@@ -62,9 +63,11 @@ impl PublicEndpoint {
     ) -> impl Handler<Either<bulkhead_cell_s3::ResponseBody, axum::body::Body>> + use<> {
         let endpoint = Arc::clone(self);
         tower::service_fn(move |request: Request<RequestBody>| {
-            // Require the bearer token `token` as well as the path, because in a virtual-hosted-style request the same
+            // Require a process of the fleet as well as the path, because in a virtual-hosted-style request the same
             // path may be an object key.
-            if request.uri().path() == ENDPOINT_STATUS_PATH && token.is_presented_in(request.headers()) {
+            if request.uri().path() == ENDPOINT_STATUS_PATH
+                && token.admits_machine(request.headers(), request.extensions())
+            {
                 return ok(Json(endpoint.status()).into_response().map(Either::Right)).boxed().right_future();
             }
             s3.call(request).map_ok(|response| response.map(Either::Left)).left_future()

@@ -6,26 +6,17 @@ use bulkhead_hosting::{
     builds::{self, PendingInstall},
     error::{HostError, io_error_at},
     files::write_atomically,
-    host_dir::{self, HostDir},
+    host_dir::HostDir,
     limits::{AGENT_REQUEST_TIMEOUT, BUILD_BYTES_MAX, BUILD_DOWNLOAD_TIMEOUT},
     protocol::{HostDesiredState, HostMode, HostReport, ReportResponse, ports},
     readiness::is_ready,
 };
-use bulkhead_model::{Timestamp, text};
-use bulkhead_service::{
-    client::{Client, ClientError, full_body},
-    tls::x509,
-};
+use bulkhead_model::text;
+use bulkhead_service::client::{Client, ClientError, full_body};
 use futures::future::join_all;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use std::{collections::BTreeMap, io::Write as _, net::SocketAddr};
-
-/// Returns when the host's TLS certificate expires, or `None` if it cannot be read.
-pub fn certificate_expires_at(host_dir: &HostDir) -> Option<Timestamp> {
-    let text = host_dir::read_text(&host_dir.mutual_tls_files().certificate).ok()??;
-    Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
-}
 
 pub struct ControlPlaneClient {
     pub host_dir: HostDir,
@@ -54,7 +45,7 @@ impl ControlPlaneClient {
         }))
     }
 
-    /// Saves the host's TLS certificate, the revoked keys and the desired state from a response if they are new.
+    /// Saves the host's TLS certificates, the revoked keys and the desired state from a response if they are new.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -64,6 +55,10 @@ impl ControlPlaneClient {
         current_desired_state: Option<&HostDesiredState>,
     ) -> Result<(), HostError> {
         self.host_dir.add_revoked_keys(&response.desired_state.revoked_keys)?;
+        for (role, certificate) in &response.role_certificates {
+            let Ok(role) = role.parse() else { continue };
+            write_atomically(&self.host_dir.mutual_tls_files().certificate_of_role(&role), certificate)?;
+        }
         if let Some(certificate) = &response.certificate {
             write_atomically(&self.host_dir.mutual_tls_files().certificate, certificate)?;
             tracing::info!("renewed the host's TLS certificate");

@@ -25,6 +25,7 @@ mod roles;
 pub mod runner;
 #[cfg(test)]
 mod runner_tests;
+pub mod secrets;
 pub mod supervisor;
 
 pub use endpoint::router_serves_only_plain_http;

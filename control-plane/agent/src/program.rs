@@ -1,7 +1,7 @@
 //! `bulkhead-host`, the host agent. It applies the desired state from the control plane, sends reports and downloads
 //! builds in three concurrent loops, so that a slow shutdown or download does not delay the reports.
 
-use super::{client::ControlPlaneClient, runner::Agent, supervisor};
+use super::{client::ControlPlaneClient, runner::Agent, secrets, supervisor};
 use anyhow::Context as _;
 use bulkhead_hosting::{
     files::create_private_dir,
@@ -96,7 +96,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = reconcile_loop(agent, Client::new(None, transport.client_config()), &shared) => Ok(()),
+        () = reconcile_loop(agent, &control_plane_client.host_dir, Client::new(None, transport.client_config()), &shared, &env) => Ok(()),
         () = report_loop(&control_plane_client, &initial_control_plane_addresses, &shared) => Ok(()),
         () = fetch_builds_loop(&control_plane_client, &shared) => Ok(()),
         signal_result = shutdown::wait_for_signal() => Ok(signal_result?),
@@ -110,10 +110,22 @@ fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
     Ok(lock)
 }
 
-async fn reconcile_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedState>) {
+async fn reconcile_loop(mut agent: Agent, host_dir: &HostDir, client: Client, shared: &Mutex<SharedState>, env: &Env) {
+    let mut loaded_rotation_step = None;
     loop {
         let desired_state = shared.lock().desired_state.clone();
         let mut reconcile_result = agent.reconcile(desired_state.as_ref()).await;
+        if let Some(step) = desired_state.and_then(|state| state.rotation)
+            && reconcile_result.has_stored_secrets
+            && loaded_rotation_step.as_ref() != Some(&step.id)
+        {
+            match secrets::reload(host_dir, &client, env).await {
+                Ok(()) => loaded_rotation_step = Some(step.id),
+                Err(reason) => reconcile_result.report.errors.push(reason),
+            }
+        }
+        reconcile_result.report.rotation_step = loaded_rotation_step.clone();
+
         let ready_processes = ControlPlaneClient::ready_processes(&client, &reconcile_result.admin_addresses).await;
         reconcile_result.report.processes.iter_mut().for_each(|process| {
             process.is_ready = process.running.is_some() && ready_processes.contains(&process.name)
@@ -149,12 +161,11 @@ async fn report_loop(
         };
 
         let outgoing_report = HostReport {
-            certificate_expires_at: super::client::certificate_expires_at(&control_plane_client.host_dir),
             revoked_keys_digest: current_desired_state
                 .as_ref()
                 .and_then(|state| revoked_keys_digest(&state.revoked_keys)),
             last_desired_state_etag: desired_state_etag.clone(),
-            ..report.clone()
+            ..secrets::add_certificates(&control_plane_client.host_dir, report.clone())
         };
 
         let is_outdated = || current_report().is_some_and(|latest| latest.differs_ignoring_measurements(&report));

@@ -12,7 +12,7 @@ use super::{
     endpoint::{self, DesiredEndpoint},
     machine, node_files, node_limits,
     overrides::Overrides,
-    roles,
+    roles, secrets,
 };
 use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
@@ -26,7 +26,7 @@ use bulkhead_hosting::{
     process_record::ProcessRecord,
     protocol::{
         CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup,
-        ProcessReport, ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
+        ProcessReport, ROUTER_PROCESS, WORKER_PROCESS,
     },
     restart_backoff::RestartBackoff,
 };
@@ -73,6 +73,8 @@ pub struct ReconcileResult {
     pub report: HostReport,
     /// The admin address of each running process.
     pub admin_addresses: BTreeMap<String, SocketAddr>,
+    /// Whether the host's files have the secrets of the desired state.
+    pub has_stored_secrets: bool,
 }
 
 impl Agent {
@@ -98,6 +100,11 @@ impl Agent {
         let mut reconcile_result = ReconcileResult::default();
         reconcile_result.report.control_plane_addresses =
             desired_state.map(|desired_state| desired_state.control_plane_addresses.clone()).unwrap_or_default();
+        match desired_state.map(|desired_state| secrets::store(&self.host_dir, desired_state)) {
+            Some(Ok(())) => reconcile_result.has_stored_secrets = true,
+            Some(Err(error)) => reconcile_result.report.errors.push(error.to_string()),
+            None => {}
+        }
         if let Some(desired_state) = desired_state
             && let Err(error) = self.apply_desired_state(desired_state, &mut reconcile_result).await
         {
@@ -164,7 +171,7 @@ impl Agent {
         if let Some(setup) = &desired_state.worker {
             desired_processes.push((
                 WORKER_PROCESS.to_owned(),
-                self.prepare_worker(desired_state, setup).and_then(|()| generator.worker(setup)),
+                self.prepare_worker(desired_state).and_then(|()| generator.worker(setup)),
             ));
         }
 
@@ -443,10 +450,7 @@ impl Agent {
         }
     }
 
-    fn prepare_worker(&self, desired_state: &HostDesiredState, setup: &WorkerSetup) -> Result<(), HostError> {
-        if host_dir::read_text(&self.host_dir.worker_token_file())?.as_ref() != Some(&setup.token.0) {
-            write_atomically(&self.host_dir.worker_token_file(), &setup.token.0)?;
-        }
+    fn prepare_worker(&self, desired_state: &HostDesiredState) -> Result<(), HostError> {
         let build_dir = builds::dir(&self.host_dir, desired_state.build_of(WORKER_PROCESS))?;
         if build_dir.is_dir() { builds::link_program_names(&build_dir) } else { Ok(()) }
     }

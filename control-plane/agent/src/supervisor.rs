@@ -18,7 +18,9 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
-    Env, build,
+    Env,
+    auth::Token,
+    build,
     client::Client,
     config::{self, Validate},
     shutdown,
@@ -96,10 +98,13 @@ struct Supervisor {
 pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::Result<()> {
     let server_config: ServerConfig = config::load(&config_file)?;
     let server = server_config.server().context("the configuration does not specify a server")?;
-    let token_file =
-        if server_config.name.is_some() { &server_config.token_file } else { &server_config.control_plane_token_file };
-    let token_file = token_file.as_ref().context("the configuration has no token for the control plane")?;
-    let token = config::read_token(token_file)?;
+    let token = if server_config.name.is_some() {
+        Token::watch(
+            server_config.token_file.as_ref().context("the configuration has no token for the control plane")?,
+        )?
+    } else {
+        Token::watch_machine_token(server_config.control_plane_token_file.as_deref())?
+    };
     let transport = TransportSecurity::open(server_config.tls.as_ref(), &[], &env)?;
 
     let control_plane_addresses = if server_config.control_plane.is_empty() {

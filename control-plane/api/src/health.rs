@@ -145,12 +145,14 @@ pub enum ProblemKind {
     RequestsFailing,
     RootKeyUnusable,
     RouterDown,
+    #[serde(rename = "secrets")]
+    SecretsNeedAttention,
     StandbyBehind,
     WorkerDown,
 }
 
 impl ProblemKind {
-    pub const ALL: [(Self, &'static str); 40] = [
+    pub const ALL: [(Self, &'static str); 41] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::DirectorySnapshotOld, "backup-old"),
@@ -189,6 +191,7 @@ impl ProblemKind {
         (Self::RequestsFailing, "requests-fail"),
         (Self::RootKeyUnusable, "root-key-unusable"),
         (Self::RouterDown, "router-down"),
+        (Self::SecretsNeedAttention, "secrets"),
         (Self::StandbyBehind, "standby-behind"),
         (Self::WorkerDown, "worker-down"),
     ];
@@ -206,6 +209,7 @@ impl ProblemKind {
             Self::HostsDiffer => Self::BuildsDiffer,
             Self::IndexDamaged => Self::NodeDown,
             Self::RequestsFailing => Self::ProbesFailing,
+            Self::SecretsNeedAttention => Self::CertificateExpires,
             other => other,
         }
     }

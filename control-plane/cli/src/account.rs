@@ -140,6 +140,17 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<moves::Command>,
     },
+    /// Replace the secrets that a cell which once held the account still knows.
+    ///
+    /// Replaces all access keys of the account and its users, and ends its temporary credentials and share links. The
+    /// account's applications stop working until they have the new keys.
+    #[command(after_help = "Example: bulkhead account rekey team-a")]
+    Rekey {
+        /// Account name, email address or id.
+        account: AccountRef,
+        #[command(flatten)]
+        yes: crate::prompt::TypedConfirmation,
+    },
     /// Set the regions that may store an account's data.
     ///
     /// The restriction also applies to the account's standbys, backups and replicas.
@@ -321,6 +332,7 @@ impl Command {
             Self::Standby { command } => standby::run(api, command).await,
             Self::Failover(failover) => failover.run(api).await,
             Self::Unsent(unsent) => unsent.run(api).await,
+            Self::Rekey { account, yes } => crate::rekey::run(api, &account, yes).await,
             Self::Suspend { account } => account_output(api.call(accounts::SUSPEND.with_ids(&account)).await?),
             Self::Resume { account } => account_output(api.call(accounts::RESUME.with_ids(&account)).await?),
             Self::Delete { account, purge: false, yes: confirmation, .. } => {

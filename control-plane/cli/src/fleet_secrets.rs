@@ -9,7 +9,11 @@ use bulkhead_hosting::{
     protocol::{FleetSecret, HostRoles},
 };
 use bulkhead_model::HostName;
-use bulkhead_service::env::{Clock, Rng};
+use bulkhead_service::{
+    access::Role,
+    env::{Clock, Rng},
+    secret_file::SecretFile,
+};
 use rcgen::KeyPair;
 use std::{fs, net::IpAddr, path::Path};
 
@@ -24,6 +28,9 @@ pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<()
     write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
     write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
 
+    // The processes of a new fleet have certificates with roles, and need no machine token.
+    write_if_missing(&host_dir.secret_file(FleetSecret::MachineToken), || SecretFile::default().to_text())?;
+
     let rng = Rng::from_os();
     for secret in FleetSecret::for_roles(HostRoles { control_plane: true, router: true }) {
         write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
@@ -36,7 +43,7 @@ pub fn issue_certificate(host_dir: &HostDir, name: &HostName, address: IpAddr) -
     let tls = host_dir.mutual_tls_files();
     let certificate = certificate_authority::issue_for_public_key(
         &read(&host_dir.secret_file(FleetSecret::CaKey))?,
-        name.as_str(),
+        (name.as_str(), Role::ControlPlane),
         address,
         KeyPair::from_pem(&read(&tls.key)?)?.public_key_raw(),
         TLS_CERTIFICATE_VALIDITY_DAYS,

@@ -6,7 +6,7 @@
 use clap::{Arg, ArgAction, Command};
 
 /// The top-level commands by task, in the order in which `bulkhead --help` lists them.
-pub const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
     (
         "Set up and upgrade a fleet",
         &["server", "dev", "init", "apply", "export", "host", "blueprint", "tls", "dns", "setting", "rollout"],
@@ -27,11 +27,14 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "worker",
             "control-plane",
             "token",
+            "secret",
             "recovery-file",
         ],
     ),
-    ("Manage tenants", &["account", "key", "user", "access", "backup", "import"]),
-    ("Sign in, and work with buckets", &["login", "logout", "archive", "dedup"]),
+    (
+        "Work with accounts and buckets",
+        &["account", "key", "user", "access", "backup", "import", "login", "logout", "archive", "dedup"],
+    ),
 ];
 
 const OVERVIEW_FOOTER: &str =

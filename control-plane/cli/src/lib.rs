@@ -52,11 +52,13 @@ mod progress;
 mod prompt;
 mod quarantine;
 mod recovery_file;
+mod rekey;
 mod replace_node;
 mod restore_report;
 pub mod rewind;
 pub(crate) mod rollout;
 mod s3_command;
+mod secret;
 pub mod server;
 mod setting;
 mod slo;
@@ -241,6 +243,9 @@ enum Command {
     /// Manage API tokens for the control plane.
     #[command(subcommand, after_help = "Example: bulkhead token list")]
     Token(token::Command),
+    /// List and rotate the fleet's CA, keys and tokens.
+    #[command(subcommand, after_help = "Example: bulkhead secret list")]
+    Secret(secret::Command),
     /// Sign in through an identity provider, as a tenant or an operator.
     ///
     /// Opens a browser, and saves temporary credentials in ~/.local/state/bulkhead.
@@ -266,9 +271,9 @@ enum Command {
     Blueprint(blueprint::Command),
     /// Issue and renew certificates for mutual TLS.
     ///
-    /// These commands do not require a running control plane.
+    /// Only `request` needs a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead tls authority --out fleet-ca")]
-    Tls(tls::Command),
+    Tls(tls::TlsCommand),
     /// Show the status of the control plane.
     ///
     /// Shows the build, the leader, the number of cells, accounts and buckets, and any TLS certificates that expire
@@ -384,6 +389,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Init(init) => init.run(options).await,
         Command::Apply(apply) => apply.run(options).boxed().await,
         Command::Export(export) => export.run(options).boxed().await,
+        Command::Secret(command) => command.run(options).await,
         Command::RecoveryFile(command) => command.run(options).await,
         Command::Host(command) => command.run(options).await,
         Command::Account(command) => command.run(&options.connect()?, arguments.json).await,
@@ -395,7 +401,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Node(command) => command.run(options).await,
         Command::Disk(command) => command.run(options).await,
         Command::Blueprint(command) => command.run(options).await,
-        Command::Tls(command) => command.run(&Clock::system()),
+        Command::Tls(command) => command.run().await,
         Command::ControlPlane(command) => command.run(options).await,
         Command::Rollout(command) => command.run(&options.connect()?).await,
         Command::Backup(command) => command.run(&options.connect()?).await,

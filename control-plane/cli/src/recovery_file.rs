@@ -3,13 +3,21 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{CliError, GlobalOptions, Output, endpoints::backups, host::agent_service::run_as_agent_user};
+use crate::{
+    CliError, GlobalOptions, Output,
+    endpoints::{
+        backups,
+        rotation::{self, SavedRecoveryFile},
+    },
+    host::agent_service::run_as_agent_user,
+};
 use bulkhead_api::BackupTarget;
 use bulkhead_hosting::{
     files::{create_private_dir, to_toml, write_atomically},
     host_dir::{self, HostDir},
     protocol::{FleetSecret, HostRoles, Secret},
 };
+use bulkhead_service::secret_file::SecretFile;
 use clap::Subcommand;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
@@ -27,8 +35,8 @@ const HEADER: &str = "# The keys of a Bulkhead fleet and of its backups. Keep it
 pub enum Command {
     /// Write the fleet's keys, tokens and backup target to one file.
     ///
-    /// Run this on a control plane host, and again after you change the backup target. An existing file is updated
-    /// only if it belongs to this fleet, and it keeps its earlier backup keys.
+    /// Run this on a control plane host, and again after you change the backup target or rotate secrets. An
+    /// existing file is updated only if it belongs to this fleet, and it keeps its earlier backup keys.
     #[command(after_help = "Example: bulkhead recovery-file save bulkhead-recovery.toml")]
     Save {
         /// File to write.
@@ -88,8 +96,17 @@ impl Command {
 /// Writes the recovery file, and returns a message that tells the operator what to do with it.
 pub async fn save(options: &GlobalOptions, file: &Path) -> Result<String, CliError> {
     let host_dir = HostDir::new(&options.data)?;
+    // Check this host's files first, because that error is the more helpful one on a machine that lacks them.
+    RecoveryFile::from_host(&host_dir)?;
+    let api = options.connect()?;
+    // A control plane with an older build has no rotations.
+    let secrets = api.call_optional(rotation::LIST.without_ids()).await?;
+    if secrets.as_ref().is_some_and(|secrets| secrets.rotation.is_some()) {
+        eprintln!("warning: secrets are being rotated; save the recovery file again when that has finished");
+    }
+
     let mut recovery_file = RecoveryFile::from_host(&host_dir)?;
-    let target = options.connect()?.call(backups::OVERVIEW).await?.target;
+    let target = api.call(backups::OVERVIEW).await?.target;
     recovery_file.backups.extend(target.map(SavedTarget::from_target).transpose()?);
 
     let backup_note = match recovery_file.backups.is_empty() {
@@ -97,6 +114,9 @@ pub async fn save(options: &GlobalOptions, file: &Path) -> Result<String, CliErr
         false => "",
     };
     recovery_file.write(&host_dir, file)?;
+    if let Some(secrets) = secrets.filter(|secrets| secrets.is_recovery_file_outdated && secrets.rotation.is_none()) {
+        api.call_with_body(rotation::CONFIRM_RECOVERY_FILE, &SavedRecoveryFile { revision: secrets.revision }).await?;
+    }
 
     Ok(format!(
         "Saved the fleet's keys in {}. Copy this file to a safe place outside the fleet:\nif the hosts are lost, no \
@@ -117,8 +137,12 @@ pub fn check_destination(host_dir: &HostDir, file: &Path) -> Result<(), CliError
 /// Reads the file that is about to be replaced. Fails if it is not a recovery file of this host's fleet.
 fn read_own_file(host_dir: &HostDir, file: &Path) -> Result<Option<RecoveryFile>, CliError> {
     let Some(existing) = RecoveryFile::read_if_exists(file)? else { return Ok(None) };
-    let fleet_key = host_dir::read_text(&host_dir.secret_file(FleetSecret::FleetKey))?.map(Secret);
-    if fleet_key.is_none() || existing.secrets.get(&FleetSecret::FleetKey) != fleet_key.as_ref() {
+    let parse = |text: Option<&String>| text.and_then(|text| SecretFile::parse(text).ok()).unwrap_or_default();
+    let own_keys = parse(host_dir::read_text(&host_dir.secret_file(FleetSecret::FleetKey))?.as_ref());
+    let saved_keys = parse(existing.secrets.get(&FleetSecret::FleetKey).map(|secret| &secret.0));
+
+    // A rotation keeps the earlier fleet keys.
+    if saved_keys.accepted.is_empty() || !saved_keys.all().all(|saved| own_keys.all().any(|own| own == saved)) {
         return Err(CliError::Failed(format!(
             "{} holds the keys of another fleet, and was not changed; move it away or choose another file",
             file.display()

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! host.json  host.token  orders.json      the host's identity and its last orders
-//! tls/  *.token  *.key                    its certificate, and the secrets that its roles need
+//! tls/  *.token  *.key                    its certificates, and the secrets that its roles need
 //! fleet.d/                                the configuration that all hosts share, with its certificates and keys
 //! builds/BUILD/  run/                     programs, and a record of each started process
 //! control-plane/  router/  nodes/c1-2/    data; configurations and logs are next to them
@@ -20,7 +20,7 @@ use crate::{
     protocol::{FleetSecret, HostDesiredState, NodeRef},
 };
 use bulkhead_model::{Az, HostName};
-use bulkhead_service::tls::TlsConfig;
+use bulkhead_service::{access::Role, tls::TlsConfig};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::BTreeSet,
@@ -84,6 +84,18 @@ impl HostDir {
 
     pub fn mutual_tls_files(&self) -> TlsConfig {
         tls_files(&self.dir)
+    }
+
+    /// Lists the certificates that the host has for the roles of its processes.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn role_certificates(&self) -> Result<Vec<(Role, PathBuf)>, HostError> {
+        let parse = |file: PathBuf| {
+            let role = file.file_name()?.to_str()?.strip_prefix("fleet.")?.strip_suffix(".crt")?.parse().ok()?;
+            Some((role, file))
+        };
+        Ok(sorted_dir_entries(&self.file_path("tls"))?.into_iter().filter_map(parse).collect())
     }
 
     pub fn secret_file(&self, secret: FleetSecret) -> PathBuf {

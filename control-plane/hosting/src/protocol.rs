@@ -287,6 +287,27 @@ pub struct HostDesiredState {
     /// The digests of the keys of revoked hosts, in ascending order. The host adds them to those that it has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revoked_keys: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<RotationStep>,
+}
+
+/// The contents that a host's files must have at the current step of a rotation of secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RotationStep {
+    /// The host reports this once all of its processes use the files.
+    pub id: String,
+    pub secrets: BTreeMap<FleetSecret, Secret>,
+    pub ca_certificates: Option<String>,
+}
+
+/// One of a host's TLS certificates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CertificateReport {
+    /// The role that the certificate states, such as `node.c1`.
+    pub role: Option<String>,
+    pub expires_at: Timestamp,
+    /// The fingerprint of the CA certificate that follows it in its file.
+    pub issuer: Option<String>,
 }
 
 /// The settings of a host's transfer worker.
@@ -440,6 +461,11 @@ pub struct HostReport {
     pub revoked_keys_digest: Option<String>,
     /// The time at which the host's certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
+    /// The host's own certificate. Absent if the agent is too old to store certificates for roles.
+    pub certificate: Option<CertificateReport>,
+    pub role_certificates: Vec<CertificateReport>,
+    /// The [`RotationStep::id`] whose files all processes of the host use.
+    pub rotation_step: Option<String>,
     /// The ETag of the last desired state that the host received. If the desired state is still the same, the control
     /// plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -543,6 +569,9 @@ pub struct ReportResponse {
     pub desired_state: HostDesiredState,
     /// A renewed TLS certificate for the host, if the current one is due for renewal.
     pub certificate: Option<String>,
+    /// New certificates for the host's processes, by role.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub role_certificates: BTreeMap<String, String>,
     /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]

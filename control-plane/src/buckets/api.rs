@@ -15,6 +15,7 @@ use crate::{
     http::{
         error::{ApiResult, HttpError},
         extract::{self, JsonBody, QueryParams},
+        machines,
         routes::Routes,
     },
     transfers::standbys::command::StandbyCommand,
@@ -49,6 +50,7 @@ pub fn routes(routes: Routes) -> Routes {
 pub async fn claim(State(cx): State<Context>, JsonBody(request): JsonBody<ClaimBucket>) -> ApiResult<ClaimResponse> {
     names::check_bucket_name(&request.bucket).map_err(HttpError::bad_request)?;
     cx.require_directory_not_on_hold().await?;
+    machines::require_account(&cx.directory, request.account).await?;
     check_not_held_by_written_off_copy(&cx.directory.local_view(), &request.bucket, request.account)?;
     check_not_reserved_for_lost_bucket(&cx, &request).await?;
 
@@ -77,6 +79,7 @@ async fn check_replication_destination(
     JsonBody(request): JsonBody<CheckReplicationDestination>,
 ) -> ApiResult<DestinationCheckResult> {
     cx.require_directory_not_on_hold().await?;
+    machines::require_account(&cx.directory, request.account).await?;
     let view = cx.directory.linearizable_view().await?;
     let owner = read::bucket(&view, &request.bucket)?.map(|bucket| read::account(&view, bucket.account)).transpose()?;
     let owner = owner.flatten().ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;

@@ -33,8 +33,8 @@ use bulkhead_model::{
         cell::{
             AccessExplanation, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle, ChangeUsers,
             ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexFormatAndDigests, JoinFleet, Member, NodeJobs,
-            NodeLoad, NodeStatus, ResolveClaim, SetMembers, StoredAccount, StoredBucket, User, UserChange,
-            UserChangeResult,
+            NodeLoad, NodeStatus, ResolveClaim, RotateCellSecrets, SetMembers, StoredAccount, StoredBucket, User,
+            UserChange, UserChangeResult,
         },
         error::OTHER_FLEET_CODE,
         usage::{AccountUsageReport, UsageRequest},
@@ -42,6 +42,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::{
     Env,
+    auth::Token,
     client::{Client, ClientError},
     delegation::KeyPair,
     tls::TransportSecurity,
@@ -109,11 +110,11 @@ impl CellError {
 /// The values for which a cached client is valid: the cell's creation time, and the id of this fleet.
 type ClientCacheKey = (Timestamp, Option<FleetId>);
 
-/// The HTTP client and the key pair that are derived from a cell's admin token.
+/// A cell's admin token, and the HTTP client that presents it.
 #[derive(Clone)]
 struct CellCredentials {
     client: Client,
-    voucher_key: KeyPair,
+    token: Token,
 }
 
 /// Client for all cells. Cheap to clone.
@@ -181,6 +182,11 @@ impl CellAdminClient {
     ) -> Result<AccountPurgeStatus, CellError> {
         let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
         self.call_any_node(cell, Method::POST, &path, None::<&()>).await
+    }
+
+    /// Performs one page of a rotation of the cell's secrets. Returns the start of the next page, if there is one.
+    pub async fn rotate_secrets(&self, cell: &CellId, page: RotateCellSecrets) -> Result<Option<AccountId>, CellError> {
+        self.call_any_node(cell, Method::POST, "/admin/v1/secrets/rotate", Some(&page)).await
     }
 
     /// Returns an account's current storage usage.
@@ -502,7 +508,12 @@ impl CellAdminClient {
 
     /// Returns the public key that verifies the cell's vouchers.
     pub async fn public_voucher_key(&self, cell: &CellId) -> Result<String, CellError> {
-        Ok(self.credentials(cell).await?.voucher_key.public_key())
+        Ok(KeyPair::for_cell(&self.credentials(cell).await?.token).public_key())
+    }
+
+    /// Fetches the admin token of a cell, which need not be in the directory.
+    pub async fn fetch_admin_token(&self, cell: &CellId) -> Result<Token, CellError> {
+        Ok(self.tokens.admin_token(cell).await?)
     }
 
     async fn admin_client(&self, cell: &CellId) -> Result<Client, CellError> {
@@ -524,7 +535,7 @@ impl CellAdminClient {
             client = client.with_fleet_id(fleet);
         }
 
-        let credentials = CellCredentials { client, voucher_key: KeyPair::for_cell(&token) };
+        let credentials = CellCredentials { client, token };
         self.clients.lock().insert(cell.clone(), ((created_at, fleet), credentials.clone()));
         Ok(credentials)
     }

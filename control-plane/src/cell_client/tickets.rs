@@ -5,8 +5,9 @@
 //! indicate a problem with the account's data.
 
 use super::{CellAdminClient, CellError, cell_error};
+use crate::directory::{DirectoryError, read};
 use crate::limits::{CELL_CALL_TIMEOUT, PUBLIC_KEY_CACHE_TTL, TICKETS_UNSUPPORTED_CACHE_TTL};
-use bulkhead_model::{AccountId, CellId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::IndexFormatAndDigests};
 use bulkhead_transfer::{
     CellClient,
     backup::BackupKey,
@@ -17,6 +18,9 @@ use futures::{FutureExt as _, future::select_ok};
 use http::{Method, StatusCode};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
+
+/// From this index format on, every node of a cell can sign and authenticate chunks.
+const SIGNED_CHUNKS_FORMAT: u8 = 15;
 
 /// The permissions that a transfer job needs in one cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,12 +36,14 @@ pub struct TransferAccess {
 struct CellKeys {
     public_key: PublicKey,
     ticket_key: Arc<TicketKey>,
+    can_sign_chunks: bool,
 }
 
 #[derive(Clone)]
 pub(super) struct CachedKeys {
     /// Distinguishes the cell from an earlier one with the same name.
     cell_created_at: Timestamp,
+    key_revision: u64,
     refresh_at: Instant,
     /// `None` if the cell's index format is too old to support tickets.
     keys: Option<CellKeys>,
@@ -57,12 +63,26 @@ impl CellAdminClient {
         else {
             return Ok(None);
         };
-        Ok(Some(cell_keys.ticket_key.issue(&TicketClaims {
-            account: access.account,
-            grant: access.grant.clone(),
-            peer_key,
-            expires_at,
-        })))
+
+        let chunk_signer = self.chunk_signer(access).await?.filter(|_| cell_keys.can_sign_chunks);
+        let claims =
+            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key, expires_at, chunk_signer };
+        Ok(Some(cell_keys.ticket_key.issue(&claims)))
+    }
+
+    /// Returns the cell that sends the chunks of a transfer between two cells, if the peer can authenticate chunks.
+    async fn chunk_signer(&self, access: &TransferAccess) -> Result<Option<CellId>, TransferFailure> {
+        let Some(peer) = &access.peer_cell else { return Ok(None) };
+        let sender = match access.grant {
+            TicketGrant::Export { .. } | TicketGrant::SendReplicas { .. } | TicketGrant::SendUnsentWrites => {
+                &access.cell
+            }
+            TicketGrant::Import { .. } | TicketGrant::ReceiveReplicas | TicketGrant::ReceiveUnsentWrites => peer,
+            _ => return Ok(None),
+        };
+
+        let peer_keys = self.cached_or_fetched_keys(peer).await.map_err(transient_failure)?;
+        Ok(peer_keys.filter(|keys| keys.can_sign_chunks).map(|_| sender.clone()))
     }
 
     /// Like [`Self::issue_ticket`], but with an explicit public key for the peer, such as that of a single node.
@@ -72,8 +92,13 @@ impl CellAdminClient {
         peer_key: PublicKey,
         expires_at: Timestamp,
     ) -> Result<Option<Ticket>, TransferFailure> {
-        let claims =
-            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key: Some(peer_key), expires_at };
+        let claims = TicketClaims {
+            account: access.account,
+            grant: access.grant.clone(),
+            peer_key: Some(peer_key),
+            expires_at,
+            chunk_signer: None,
+        };
         Ok(self
             .cell_keys_and_peer_key(&access.cell, None)
             .await?
@@ -148,18 +173,21 @@ impl CellAdminClient {
 
     async fn cached_or_fetched_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
         let created_at = self.directory.local_cell(cell)?.ok_or_else(|| out_of_service_error(cell))?.created;
+        let history = read::secrets::history(&self.directory.local_view()).map_err(DirectoryError::from)?;
+        let key_revision = history.key_revision(cell);
+        let is_valid =
+            |cached: &CachedKeys| cached.cell_created_at == created_at && cached.key_revision == key_revision;
         let now = self.env.clock.now();
-        let cached_keys =
-            match self.ticket_key_cache.lock().get_mut(cell).filter(|cached| cached.cell_created_at == created_at) {
-                Some(cached) if now < cached.refresh_at => return Ok(cached.keys.clone()),
-                Some(CachedKeys { keys: Some(keys), refresh_at, .. }) => {
-                    // Postpone the next refresh now, so that other callers keep using the cached keys while this one
-                    // fetches new ones.
-                    *refresh_at = now + PUBLIC_KEY_CACHE_TTL;
-                    Some(keys.clone())
-                }
-                Some(_) | None => None,
-            };
+        let cached_keys = match self.ticket_key_cache.lock().get_mut(cell).filter(|cached| is_valid(cached)) {
+            Some(cached) if now < cached.refresh_at => return Ok(cached.keys.clone()),
+            Some(CachedKeys { keys: Some(keys), refresh_at, .. }) => {
+                // Postpone the next refresh now, so that other callers keep using the cached keys while this one
+                // fetches new ones.
+                *refresh_at = now + PUBLIC_KEY_CACHE_TTL;
+                Some(keys.clone())
+            }
+            Some(_) | None => None,
+        };
 
         let keys = match self.fetch_keys(cell).boxed().await {
             Err(error) if cached_keys.is_some() => {
@@ -173,9 +201,10 @@ impl CellAdminClient {
 
         let refresh_at =
             self.env.clock.now() + if keys.is_some() { PUBLIC_KEY_CACHE_TTL } else { TICKETS_UNSUPPORTED_CACHE_TTL };
-        self.ticket_key_cache
-            .lock()
-            .insert(cell.clone(), CachedKeys { cell_created_at: created_at, refresh_at, keys: keys.clone() });
+        self.ticket_key_cache.lock().insert(
+            cell.clone(),
+            CachedKeys { cell_created_at: created_at, key_revision, refresh_at, keys: keys.clone() },
+        );
         Ok(keys)
     }
 
@@ -195,7 +224,12 @@ impl CellAdminClient {
                     .await
                 {
                     Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-                    response => response.map(Some),
+                    Err(error) => Err(error),
+                    Ok(public_key) => {
+                        let call =
+                            client.call_json(Method::GET, node, "/admin/v1/replica", None::<&()>, CELL_CALL_TIMEOUT);
+                        call.await.map(|replica: IndexFormatAndDigests| Some((public_key, replica.format)))
+                    }
                 }
             };
 
@@ -203,11 +237,12 @@ impl CellAdminClient {
         };
 
         let first_response = select_ok(nodes.into_iter().map(call_node));
-        let Some(public_key) = first_response.await.map_err(|error| cell_error(cell, error))?.0 else {
+        let Some((public_key, format)) = first_response.await.map_err(|error| cell_error(cell, error))?.0 else {
             return Ok(None);
         };
         Ok(Some(CellKeys {
             public_key,
+            can_sign_chunks: format >= SIGNED_CHUNKS_FORMAT,
             ticket_key: Arc::new(TicketKey::new(cell, &self.tokens.admin_token(cell).await?)),
         }))
     }

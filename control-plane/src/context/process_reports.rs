@@ -2,19 +2,19 @@
 //! address. The reports are kept in memory only, because processes report to every control plane node once a minute.
 
 use crate::limits::{
-    OLDER_ROUTER_SILENCE_MIN, PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX, TLS_REPORT_RETENTION,
-    TLS_REPORTS_MAX,
+    MACHINE_TOKEN_SILENCE_MIN, OLDER_ROUTER_SILENCE_MIN, PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX,
+    TLS_REPORT_RETENTION, TLS_REPORTS_MAX,
 };
 use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{FleetProcess, ReportTlsCertificates, TlsCertificateInfo},
 };
-use bulkhead_service::{env::Clock, tls::TransportSecurity, tls::expiry};
+use bulkhead_service::{auth::Token, env::Clock, tls::TransportSecurity, tls::expiry};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
@@ -25,6 +25,10 @@ pub struct ProcessReportTracker {
     transport: TransportSecurity,
     clock: Clock,
     reports: Arc<Mutex<Reports>>,
+    /// `None` unless the fleet could do without the token, which takes mutual TLS.
+    machine_token: Option<Token>,
+    /// The last caller of this node that needed the machine token, and the time of its call.
+    machine_token_use: Arc<Mutex<Option<(IpAddr, Timestamp)>>>,
 }
 
 type Reports = BTreeMap<FleetProcess, Report>;
@@ -36,17 +40,63 @@ struct Report {
     s3_address: Option<SocketAddr>,
     certificates: Vec<TlsCertificateInfo>,
     supports_signed_vouchers: bool,
+    machine_token_user: Option<IpAddr>,
 }
 
 impl ProcessReportTracker {
     /// `own_process` identifies this process. It sends no report, because its certificates are read from `transport`.
     pub fn new(own_process: FleetProcess, transport: TransportSecurity, clock: Clock) -> Self {
-        Self { own_process, transport, clock, reports: Arc::default() }
+        Self {
+            own_process,
+            transport,
+            clock,
+            reports: Arc::default(),
+            machine_token: None,
+            machine_token_use: Arc::default(),
+        }
+    }
+
+    #[must_use]
+    pub fn with_machine_token(self, token: &Token) -> Self {
+        Self { machine_token: self.transport.mutual_tls().map(|_| token.clone()), ..self }
+    }
+
+    pub fn is_machine_token_retired(&self) -> bool {
+        self.machine_token.as_ref().is_some_and(Token::is_retired)
+    }
+
+    /// Whether this node uses mutual TLS, but still accepts the machine token.
+    pub fn accepts_machine_token(&self) -> bool {
+        self.machine_token.as_ref().is_some_and(|token| !token.is_retired())
+    }
+
+    pub fn record_machine_token_use(&self, address: IpAddr) {
+        *self.machine_token_use.lock() = Some((address, self.clock.machine_time()));
+    }
+
+    /// Returns the address of a process that has recently needed the machine token to call this node.
+    pub fn local_machine_token_user(&self) -> Option<IpAddr> {
+        let (address, used_at) = (*self.machine_token_use.lock())?;
+        (self.clock.machine_time() < used_at.plus(MACHINE_TOKEN_SILENCE_MIN)).then_some(address)
+    }
+
+    /// Like [`Self::local_machine_token_user`], for all nodes of the control plane.
+    pub fn machine_token_user(&self) -> Option<IpAddr> {
+        let cutoff = self.clock.machine_time().minus(MACHINE_TOKEN_SILENCE_MIN);
+        let reports = self.reports.lock();
+        let mut recent_reports = without_cell_nodes(&reports).filter(|(_, report)| report.reported_at >= cutoff);
+        self.local_machine_token_user().or_else(|| recent_reports.find_map(|(_, report)| report.machine_token_user))
     }
 
     /// Stores a report, replacing the previous report of the same process.
     pub fn record_report(&self, report: ReportTlsCertificates) {
-        let ReportTlsCertificates { process, mut certificates, s3_address, supports_signed_vouchers } = report;
+        let ReportTlsCertificates {
+            process,
+            mut certificates,
+            s3_address,
+            supports_signed_vouchers,
+            machine_token_user,
+        } = report;
         certificates.sort_by_key(|certificate| certificate.expires_at);
         certificates.truncate(TLS_CERTIFICATES_PER_PROCESS_MAX);
 
@@ -56,7 +106,10 @@ impl ProcessReportTracker {
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
             let reported_at = self.clock.machine_time();
-            reports.insert(process, Report { reported_at, s3_address, certificates, supports_signed_vouchers });
+            reports.insert(
+                process,
+                Report { reported_at, s3_address, certificates, supports_signed_vouchers, machine_token_user },
+            );
         }
     }
 
@@ -99,6 +152,7 @@ impl ProcessReportTracker {
     /// while, because the nodes of a new cell start reporting before they are listed.
     pub fn tls_status(&self, nodes: &BTreeSet<FleetProcess>) -> Option<TlsStatus> {
         self.record_report(ReportTlsCertificates {
+            machine_token_user: None,
             process: self.own_process.clone(),
             certificates: self.transport.active_certificates(),
             s3_address: None,
@@ -195,6 +249,7 @@ mod tests {
             expires_at: NOW.plus(DAY * valid_days),
         };
         ReportTlsCertificates {
+            machine_token_user: None,
             process,
             certificates: vec![certificate],
             s3_address: None,

@@ -1,5 +1,4 @@
-//! Issues delegations. Any machine may fetch those of any cell, because a delegation is useless without the cell's
-//! private key.
+//! Issues delegations.
 
 use super::{endpoints, read};
 use crate::{
@@ -8,6 +7,7 @@ use crate::{
         access::Authenticator,
         error::{ApiResult, HttpError},
         extract::JsonBody,
+        machines,
         routes::Routes,
     },
     limits::DELEGATION_LIFETIME,
@@ -15,6 +15,7 @@ use crate::{
 };
 use axum::{Extension, Json, extract::State};
 use bulkhead_model::api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DelegationRequest, DelegationResponse};
+use bulkhead_service::delegation::KeyPair;
 use std::sync::Arc;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -31,8 +32,10 @@ async fn issue(
         return Err(HttpError::bad_request(format!("request at most {ACCOUNTS_PER_REQUEST_MAX} accounts at a time")));
     }
 
+    machines::require_cell(&cell)?;
     cx.require_directory_verified().await?;
-    if !read::uses_signed_vouchers(&cx.directory.linearizable_view().await?)? {
+    let is_signed = read::uses_signed_vouchers(&cx.directory.linearizable_view().await?)?;
+    if !is_signed && !authenticator.tokens.machine.is_retired() {
         return Ok(Json(DelegationResponse::default()));
     }
 
@@ -43,7 +46,9 @@ async fn issue(
         accounts.retain(|account| table.accounts.get(account).is_some_and(|route| route.cell == cell));
     }
 
-    let issuer = &authenticator.tokens.delegation_key;
+    let mut issuers = KeyPair::all_for_control_plane(&authenticator.tokens.delegation_token);
+    let issuer = issuers.next().expect("a token has a value");
+    let other_issuer_keys = issuers.map(|other| other.public_key()).collect();
     let mut delegations = Vec::new();
     if !accounts.is_empty() {
         let cell_key = cx.cell_admin.public_voucher_key(&cell).await?;
@@ -51,5 +56,5 @@ async fn issue(
         delegations.extend(accounts.into_iter().map(|account| issuer.delegate(account, &cell_key, expires_at)));
     }
 
-    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), delegations }))
+    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), other_issuer_keys, delegations }))
 }

@@ -3,6 +3,6 @@
 pub mod api;
 pub mod controller;
 pub mod endpoints;
-mod read;
+pub mod read;
 #[cfg(test)]
 mod tests;

@@ -25,8 +25,13 @@ async fn fetch(fixture: &ControlPlaneFixture, cell: &str, accounts: &[&Value]) -
 
 fn report_router(fixture: &ControlPlaneFixture, supports_signed_vouchers: bool) {
     let process = FleetProcess::Router { admin_address: ([10, 0, 0, 7], 9001).into() };
-    let report =
-        ReportTlsCertificates { process, certificates: Vec::new(), s3_address: None, supports_signed_vouchers };
+    let report = ReportTlsCertificates {
+        machine_token_user: None,
+        process,
+        certificates: Vec::new(),
+        s3_address: None,
+        supports_signed_vouchers,
+    };
     fixture.cx.process_reports.record_report(report);
 }
 

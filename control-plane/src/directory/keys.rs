@@ -151,6 +151,9 @@ pub const RETIRED_NODE_ID_KEY: &[u8] = b"retired-node-id";
 /// The keys in [`META`] of the records of [`super::record::host_config`]. Since directory format 13.
 pub const HOST_CONFIG_KEY: &[u8] = b"host-config";
 pub const HOST_CONFIG_CHANGED_KEY: &[u8] = b"host-config-changed";
+/// The keys in [`META`] of the records of [`super::record::secrets`]. Since directory format 13.
+pub const SECRET_HISTORY_KEY: &[u8] = b"secret-history";
+pub const SECRET_ROTATION_KEY: &[u8] = b"secret-rotation";
 /// Prefix of the keys of [`acme`]. Since directory format 12.
 pub const ACME_PREFIX: &str = "acme/";
 /// Prefix of the keys of [`worker`]. Since directory format 12.

@@ -40,6 +40,8 @@ pub const NO_WORKER_ERROR_PREFIX: &str = "no transfer worker is running in the a
 /// Starts transfer jobs on workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatcher {
+    /// Is notified when a rotation has replaced the keys of a cell.
+    pub key_changes: tokio::sync::watch::Sender<()>,
     pub connections: Arc<WorkerConnections>,
     directory: Directory,
     cell_admin: CellAdminClient,
@@ -61,6 +63,7 @@ impl Dispatcher {
     ) -> Self {
         let connections = Arc::new(WorkerConnections::new(env.clone()));
         Self {
+            key_changes: tokio::sync::watch::Sender::new(()),
             connections,
             directory,
             cell_admin,

@@ -59,9 +59,11 @@ impl JobRunner {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
         let mut watches =
             ChangeWatches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
+        let mut key_changes = self.dispatcher.key_changes.subscribe();
         let mut declined = DeclinedWorkers::new();
         loop {
             let topology = self.topology()?;
+            let key_revisions = self.key_revisions()?;
             let (location, cell_accesses) = match self.issue_tickets(&topology).await? {
                 Some(cell_accesses) => (self.choose_location(&topology, &watches, &declined)?, cell_accesses),
                 None => (JobLocation::BuiltInWithoutTickets, Vec::new()),
@@ -71,6 +73,10 @@ impl JobRunner {
                 biased;
                 restart_needed = self.wait_until_restart_needed((&topology, &location), &mut watches, &declined) => {
                     restart_needed?;
+                    continue;
+                }
+                changed = self.wait_for_new_keys(&key_revisions, &mut key_changes) => {
+                    changed?;
                     continue;
                 }
                 result = self.run_at_location((&topology, &location), cell_accesses) => result,
@@ -86,6 +92,19 @@ impl JobRunner {
                 (Err(TaskError::Declined(reason)), _) => return Err(transient_failure(reason).into()),
             }
         }
+    }
+
+    fn key_revisions(&self) -> Result<Vec<u64>, TransferFailure> {
+        let history = read::secrets::history(&self.dispatcher.directory.local_view()).map_err(transient_failure)?;
+        Ok(self.accesses.iter().map(|access| history.key_revision(&access.cell)).collect())
+    }
+
+    /// Waits until a rotation has made the job's tickets useless.
+    async fn wait_for_new_keys(&self, known: &[u64], changes: &mut watch::Receiver<()>) -> Result<(), TransferFailure> {
+        while self.key_revisions()? == known {
+            changes.changed().await.map_err(transient_failure)?;
+        }
+        Ok(())
     }
 
     fn topology(&self) -> Result<JobTopology, TransferFailure> {

@@ -28,7 +28,8 @@ pub const REPLACE: Endpoint<ReplaceHostRequest, InviteResponse, 1> = Endpoint::p
 .with_status(201);
 pub const REVOKE: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/revoke", "Make the fleet refuse the host's token and certificate permanently.")
-        .require_admin();
+        .require_admin()
+        .with_query_params(&[("force", "if true, revoke the host even if a cell cannot do without it")]);
 pub const ADD_ROLE: Endpoint<(), Host, 2> =
     Endpoint::post("/v1/hosts/{host}/roles/{role}", "Give a host the role control-plane, router or worker.")
         .require_admin();

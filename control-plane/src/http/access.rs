@@ -2,7 +2,7 @@
 
 use super::{
     error::HttpError,
-    idempotency,
+    idempotency, machines,
     sessions::{self, Sessions, sso::SSO_CALLER_PREFIX},
 };
 use crate::directory::{
@@ -18,12 +18,13 @@ use axum::{
 use bulkhead_api::{CreatedSession, Role};
 use bulkhead_model::{FleetId, headers};
 use bulkhead_service::{
+    access::MachineCaller,
     auth::{self, Token},
-    delegation::KeyPair,
+    http::ClientAddress,
 };
 use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 /// Caller name of routers and cells.
 const MACHINE_CALLER: &str = "machine";
@@ -37,7 +38,7 @@ const REMOVED_HOST_CALLER: &str = "a removed host";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessRequirements {
     pub role: Role,
-    /// Whether routers and cells may also make the call, with the machine token.
+    /// Whether the fleet's processes may also make the call, with a certificate that permits it or the machine token.
     pub allows_machine_token: bool,
     /// Whether transfer workers may also make the call, with their token.
     pub allows_workers: bool,
@@ -75,14 +76,16 @@ pub struct ConfiguredTokens {
     pub worker_token_file: std::path::PathBuf,
     /// Issues and checks the tokens of sessions.
     pub sessions: Sessions,
-    /// Signs the delegations that allow cells to vouch for their accounts.
-    pub delegation_key: KeyPair,
+    /// The token from which the key that signs delegations is derived.
+    pub delegation_token: Token,
 }
 
 /// Authenticates callers by the tokens of the configuration and of the directory.
 pub struct Authenticator {
     pub tokens: ConfiguredTokens,
     pub directory: Directory,
+    /// Is told the address of each caller that needed the machine token.
+    pub on_machine_token_use: Box<dyn Fn(IpAddr) + Send + Sync>,
 }
 
 impl Authenticator {
@@ -98,6 +101,11 @@ impl Authenticator {
             }
             (own_fleet, _) => Ok(own_fleet),
         }
+    }
+
+    /// Returns the digest of the current value of the admin token in the configuration.
+    pub fn initial_token_digest(&self) -> String {
+        token_digest(&self.tokens.admin.current_value())
     }
 
     /// Whether the request has the token of an operator, with any role.
@@ -139,8 +147,11 @@ impl Authenticator {
         let is_admin = self.tokens.admin.is_presented_in(headers);
         let is_machine = self.tokens.machine.is_presented_in(headers);
         let caller = |name: &str, role| Caller { name: name.to_owned(), role };
+        let is_revoked = || -> Result<bool, HttpError> {
+            Ok(read::is_token_revoked(&self.directory.local_view(), &token_digest(bearer_token(headers)?.as_bytes()))?)
+        };
         if is_admin {
-            if read::is_token_revoked(&self.directory.local_view(), &token_digest(self.tokens.admin.as_bytes()))? {
+            if is_revoked()? {
                 return Err(HttpError::forbidden(
                     "the first admin token is revoked; specify another with --token-file, or write a new token to the \
                      control plane's token_file and restart the control plane",
@@ -150,7 +161,7 @@ impl Authenticator {
         }
 
         if is_machine {
-            return if access.allows_machine_token {
+            return if access.allows_machine_token && !is_revoked()? {
                 Ok(caller(MACHINE_CALLER, Role::ReadOnly))
             } else {
                 Err(HttpError::unauthorized())
@@ -210,7 +221,7 @@ impl Authenticator {
     fn unrevoked_token_digest(&self, name: &str) -> Result<Option<String>, HttpError> {
         let view = self.directory.local_view();
         if name == INITIAL_TOKEN_NAME {
-            let digest = token_digest(self.tokens.admin.as_bytes());
+            let digest = self.initial_token_digest();
             return Ok((!read::is_token_revoked(&view, &digest)?).then_some(digest));
         }
         Ok(read::token(&view, name)?.map(|record| record.digest))
@@ -238,21 +249,34 @@ pub async fn authorize_request(
         return next.run(request).await;
     }
 
-    let authenticated = authenticator.authenticate(request.headers(), access);
+    let machine = request.extensions().get::<MachineCaller>().filter(|_| access.allows_machine_token);
+    let role = machine.map(|MachineCaller(identity)| identity.role.clone());
+    let authenticated = match &role {
+        Some(role) => machines::check_cell_exists(&authenticator.directory.local_view(), role, request.uri().path())
+            .map(|()| Caller { name: MACHINE_CALLER.to_owned(), role: Role::ReadOnly }),
+        None => authenticator.authenticate(request.headers(), access),
+    };
     let (caller, fleet) =
         match authenticated.and_then(|caller| Ok((caller, authenticator.check_caller_fleet(request.headers())?))) {
             Ok(authenticated) => authenticated,
             Err(failure) => return failure.into_response(),
         };
 
-    let mut response = caller::run_as(caller.clone(), async {
+    if let Some(ClientAddress(address)) = request.extensions().get()
+        && role.is_none()
+        && authenticator.tokens.machine.is_presented_in(request.headers())
+    {
+        (authenticator.on_machine_token_use)(address.ip());
+    }
+
+    let work = caller::run_as(caller.clone(), async {
         if access.mutates {
             idempotency::run_once(&authenticator.directory, &caller, request, next).await
         } else {
             next.run(request).await
         }
-    })
-    .await;
+    });
+    let mut response = machines::run_as(role, work).await;
 
     if let Some(fleet) = fleet {
         response.headers_mut().insert(headers::FLEET, HeaderValue::try_from(fleet.to_string()).expect("hex digits"));

@@ -3,6 +3,7 @@
 
 use super::access::AccessRequirements;
 use bulkhead_api::Role;
+use bulkhead_service::access::table::require_listed;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{fmt::Display, marker::PhantomData};
@@ -62,20 +63,23 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
         self
     }
 
-    /// Also allows routers and cells, which authenticate with the machine token.
+    /// Also allows the processes that the table of internal calls names, and holders of the machine token.
     pub const fn allow_machine_token(mut self) -> Self {
+        require_listed(self.spec.path);
         self.spec.access.allows_machine_token = true;
         self
     }
 
     /// Also allows transfer workers.
     pub const fn allow_workers(mut self) -> Self {
+        require_listed(self.spec.path);
         self.spec.access.allows_workers = true;
         self
     }
 
     /// Allows only hosts.
     pub const fn hosts_only(mut self) -> Self {
+        require_listed(self.spec.path);
         self.spec.access.is_hosts_only = true;
         self
     }

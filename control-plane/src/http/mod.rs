@@ -7,6 +7,7 @@ pub mod endpoint;
 pub mod error;
 pub mod extract;
 mod idempotency;
+pub mod machines;
 pub mod openapi;
 pub mod periods;
 pub mod routes;

@@ -27,12 +27,14 @@ use crate::{
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             placement::{StoredAllocation, StoredCellPurpose},
             rollout::{BuildProofs, BuildRollout},
+            secrets::{Rotation, SecretHistory},
             setting::SettingsVersion,
             workers::{StalledReplication, WorkerRecord},
         },
     },
     hosts::record::Invitation,
     rollouts::command::RolloutCommand,
+    rotation::command::UpdateSecrets,
     settings::record::SettingRecord,
     transfers::{
         backups::{command::BackupCommand, record::BackupRecord},
@@ -57,6 +59,7 @@ pub fn directory_records(input: &[u8]) {
         CommandEnvelope<PlacementCommand>, CommandEnvelope<RequestCellForPurpose>, CommandEnvelope<ConfigureHosts>,
         CommandEnvelope<RegisterStandaloneServer>,
         KeyClaim, CommandEnvelope<CustomKeyCommand>,
+        Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
     }
 }
 

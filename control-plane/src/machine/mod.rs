@@ -47,6 +47,7 @@ use crate::{
         command::RestoreConfiguration,
     },
     rollouts::{self, command::RolloutCommand},
+    rotation::{self, command::UpdateSecrets},
     transfers::{
         backups::{self, command::BackupCommand},
         moves::{self, command::MoveCommand},
@@ -104,6 +105,7 @@ impl StateMachine for DirectoryMachine {
             RequestCellForPurpose::TAG => {
                 decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
             }
+            UpdateSecrets::TAG => decode_and_apply(format_version, view, command, rotation::apply::update),
             ConfigureHosts::TAG => decode_and_apply(format_version, view, command, host_config::apply::configure_hosts),
             RegisterStandaloneServer::TAG => {
                 decode_and_apply(format_version, view, command, hosts::apply::standalone::register)

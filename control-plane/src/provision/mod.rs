@@ -7,6 +7,7 @@
 
 pub mod blueprints;
 pub mod certifications;
+pub mod fleet_key;
 pub mod hosts;
 pub mod local;
 pub mod long_poll;

@@ -1,15 +1,11 @@
 //! The admin tokens of cells: read from files of this machine, derived from the fleet's key, or printed by a configured
 //! command.
 
+use super::fleet_key::FleetKey;
 use crate::limits::TOKEN_COMMAND_TIMEOUT;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::{CellId, text};
-use bulkhead_service::{
-    auth::Token,
-    config::{self, ConfigError},
-};
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
+use bulkhead_service::{auth::Token, config::ConfigError};
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
@@ -45,14 +41,14 @@ impl CellTokens {
     /// Fails if the file does not exist, or if the command does not print a token.
     pub async fn admin_token(&self, cell: &CellId) -> Result<Token, TokenError> {
         match self {
-            Self::Files { cells_dir } => Ok(config::read_token(&token_path(cells_dir, cell))?),
+            Self::Files { cells_dir } => Ok(Token::watch(&token_path(cells_dir, cell))?),
             Self::Derived { key_file, .. } => {
-                Ok(Token::new(&derive_cell_secret(key_file, cell, "admin")?).expect("64 hex digits"))
+                let cell = cell.clone();
+                Ok(Token::watch_derived(key_file, move |text| Ok(FleetKey::parse(text)?.cell_token(&cell, "admin")))?)
             }
             Self::Command { argv, .. } => {
                 let text = run_token_command(argv, cell).await?;
-                Token::new(&text)
-                    .map_err(|reason| TokenError::Command { program: argv.join(" "), reason: reason.to_string() })
+                Token::parse(&text).map_err(|reason| TokenError::Command { program: argv.join(" "), reason })
             }
         }
     }
@@ -64,7 +60,7 @@ impl CellTokens {
     pub async fn admin_token_file(&self, cell: &CellId) -> Result<PathBuf, TokenError> {
         let (text, cells_dir) = match self {
             Self::Files { cells_dir } => return Ok(token_path(cells_dir, cell)),
-            Self::Derived { key_file, cells_dir } => (derive_cell_secret(key_file, cell, "admin")?, cells_dir),
+            Self::Derived { key_file, cells_dir } => (FleetKey::read(key_file)?.cell_token(cell, "admin"), cells_dir),
             Self::Command { argv, cells_dir } => (run_token_command(argv, cell).await?, cells_dir),
         };
 
@@ -73,42 +69,6 @@ impl CellTokens {
         result.map_err(|reason| TokenError::WriteFailed(reason.to_string()))?;
         Ok(file)
     }
-}
-
-/// Derives a secret of a cell, as 64 hex digits. Every node of the control plane has the fleet key, so no node has to
-/// store or pass on the secrets of cells. Stored objects depend on the result, so the derivation must never change.
-///
-/// # Errors
-/// Fails if the key cannot be read.
-pub fn derive_cell_secret(key_file: &Path, cell: &CellId, purpose: &str) -> Result<String, TokenError> {
-    hmac_hex(key_file, &format!("bulkhead cell {cell} {purpose}"))
-}
-
-/// Derives the token of the transfer worker on a host. It is derived from the digest of the host's own token and not
-/// from the host's name, because a removed host's name can be reused.
-///
-/// # Errors
-/// Fails if the key cannot be read.
-pub fn worker_token(key_file: &Path, host_token_digest: &str) -> Result<String, TokenError> {
-    hmac_hex(key_file, &format!("bulkhead worker {host_token_digest}"))
-}
-
-/// Derives the key that encrypts the configuration of hosts in the directory. The derivation must never change.
-///
-/// # Errors
-/// Fails if the key cannot be read.
-pub fn host_config_key(key_file: &Path) -> Result<[u8; 32], TokenError> {
-    hmac(key_file, "bulkhead host configuration")
-}
-
-fn hmac_hex(key_file: &Path, label: &str) -> Result<String, TokenError> {
-    hmac(key_file, label).map(hex::encode)
-}
-
-fn hmac(key_file: &Path, label: &str) -> Result<[u8; 32], TokenError> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&config::read_key(key_file)?).expect("HMAC takes keys of any length");
-    mac.update(label.as_bytes());
-    Ok(mac.finalize().into_bytes().into())
 }
 
 fn token_path(cells_dir: &Path, cell: &CellId) -> PathBuf {
@@ -132,17 +92,4 @@ async fn run_token_command(argv: &[String], cell: &CellId) -> Result<String, Tok
 
     let stderr = String::from_utf8_lossy(&output.stderr).trim().chars().take(300).collect::<String>();
     Err(command_error(format!("{}: {stderr}", output.status)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cell_key_derivation_matches_released_builds() {
-        let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        std::fs::write(file.path(), "07".repeat(32)).expect("writable");
-        let cell_key = derive_cell_secret(file.path(), &"c1".parse().expect("a valid name"), "key").expect("a key");
-        assert_eq!(cell_key, "5019e6468f7e0c95ca9f89824bff01850d4692b3645e177c6d6aeb78e3ce7bb2");
-    }
 }

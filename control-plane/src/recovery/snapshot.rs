@@ -96,7 +96,8 @@ pub fn write(
         let mut cursor = view.cursor(*family);
         cursor.seek(&[])?;
         while let Some((key, value)) = cursor.entry() {
-            if *family != keys::META || key != keys::FLEET_RECORD_KEY {
+            // A running rotation holds secrets, which must not leave the control plane's hosts.
+            if *family != keys::META || ![keys::FLEET_RECORD_KEY, keys::SECRET_ROTATION_KEY].contains(&key) {
                 write_row(&mut sink, family.index, [key, value]).map_err(file_error)?;
                 count += 1;
             }

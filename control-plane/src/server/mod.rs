@@ -8,12 +8,11 @@ mod standalone_tests;
 mod tests;
 
 use crate::{
-    access::{self, api::tokens::InitialToken},
-    accounts, acme, audit_backup, buckets, cell_recovery, cells,
+    access, accounts, acme, audit_backup, buckets, cell_recovery, cells,
     context::Context,
     delegations, host_config, hosts,
     http::{
-        access::{Authenticator, ConfiguredTokens, token_digest},
+        access::{Authenticator, ConfiguredTokens},
         account_names,
         error::HttpError,
         extract, openapi,
@@ -49,6 +48,7 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     cell_recovery::api::routes,
     rewind::api::routes,
     rollouts::api::routes,
+    crate::rotation::api::routes,
     routing::api::routes,
     settings::api::routes,
     standbys::api::routes,
@@ -58,8 +58,9 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
 
 /// Builds the router with all routes, each behind the authorization check for its caller.
 pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: ConfiguredTokens) -> Router {
-    let initial_admin_token = InitialToken { digest: token_digest(tokens.admin.as_bytes()) };
-    let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone() });
+    let process_reports = cx.process_reports.clone();
+    let on_machine_token_use = Box::new(move |address| process_reports.record_machine_token_use(address));
+    let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone(), on_machine_token_use });
     let (router, endpoints) =
         ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
     let openapi_document = Arc::new(openapi::document(&endpoints));
@@ -76,7 +77,6 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
             DefaultBodyLimit::max(BODY_BYTES_MAX),
             Extension(publisher),
             Extension(Arc::clone(&authenticator)),
-            Extension(initial_admin_token),
         ))
         .with_state(Arc::new(cx));
 

@@ -176,6 +176,7 @@ pub async fn settings_for_process(
     QueryParams(SettingsQuery { known_version, cell, wait }): QueryParams<SettingsQuery>,
 ) -> ApiResult<ProcessSettings> {
     let cell: Option<CellId> = cell.as_deref().map(extract::parse_id).transpose()?;
+    cell.iter().try_for_each(crate::http::machines::require_cell)?;
     if wait {
         let stop_token = cx.env.tasks.stop_token();
         stop_token

@@ -132,7 +132,9 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
 async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexFormatAndDigests>, StatusCode> {
     let cell = cell.lock();
     let error_status = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(axum::Json(IndexFormatAndDigests { format: cell.format_version.ok_or(error_status)?, digests: BTreeMap::new() }))
+    // Only a cell of format 14 or later has a public key.
+    let format = cell.format_version.or(cell.public_key.map(|_| 14));
+    Ok(axum::Json(IndexFormatAndDigests { format: format.ok_or(error_status)?, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {

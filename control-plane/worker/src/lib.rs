@@ -31,8 +31,10 @@ use crate::{
 };
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener, Role},
+    auth::Token,
     client::{Client, ClientError, FailoverClient},
-    config::{ConfigError, read_token},
+    config::ConfigError,
     health,
     http::{self, ListenerOptions, ServerHandle},
     shutdown,
@@ -80,16 +82,18 @@ impl Worker {
         env: Env,
         metrics: Metrics,
     ) -> Result<Self, StartError> {
-        let token = read_token(&config.token_file)?;
+        let token = Token::watch(&config.token_file)?;
         let address = config.admin;
-        let transport = TransportSecurity::open(config.tls.as_ref(), &[address], &env)?;
+        let transport = TransportSecurity::open_as(Some(Role::Worker), config.tls.as_ref(), &[address], &env)?;
         let jobs = RunningJobs::new(kinds, Client::new(None, transport.client_config()), env.clone());
         let readiness_jobs = Arc::clone(&jobs);
         let readiness_check: health::ReadinessCheck =
             Arc::new(move || Vec::from_iter((!readiness_jobs.has_connected()).then(|| "the control plane".to_owned())));
+        let gate = Gate::new(Listener::WorkerAdmin, &Token::watch_machine_token(None)?);
         let routes = health::routes(metrics, Arc::clone(&readiness_check));
         let admin_server =
-            http::serve(&env, address, ListenerOptions::new("admin").with_transport_security(&transport), routes).await;
+            http::serve(&env, address, ListenerOptions::new("admin").with_transport_security(&transport, gate), routes)
+                .await;
         let admin_server = admin_server.map_err(|reason| StartError::Listen { address, reason })?;
         env.tasks.spawn("tell systemd", health::notify_systemd(readiness_check));
 

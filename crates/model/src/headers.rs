@@ -76,6 +76,9 @@ pub const SIGNATURE_UNVERIFIED: &str = "x-bulkhead-unverified";
 /// The fleet of the sender, in calls between the control plane, its cells and its routers. A receiver in another fleet
 /// rejects the call.
 pub const FLEET: &str = "x-bulkhead-fleet";
+/// Marks a call that a process makes on its own behalf, so that its certificate can authorise the call. A router does
+/// not set it on the requests that it passes on for clients or operators.
+pub const MACHINE_CALL: &str = "x-bulkhead-machine";
 /// Milliseconds the sender will still wait. Absent means the receiver's default.
 pub const DEADLINE_MS: &str = "x-bulkhead-deadline-ms";
 /// Milliseconds since the router received a long-polling request for messages. A retry waits only for the remaining

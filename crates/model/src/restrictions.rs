@@ -133,6 +133,9 @@ pub enum Restriction {
     RevokedHostKey(String),
     /// The cells no longer issue or accept vouchers that are encrypted with the machine token.
     RevokedSharedVoucherKey,
+    /// The account secret with this fingerprint no longer protects sessions and share links, because `account rekey`
+    /// has replaced it.
+    RevokedAccountSecret(String),
 }
 
 impl Restriction {
@@ -182,7 +185,8 @@ impl Restriction {
             | Self::RevokedOperatorSession(_)
             | Self::AllOperatorSessions(_)
             | Self::RevokedHostKey(_)
-            | Self::RevokedSharedVoucherKey => None,
+            | Self::RevokedSharedVoucherKey
+            | Self::RevokedAccountSecret(_) => None,
             // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),

@@ -1,15 +1,22 @@
 //! Bearer tokens that authenticate calls between Bulkhead's processes. They are compared in constant time and never
 //! printed.
 
-use crate::limits;
+use crate::{access::MachineCaller, config::ConfigError, limits, reload::Watched, secret_file::SecretFile};
 use axum::{extract::State, middleware::Next, response::IntoResponse};
-use bulkhead_model::api::error::ApiError;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
-use std::{fmt, sync::Arc};
+use bulkhead_model::{api::error::ApiError, headers::MACHINE_CALL};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use std::{fmt, path::Path, sync::Arc};
 
-/// A shared secret.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Token(Arc<str>);
+const SCHEME: &str = "Bearer ";
+
+/// A shared secret. While it is being replaced it has several values, of which the first is presented and all are
+/// accepted. Cheap to clone.
+#[derive(Clone)]
+pub struct Token {
+    /// Each value is in the form of an `Authorization` header. Only the machine token can have none.
+    values: Watched<Vec<HeaderValue>>,
+    is_machine_token: bool,
+}
 
 /// The error for a string that is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -20,30 +27,114 @@ impl Token {
     /// # Errors
     /// Fails if the text is too short to be a secret or cannot be sent in a header.
     pub fn new(text: &str) -> Result<Self, InvalidToken> {
-        if text.len() < limits::TOKEN_CHARACTERS_MIN || !text.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(InvalidToken);
+        Ok(Self { values: Watched::fixed(vec![to_header(text)?]), is_machine_token: false })
+    }
+
+    /// Parses the text of a [`SecretFile`].
+    ///
+    /// # Errors
+    /// Fails unless the text has at least one token, and only valid ones.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { values: Watched::fixed(parse_required(text)?), is_machine_token: false })
+    }
+
+    /// Reads a token's file, and follows its later changes.
+    ///
+    /// # Errors
+    /// Fails like [`Token::parse`], or if the file cannot be read. The same applies to the next two functions.
+    pub fn watch(file: &Path) -> Result<Self, ConfigError> {
+        Self::watch_derived(file, |text| Ok(text.to_owned()))
+    }
+
+    /// Like [`Token::watch`], for a token whose text is derived from the file's.
+    pub fn watch_derived(
+        file: &Path,
+        derive: impl Fn(&str) -> Result<String, String> + Send + Sync + 'static,
+    ) -> Result<Self, ConfigError> {
+        let values = Watched::open(file, move |text, _| parse_required(&derive(text)?))?;
+        Ok(Self { values, is_machine_token: false })
+    }
+
+    /// Like [`Token::watch`], for the token that processes without an identity share. It is retired if it has no file.
+    pub fn watch_machine_token(file: Option<&Path>) -> Result<Self, ConfigError> {
+        let values = match file {
+            Some(file) => Watched::open(file, |text, _| parse_values(text))?,
+            None => Watched::fixed(Vec::new()),
+        };
+        Ok(Self { values, is_machine_token: true })
+    }
+
+    /// Whether the token has no value left.
+    pub fn is_retired(&self) -> bool {
+        self.values.get().is_empty()
+    }
+
+    /// Returns the accepted values, for deriving keys from them. The current one comes first.
+    pub fn values(&self) -> Vec<Vec<u8>> {
+        self.values.get().iter().map(|header| header.as_bytes()[SCHEME.len()..].to_vec()).collect()
+    }
+
+    /// Returns the current value, which is empty if the token is retired.
+    pub fn current_value(&self) -> Vec<u8> {
+        self.values().into_iter().next().unwrap_or_default()
+    }
+
+    /// Adds the headers with which a call presents this token. `name` is normally `Authorization`.
+    pub fn present_in(&self, headers: &mut HeaderMap, name: HeaderName) {
+        if let Some(value) = self.values.get().first() {
+            headers.insert(name, value.clone());
         }
-        Ok(Self(text.into()))
+        if self.is_machine_token {
+            headers.insert(MACHINE_CALL, HeaderValue::from_static("1"));
+        }
     }
 
-    /// The value of the `Authorization` header that presents this token, marked as sensitive.
-    pub fn authorization_header(&self) -> HeaderValue {
-        let mut value = HeaderValue::try_from(format!("Bearer {}", self.0)).expect("a token is visible ASCII");
-        value.set_sensitive(true);
-        value
-    }
-
-    /// Returns the raw secret, for deriving keys from it.
-    pub fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-
-    /// Whether these headers present this token. Compares in constant time.
+    /// Whether these headers present this token.
     pub fn is_presented_in(&self, headers: &HeaderMap) -> bool {
-        let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        presented.is_some_and(|presented| constant_time_eq(presented, self.0.as_bytes()))
+        headers.get(header::AUTHORIZATION).is_some_and(|presented| self.matches(presented))
+    }
+
+    /// Whether a header presents this token. Compares in constant time.
+    pub fn matches(&self, presented: &HeaderValue) -> bool {
+        let values = self.values.get();
+        values
+            .iter()
+            .fold(false, |has_match, value| has_match | constant_time_eq(presented.as_bytes(), value.as_bytes()))
+    }
+
+    /// Whether a call comes from a process of the fleet, which either has an identity that permits the call or presents
+    /// this machine token.
+    pub fn admits_machine(&self, headers: &HeaderMap, extensions: &Extensions) -> bool {
+        extensions.get::<MachineCaller>().is_some() || self.is_presented_in(headers)
     }
 }
+
+fn to_header(text: &str) -> Result<HeaderValue, InvalidToken> {
+    if text.len() < limits::TOKEN_CHARACTERS_MIN || !text.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err(InvalidToken);
+    }
+
+    let mut value = HeaderValue::try_from(format!("{SCHEME}{text}")).map_err(|_| InvalidToken)?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+fn parse_values(text: &str) -> Result<Vec<HeaderValue>, String> {
+    let file = SecretFile::parse(text).map_err(|_| InvalidToken.to_string())?;
+    file.accepted.iter().map(|value| to_header(value).map_err(|error| error.to_string())).collect()
+}
+
+fn parse_required(text: &str) -> Result<Vec<HeaderValue>, String> {
+    Some(parse_values(text)?).filter(|values| !values.is_empty()).ok_or_else(|| InvalidToken.to_string())
+}
+
+impl PartialEq for Token {
+    fn eq(&self, other: &Self) -> bool {
+        **self.values.get() == **other.values.get()
+    }
+}
+
+impl Eq for Token {}
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -112,6 +203,31 @@ mod tests {
 
     #[test]
     fn token_is_never_printed() {
-        assert!(!format!("{:?} {:?}", token("a"), token("a").authorization_header()).contains("aaa"));
+        let mut headers = HeaderMap::new();
+        token("a").present_in(&mut headers, header::AUTHORIZATION);
+        assert!(!format!("{:?} {headers:?}", token("a")).contains("aaa"));
+    }
+
+    #[test]
+    fn watched_token_presents_its_first_line_and_accepts_all_but_retired_ones() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let [a, b, c] = ["a", "b", "c"].map(|letter| letter.repeat(32));
+        let headers_of = |token: &Token| {
+            let mut headers = HeaderMap::new();
+            token.present_in(&mut headers, header::AUTHORIZATION);
+            headers
+        };
+        std::fs::write(file.path(), &a).expect("writable");
+        let watched = Token::watch(file.path()).expect("a token");
+
+        // The second text is invalid, and so changes nothing.
+        for text in [format!("{b}\n{c}\nretired {a}\n"), "retired".to_owned()] {
+            std::fs::write(file.path(), text).expect("writable");
+            drop(crate::reload::reload_all());
+
+            assert_eq!(headers_of(&watched), headers_of(&token("b")));
+            let is_accepted = ["a", "b", "c"].map(|letter| watched.is_presented_in(&headers_of(&token(letter))));
+            assert_eq!(is_accepted, [false, true, true]);
+        }
     }
 }

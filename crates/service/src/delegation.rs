@@ -11,6 +11,9 @@ use ring::{
 };
 use std::sync::Arc;
 
+const CELL_PURPOSE: &str = "bulkhead voucher signature v1";
+const CONTROL_PLANE_PURPOSE: &str = "bulkhead delegation signature v1";
+
 /// The kind of a signed statement. A signature is valid only for its own kind.
 #[derive(Debug, Clone, Copy)]
 pub enum StatementKind {
@@ -26,16 +29,26 @@ pub struct KeyPair(Arc<Ed25519KeyPair>);
 impl KeyPair {
     /// Derives the key pair of a cell from its admin token, which only the cell and the control plane have.
     pub fn for_cell(admin_token: &Token) -> Self {
-        Self::derive(admin_token, "bulkhead voucher signature v1")
+        Self::derive(&admin_token.current_value(), CELL_PURPOSE)
+    }
+
+    /// Derives a key pair from each value of a cell's admin token, starting with the current one.
+    pub fn all_for_cell(admin_token: &Token) -> impl Iterator<Item = Self> + use<> {
+        admin_token.values().into_iter().map(|value| Self::derive(&value, CELL_PURPOSE))
     }
 
     /// Derives the key pair of the control plane from a token that only its nodes have.
     pub fn for_control_plane(token: &Token) -> Self {
-        Self::derive(token, "bulkhead delegation signature v1")
+        Self::derive(&token.current_value(), CONTROL_PLANE_PURPOSE)
     }
 
-    fn derive(token: &Token, purpose: &str) -> Self {
-        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()), purpose.as_bytes());
+    /// Like [`KeyPair::all_for_cell`], for the control plane.
+    pub fn all_for_control_plane(token: &Token) -> impl Iterator<Item = Self> + use<> {
+        token.values().into_iter().map(|value| Self::derive(&value, CONTROL_PLANE_PURPOSE))
+    }
+
+    fn derive(token: &[u8], purpose: &str) -> Self {
+        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), purpose.as_bytes());
         Self(Arc::new(Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("the seed has 32 bytes")))
     }
 

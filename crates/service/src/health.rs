@@ -1,9 +1,19 @@
-//! The `/livez`, `/readyz` and `/metrics` endpoints. They are unauthenticated, and are exempt from load shedding.
+//! The `/livez`, `/readyz`, `/metrics` and `/reload` endpoints. They need no token, and are exempt from load shedding.
 //!
 //! A process that is ready can be sent work. A process that is not ready lists the conditions that it is waiting for.
 
-use crate::{limits, telemetry::Metrics};
-use axum::{Router, http::StatusCode, response::IntoResponse, routing::get};
+use crate::{
+    Env, limits, listed,
+    reload::{self, RELOAD_PATH},
+    telemetry::Metrics,
+};
+use axum::{
+    Router,
+    http::StatusCode,
+    response::IntoResponse,
+    routing::{get, post},
+};
+use bulkhead_model::api::error::ApiError;
 use http::header;
 use sd_notify::NotifyState;
 use serde::Serialize;
@@ -49,12 +59,21 @@ pub async fn notify_systemd(readiness_check: ReadinessCheck) {
     }
 }
 
-/// Returns the routes for `/livez`, `/readyz` and `/metrics`.
+/// Returns the routes for `/livez`, `/readyz`, `/metrics` and `/reload`.
 pub fn routes(metrics: Metrics, readiness_check: ReadinessCheck) -> Router {
     Router::new()
-        .route("/livez", get(|| async { "alive\n" }))
-        .route("/readyz", get(move || std::future::ready(readiness_response(readiness_check()))))
-        .route("/metrics", get(move || std::future::ready(metrics_response(&metrics))))
+        .route(listed!("/livez"), get(|| async { "alive\n" }))
+        .route(listed!("/readyz"), get(move || std::future::ready(readiness_response(readiness_check()))))
+        .route(listed!("/metrics"), get(move || std::future::ready(metrics_response(&metrics))))
+        .route(listed!(RELOAD_PATH), post(reload_files))
+}
+
+async fn reload_files() -> Result<StatusCode, (StatusCode, axum::Json<ApiError>)> {
+    let result = Env::system().tasks.run_blocking_work(reload::reload_all).await;
+    match result.unwrap_or_else(|error| Err(error.to_string())) {
+        Ok(()) => Ok(StatusCode::NO_CONTENT),
+        Err(reason) => Err((StatusCode::CONFLICT, axum::Json(ApiError::new("invalid_file", reason)))),
+    }
 }
 
 fn readiness_response(unmet_conditions: Vec<String>) -> impl IntoResponse {

@@ -3,6 +3,7 @@
 //!
 //! This crate does not depend on S3, storage or routing.
 
+pub mod access;
 pub mod auth;
 pub mod buffers;
 pub mod build;
@@ -21,6 +22,8 @@ pub mod injected_bug;
 pub mod jobs;
 pub mod limits;
 pub mod open_files;
+pub mod reload;
+pub mod secret_file;
 pub mod settings;
 pub mod shutdown;
 pub mod simulated_machine;

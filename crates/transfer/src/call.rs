@@ -500,7 +500,7 @@ impl Blob {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
     pub bytes: Bytes,
-    /// Detects corruption in transit.
+    /// Detects corruption in transit. See also [`crate::ticket::TicketClaims::chunk_signer`].
     pub checksum: u64,
 }
 

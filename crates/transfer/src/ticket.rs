@@ -222,6 +222,10 @@ pub struct TicketClaims {
     pub peer_key: Option<PublicKey>,
     #[serde(rename = "expires")]
     pub expires_at: Timestamp,
+    /// If set, this cell sends the chunks of the transfer, and their checksums are MACs that only it and the other cell
+    /// can compute.
+    #[serde(default, deserialize_with = "call::default_if_missing")]
+    pub chunk_signer: Option<CellId>,
 }
 
 /// [`TicketClaims`] and their HMAC, in hex.
@@ -286,26 +290,34 @@ impl From<TicketError> for TransferFailure {
     }
 }
 
-/// Issues and verifies the tickets of one cell.
+/// Issues and verifies the tickets of one cell. It follows the changes of the cell's admin token.
 pub struct TicketKey {
-    signing_key: hmac::Key,
-    sealing_key: LessSafeKey,
+    cell: CellId,
+    admin_token: Token,
 }
 
 impl TicketKey {
     pub fn new(cell: &CellId, admin_token: &Token) -> Self {
-        let base_key = hmac::Key::new(HMAC_SHA256, admin_token.as_bytes());
-        let derive = |purpose: &str| hmac::sign(&base_key, format!("bulkhead {purpose} of cell {cell}").as_bytes());
-        let sealing_key = UnboundKey::new(&AES_256_GCM, derive("backup keys").as_ref()).expect("a key of 32 bytes");
-        Self {
-            signing_key: hmac::Key::new(HMAC_SHA256, derive("tickets").as_ref()),
-            sealing_key: LessSafeKey::new(sealing_key),
-        }
+        Self { cell: cell.clone(), admin_token: admin_token.clone() }
+    }
+
+    fn derive(&self, token: &[u8], purpose: &str) -> hmac::Tag {
+        hmac::sign(&hmac::Key::new(HMAC_SHA256, token), format!("bulkhead {purpose} of cell {}", self.cell).as_bytes())
+    }
+
+    fn signing_key(&self, token: &[u8]) -> hmac::Key {
+        hmac::Key::new(HMAC_SHA256, self.derive(token, "tickets").as_ref())
+    }
+
+    fn sealing_key(&self, token: &[u8]) -> LessSafeKey {
+        let key = UnboundKey::new(&AES_256_GCM, self.derive(token, "backup keys").as_ref());
+        LessSafeKey::new(key.expect("a key of 32 bytes"))
     }
 
     pub fn issue(&self, claims: &TicketClaims) -> Ticket {
         let claims = call::encode(claims);
-        Ticket(hex::encode(&claims) + &hex::encode(hmac::sign(&self.signing_key, &claims)))
+        let tag = hmac::sign(&self.signing_key(&self.admin_token.current_value()), &claims);
+        Ticket(hex::encode(&claims) + &hex::encode(tag))
     }
 
     /// Verifies a ticket and returns its claims.
@@ -315,7 +327,9 @@ impl TicketKey {
     pub fn verify(&self, ticket: &Ticket, account: AccountId, now: Timestamp) -> Result<TicketClaims, TicketError> {
         let bytes = hex::decode(&ticket.0).map_err(|_| TicketError::Invalid)?;
         let (claims, tag) = bytes.split_last_chunk::<32>().ok_or(TicketError::Invalid)?;
-        hmac::verify(&self.signing_key, claims, tag).map_err(|_| TicketError::Invalid)?;
+        if !self.admin_token.values().iter().any(|token| hmac::verify(&self.signing_key(token), claims, tag).is_ok()) {
+            return Err(TicketError::Invalid);
+        }
 
         let claims: TicketClaims = call::decode(claims).map_err(|_| TicketError::Invalid)?;
         if claims.account != account {
@@ -333,7 +347,7 @@ impl TicketKey {
         let mut nonce = [0; NONCE_LEN];
         let mut bytes = key.0.to_vec();
         rng.fill(&mut nonce);
-        self.sealing_key
+        self.sealing_key(&self.admin_token.current_value())
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated_data(account), &mut bytes)
             .expect("a short message");
         SealedBackupKey { nonce, bytes }
@@ -343,10 +357,15 @@ impl TicketKey {
     ///
     /// # Errors
     /// Fails if the key was not sealed for this cell and account.
-    pub fn unseal_backup_key(&self, account: AccountId, mut sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
-        let nonce = Nonce::assume_unique_for_key(sealed.nonce);
-        let plaintext = self.sealing_key.open_in_place(nonce, associated_data(account), &mut sealed.bytes).ok();
-        plaintext.and_then(|key| <[u8; 32]>::try_from(&*key).ok()).map(BackupKey).ok_or(TicketError::NotAuthentic)
+    pub fn unseal_backup_key(&self, account: AccountId, sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
+        let SealedBackupKey { nonce, bytes } = sealed;
+        let unseal = |token: &Vec<u8>| {
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            let mut bytes = bytes.clone();
+            let key = self.sealing_key(token).open_in_place(nonce, associated_data(account), &mut bytes).ok()?;
+            <[u8; 32]>::try_from(&*key).ok()
+        };
+        self.admin_token.values().iter().find_map(unseal).map(BackupKey).ok_or(TicketError::NotAuthentic)
     }
 }
 

@@ -13,8 +13,8 @@ use axum::{body::Body, response::Response};
 use bulkhead_model::AccountId;
 use bulkhead_service::{
     Env,
+    auth::Token,
     client::{Client, ClientError, FailoverClient},
-    config::read_token,
     http::{ListenerOptions, RequestBody, ServerHandle, serve},
     tls::{PublicTls, TransportSecurity},
 };
@@ -90,7 +90,8 @@ pub(crate) async fn start(
 /// Returns a function that looks up an account's endpoints in the control plane. The console gets this function instead
 /// of the machine token, the shared secret that authenticates routers to the control plane.
 fn endpoint_lookup(config: &Config, transport: &TransportSecurity) -> Result<EndpointLookup, StartError> {
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport.client_config());
+    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
+    let client = Client::new(Some(&token), transport.client_config());
     let control_plane = FailoverClient::new(client, &config.control_plane);
     Ok(Box::new(move |account, timeout| {
         let control_plane = control_plane.clone();

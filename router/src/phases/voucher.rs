@@ -22,7 +22,7 @@ use crate::{
 };
 use bulkhead_model::{
     CellId,
-    headers::{KEY_VOUCHER_REQUEST, VOUCHED_HEAD_BYTES, VOUCHER_CHARACTERS_MAX},
+    headers::{KEY_VOUCHER, KEY_VOUCHER_REQUEST, VOUCHED_HEAD_BYTES, VOUCHER_CHARACTERS_MAX},
 };
 use bulkhead_s3::{Query, vouched_request};
 use bulkhead_service::http::{BoxError, RequestBody, TlsVersion};
@@ -98,6 +98,9 @@ impl SignerCellRequest {
         let mut headers = HeaderMap::new();
         headers.insert(KEY_VOUCHER_REQUEST, sensitive_header(&scope)?);
         headers.insert(VOUCHED_HEAD_BYTES, encoded_head.len().into());
+        if let Some(voucher) = &cx.voucher {
+            headers.insert(KEY_VOUCHER, voucher.text.clone());
+        }
         if let Some(token) = token {
             headers.insert("x-amz-security-token", sensitive_header(&token)?);
         }

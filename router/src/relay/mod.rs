@@ -21,7 +21,7 @@ use bulkhead_service::http::TlsVersion;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use std::{net::SocketAddr, str::FromStr};
 
-const RELAY_PATH: &str = "/relay";
+const RELAY_PATH: &str = bulkhead_service::listed!("/relay");
 
 /// The header that carries the machine token, because `Authorization` already holds the client's signature.
 const MACHINE_TOKEN_HEADER: &str = "x-bulkhead-relay-token";

@@ -10,7 +10,6 @@ use crate::{
 };
 use bulkhead_model::{CellId, NodeId, routing::NodeRoute};
 use bulkhead_service::{Env, auth::Token, tls::TransportSecurity};
-use http::HeaderValue;
 use parking_lot::Mutex;
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
@@ -24,7 +23,7 @@ pub(crate) struct RelayRouters {
     /// avoided.
     stale_until: Mutex<HashMap<SocketAddr, Instant>>,
     pub(super) upstreams: Arc<Upstreams>,
-    pub(super) machine_token_header: HeaderValue,
+    pub(super) machine_token: Token,
 }
 
 impl RelayRouters {
@@ -36,7 +35,7 @@ impl RelayRouters {
             pseudo_cell_id: "routers".parse().expect("a valid label"),
             stale_until: Mutex::default(),
             upstreams,
-            machine_token_header: token.authorization_header(),
+            machine_token: token.clone(),
         };
 
         routers.set_addresses(&[]);

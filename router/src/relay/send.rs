@@ -55,7 +55,7 @@ pub(crate) async fn send(
         maybe_executed_in,
     }
     .write(&mut template.headers);
-    template.headers.insert(MACHINE_TOKEN_HEADER, routers.machine_token_header.clone());
+    routers.machine_token.present_in(&mut template.headers, http::HeaderName::from_static(MACHINE_TOKEN_HEADER));
     cx.relay_to(routers);
 
     match RelayAttempts::new(endpoint, routers, template, cx).run(may_have_executed_locally, cx).await {

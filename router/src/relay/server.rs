@@ -11,7 +11,8 @@ use crate::{Router, limits, phases};
 use axum::{body::Body, response::IntoResponse as _};
 use bulkhead_model::{RequestId, routing::AccountRoute};
 use bulkhead_service::{
-    auth::{self, Token},
+    access::{Identity, MachineCaller, Role},
+    auth::Token,
     http::{ClientAddress, Handler, ListenerOptions, RequestBody, TlsVersion},
     limits::IDLE_TIMEOUT,
 };
@@ -57,7 +58,7 @@ pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -
     let relay_permits = Arc::new(Semaphore::new(limits::RELAYED_IN_FLIGHT_MAX));
     let server = Arc::new(Server {
         router,
-        machine_token_header: token.authorization_header(),
+        machine_token: token.clone(),
         relay_permits,
         idle_connections: IdleConnections::default(),
     });
@@ -72,7 +73,7 @@ pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -
 
 struct Server {
     router: Arc<Router>,
-    machine_token_header: HeaderValue,
+    machine_token: Token,
     relay_permits: Arc<Semaphore>,
     idle_connections: IdleConnections,
 }
@@ -100,11 +101,10 @@ impl Server {
         request: Request<RequestBody>,
     ) -> Result<(SocketAddr, Request<RequestBody>), StatusCode> {
         let (mut head, mut body) = request.into_parts();
-        if !head
-            .headers
-            .remove(MACHINE_TOKEN_HEADER)
-            .is_some_and(|token| auth::constant_time_eq(token.as_bytes(), self.machine_token_header.as_bytes()))
-        {
+        let has_token =
+            head.headers.remove(MACHINE_TOKEN_HEADER).is_some_and(|token| self.machine_token.matches(&token));
+        let caller = head.extensions.remove::<MachineCaller>();
+        if !has_token && caller.is_none() {
             return Err(StatusCode::UNAUTHORIZED);
         }
 
@@ -122,6 +122,13 @@ impl Server {
         let permit = permit.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         if !self.router.routing_table.is_up_to_date() && !head.headers.contains_key(ACCEPTS_STALE_HEADER) {
             return Err(STALE_TABLE_STATUS);
+        }
+
+        // A cell that was written off or removed is no longer in the routing table.
+        if let Some(MachineCaller(Identity { role: Role::Node(cell), .. })) = caller.filter(|_| !has_token)
+            && !self.router.routing_table.snapshot().cells.contains_key(&cell)
+        {
+            return Err(StatusCode::FORBIDDEN);
         }
 
         if head.headers.contains_key(PADDED_HEADER) {

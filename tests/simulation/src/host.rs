@@ -545,7 +545,7 @@ impl BootConfig {
         );
 
         let node_context = node_context
-            .with_cell_key(&key)
+            .with_cell_key(CellKey::new(key))
             .with_capacity(blueprint.capacity.clone())
             .with_raw_space_budget(raw_space_budget);
         let internal_api = internal_api.merge(TransferService::new(node_context.clone(), &token()).routes());

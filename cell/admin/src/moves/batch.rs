@@ -121,6 +121,7 @@ impl TransferService {
             account,
             import_id,
             PendingImport::new(None, &needed_blobs, leases, self.node.env.clock.now()),
+            self.chunk_key,
         )?;
 
         Ok(Some(StagedBlobs { import_id, blobs }))

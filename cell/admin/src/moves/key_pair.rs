@@ -24,6 +24,9 @@ use bulkhead_transfer::ticket::{PublicKey, TicketError};
 use http::StatusCode;
 use x25519_dalek::StaticSecret;
 
+/// The secret that this cell shares with each peer, and the private key from which it was computed.
+pub(super) type SharedSecrets = std::collections::BTreeMap<PublicKey, (TransferPrivateKey, [u8; 32])>;
+
 /// The associated data for encrypting the private key. It is part of the stored format and must not change.
 const ASSOCIATED_DATA: &[u8] = b"private key for transfers";
 
@@ -45,15 +48,16 @@ impl TransferService {
     /// Returns the cell's public key, and creates the key pair if it does not exist yet.
     pub(super) async fn public_key(&self) -> Result<PublicKey, TransferError> {
         if self.private_key().await?.is_none() {
-            let encrypted_key =
-                self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
-            self.execute(Command::Move(MoveCommand::CreateTransferPrivateKey(TransferPrivateKey(encrypted_key))))
-                .await?;
+            self.execute(Command::Move(MoveCommand::CreateTransferPrivateKey(self.new_private_key()))).await?;
         }
         // Read the key back instead of using the one generated above, because another node may have stored its key
         // first.
-        let private_key = self.private_key().await?.ok_or_else(|| corrupt_key_error("the key was not stored"))?;
+        let (private_key, _) = self.private_key().await?.ok_or_else(|| corrupt_key_error("the key was not stored"))?;
         Ok(PublicKey(x25519_dalek::PublicKey::from(&private_key).to_bytes()))
+    }
+
+    pub(crate) fn new_private_key(&self) -> TransferPrivateKey {
+        TransferPrivateKey(self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA))
     }
 
     /// Returns the secret that only this cell and `peer` can compute.
@@ -61,11 +65,15 @@ impl TransferService {
         if peer == PublicKey::THROWAWAY {
             return Ok(self.random_secret());
         }
-        if let Some(cached_secret) = self.shared_secrets_by_peer.lock().get(&peer) {
+        let local_key = keys::meta::transfer_private_key().get(self.node.index.local_view().reader())?;
+        if let Some((key, cached_secret)) = self.shared_secrets_by_peer.lock().get(&peer)
+            && Some(key) == local_key.as_ref()
+        {
             return Ok(*cached_secret);
         }
 
-        let shared_secret = self.private_key().await?.ok_or(TicketError::Invalid)?.diffie_hellman(&peer.0.into());
+        let (private_key, stored_key) = self.private_key().await?.ok_or(TicketError::Invalid)?;
+        let shared_secret = private_key.diffie_hellman(&peer.0.into());
         if !shared_secret.was_contributory() {
             return Err(TicketError::Invalid.into());
         }
@@ -74,7 +82,8 @@ impl TransferService {
         if cache.len() >= SHARED_SECRETS_MAX {
             cache.clear();
         }
-        Ok(*cache.entry(peer).or_insert(shared_secret.to_bytes()))
+        cache.insert(peer, (stored_key, shared_secret.to_bytes()));
+        Ok(shared_secret.to_bytes())
     }
 
     /// Returns the public key that this node uses after a recovery has expelled it from its cell. The node generates
@@ -93,18 +102,20 @@ impl TransferService {
         (*self.expelled_node_key.get_or_init(|| self.random_secret())).into()
     }
 
-    async fn private_key(&self) -> Result<Option<StaticSecret>, TransferError> {
+    /// Returns the private key, both decrypted and as it is stored.
+    async fn private_key(&self) -> Result<Option<(StaticSecret, TransferPrivateKey)>, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
-        let Some(TransferPrivateKey(encrypted_key)) = keys::meta::transfer_private_key().get(view.reader())? else {
+        let Some(stored_key) = keys::meta::transfer_private_key().get(view.reader())? else {
             return Ok(None);
         };
         let key_bytes = self
             .node
             .cell_key
-            .decrypt_bytes(&encrypted_key, ASSOCIATED_DATA)
+            .decrypt_bytes(&stored_key.0, ASSOCIATED_DATA)
             .ok()
             .and_then(|key| <[u8; 32]>::try_from(key).ok());
-        Ok(Some(key_bytes.ok_or_else(|| corrupt_key_error("this node's cell key does not decrypt it"))?.into()))
+        let key_bytes = key_bytes.ok_or_else(|| corrupt_key_error("this node's cell key does not decrypt it"))?;
+        Ok(Some((key_bytes.into(), stored_key)))
     }
 
     fn random_secret(&self) -> [u8; 32] {

@@ -15,6 +15,7 @@ mod backup;
 #[cfg(test)]
 mod backup_tests;
 mod batch;
+mod chunk_key;
 pub mod damage;
 pub mod digests;
 mod discard;
@@ -65,13 +66,13 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_cell_ops::{NodeContext, streamed_uploads::EntryPoint};
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_service::auth::Token;
+use bulkhead_service::{auth::Token, listed};
 use bulkhead_transfer::{
     backup::RestoreObject,
     call::{self, AccountDigests, AccountStatus, Call, ExportedPage},
     limits::MESSAGE_BYTES_MAX,
     response::{self, FailureWithCode},
-    ticket::{PublicKey, TicketError},
+    ticket::TicketError,
 };
 use bytes::Bytes;
 use error::TransferError;
@@ -80,10 +81,7 @@ use parking_lot::Mutex;
 use pending_imports::PendingImports;
 use secrets::{MessageKind, TransferKey};
 use serde::Serialize;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 /// Serves the transfer API: moves, standbys, backups and replication. Each call gets its own clone, in which
@@ -91,11 +89,14 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub struct TransferService {
     node: NodeContext,
+    machine_token: Token,
     transfer_key: TransferKey,
+    /// Set if the caller's ticket requires authenticated chunks.
+    chunk_key: Option<chunk_key::ChunkKey>,
     /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
     /// the admin token.
     ticket_account: Option<AccountId>,
-    shared_secrets_by_peer: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
+    shared_secrets_by_peer: Arc<Mutex<key_pair::SharedSecrets>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
     pub(crate) referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
@@ -116,12 +117,15 @@ struct NextPage {
 impl TransferService {
     /// Creates the state of the transfer API. The default key for encrypting secrets in transit is derived from
     /// `machine_token`, which all cells of a fleet share. That key is used only by calls that present the admin token
-    /// and specify no peer cell, as those of older cells and control planes do.
+    /// and specify no peer cell, as those of older cells and control planes do. Once the token is retired, only
+    /// mutual TLS protects those calls.
     pub fn new(node: NodeContext, machine_token: &Token) -> Self {
         Self {
             received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites::default(),
             node,
+            machine_token: machine_token.clone(),
             transfer_key: TransferKey::new(machine_token),
+            chunk_key: None,
             ticket_account: None,
             shared_secrets_by_peer: Arc::default(),
             exported_blobs: Arc::default(),
@@ -134,7 +138,7 @@ impl TransferService {
     /// Returns the route for transfer calls. The caller must add authentication.
     pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
         let route = post(Self::handle_request).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
-        Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
+        Router::new().route(listed!("/admin/v1/accounts/{account}/move"), route).with_state(self)
     }
 
     async fn handle_request(
@@ -148,6 +152,7 @@ impl TransferService {
             Err(failure) => return response::encode::<()>(Err(failure)),
         };
 
+        service.transfer_key = TransferKey::new(&service.machine_token);
         if let Some(Extension(expelled_caller)) = caller.as_ref().filter(|caller| caller.is_for_expelled_node()) {
             let response = Box::pin(service.handle_call_on_expelled_node(expelled_caller.clone(), account, call)).await;
             return response.unwrap_or_else(|error| encode_response::<()>(Err(error)));
@@ -195,7 +200,7 @@ impl TransferService {
             Call::Import { start_epoch, step, page } => {
                 encode_response(self.import(account, (start_epoch, step), &page).await)
             }
-            Call::ReadChunk { blob, index, len } => encode_response(self.read_chunk(blob, index, len).await),
+            Call::ReadChunk { blob, index, len } => encode_response(self.send_chunk(blob, index, len).await),
             Call::WriteChunk { import_id, blob_index: blob, index, chunk } => {
                 encode_response(self.write_chunk(account, import_id, (blob, index), chunk).await)
             }
@@ -272,6 +277,12 @@ impl TransferService {
             }
             Call::Undo(call) => self.handle_undo_call(account, call).await,
         }
+    }
+
+    async fn send_chunk(&self, blob: u128, index: u32, len: u32) -> Result<call::Chunk, TransferError> {
+        let chunk = self.read_chunk(blob, index, len).await?;
+        let Some(key) = self.chunk_key else { return Ok(chunk) };
+        Ok(self.node.env.tasks.run_blocking_work(move || key.sign((blob, index), chunk)).await?)
     }
 
     async fn await_uploads(&self, account: AccountId, epoch: Epoch) -> Bytes {

@@ -3,7 +3,7 @@
 //! This state is kept only in memory. After a restart the transfer worker resends the import, and the orphaned chunks
 //! are garbage-collected.
 
-use super::{error::TransferError, objects::ChunkDecryptor};
+use super::{chunk_key::ChunkKey, error::TransferError, objects::ChunkDecryptor};
 use bulkhead_cell_index::{blob_liveness::chunk_count, command::Command, record::BlobId, upload_epochs::BlobLease};
 use bulkhead_cell_limits::moves::{
     PENDING_IMPORT_IDLE_TIMEOUT, PENDING_IMPORTS_MAX, PENDING_IMPORTS_PER_ACCOUNT_MAX, PENDING_PAGES_PER_ACCOUNT_MAX,
@@ -29,6 +29,9 @@ pub struct PendingImport {
     pub leases: Vec<BlobLease>,
     /// Re-encrypts or verifies each incoming chunk. `None` if the chunks are stored as they arrive.
     pub decryptor: Option<Arc<ChunkDecryptor>>,
+    /// Authenticates each incoming chunk. It comes from the ticket that started the import, so that another ticket
+    /// cannot supply unsigned chunks.
+    chunk_key: Option<ChunkKey>,
     blobs: Vec<ExpectedBlob>,
     total_bytes: u64,
     last_activity_at: Instant,
@@ -73,6 +76,7 @@ impl PendingImport {
             command,
             leases,
             decryptor: None,
+            chunk_key: None,
             blobs: needed_blobs.iter().map(to_expected_blob).collect(),
             total_bytes,
             last_activity_at: now,
@@ -85,7 +89,14 @@ impl PendingImports {
     ///
     /// # Errors
     /// Fails if too many imports are already pending.
-    pub fn register(&self, account: AccountId, import_id: u64, import: PendingImport) -> Result<(), TransferError> {
+    pub fn register(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        import: PendingImport,
+        chunk_key: Option<ChunkKey>,
+    ) -> Result<(), TransferError> {
+        let import = PendingImport { chunk_key, ..import };
         let mut imports = self.0.lock();
         imports.retain(|_, pending| import.last_activity_at < pending.last_activity_at + PENDING_IMPORT_IDLE_TIMEOUT);
         // Failed transfers leave pending page imports behind. At the limit, evict the account's page import that has
@@ -131,6 +142,21 @@ impl PendingImports {
             } else {
                 Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"))
             }
+        })
+    }
+
+    /// Returns the key that authenticates the chunks of a blob, and the blob's id in the source cell.
+    pub fn chunk_key(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        blob_index: u32,
+    ) -> Result<Option<(ChunkKey, u128)>, TransferError> {
+        self.with_import(account, import_id, |import| {
+            let blob = import.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?.source.id;
+            // The decryptor authenticates a flattened blob, which is encrypted with a key for this transfer alone.
+            let is_flattened = blob >= Blob::FIRST_FLATTENED_ID && import.decryptor.is_some();
+            Ok(import.chunk_key.filter(|_| !is_flattened).map(|key| (key, blob)))
         })
     }
 

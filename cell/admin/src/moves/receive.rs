@@ -186,7 +186,7 @@ impl TransferService {
             return Ok(ImportReceipt::Imported(self.finish_import(account, pending_import).await?));
         }
         let import_id = self.node.env.rng.u64();
-        self.pending_imports.register(account, import_id, pending_import)?;
+        self.pending_imports.register(account, import_id, pending_import, self.chunk_key)?;
         Ok(ImportReceipt::NeedsChunks { import_id, blobs: needed_blobs.into_iter().map(|(blob, _)| blob).collect() })
     }
 
@@ -214,6 +214,21 @@ impl TransferService {
         blob_and_chunk_index: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), TransferError> {
+        let is_intact = match self.pending_imports.chunk_key(account, import_id, blob_and_chunk_index.0)? {
+            Some((key, blob)) => {
+                let chunk = chunk.clone();
+                self.node
+                    .env
+                    .tasks
+                    .run_blocking_work(move || key.is_authentic((blob, blob_and_chunk_index.1), &chunk))
+                    .await?
+            }
+            None => chunk.is_unrecoverable_placeholder() || chunk.is_intact(),
+        };
+        if !is_intact {
+            return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
+        }
+
         if chunk.is_unrecoverable_placeholder() {
             let blob = self.pending_imports.skip_unrecoverable_chunk(
                 account,
@@ -227,9 +242,6 @@ impl TransferService {
 
         let (blob, decryptor) =
             self.pending_imports.blob_for_chunk(account, import_id, blob_and_chunk_index, chunk.bytes.len())?;
-        if !chunk.is_intact() {
-            return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
-        }
 
         // Check the space again, because other writes may have used it up since the import started.
         self.check_space(WriteKind::TenantWriteInProgress, self.pending_imports.total_bytes(account, import_id)?)?;

@@ -44,7 +44,7 @@ pub enum MessageKind {
 
 impl TransferKey {
     pub fn new(machine_token: &Token) -> Self {
-        Self::from_bytes(blake3::derive_key("Bulkhead: secrets of accounts that move", machine_token.as_bytes()))
+        Self::from_bytes(blake3::derive_key("Bulkhead: secrets of accounts that move", &machine_token.current_value()))
     }
 
     pub fn from_bytes(bytes: [u8; 32]) -> Self {

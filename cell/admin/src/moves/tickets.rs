@@ -4,7 +4,7 @@
 //! Most calls can access only the account in their URL path. The calls whose body contains the id of a blob, a bucket
 //! or an account need an additional ownership check, which is also done here.
 
-use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
+use super::{TransferService, chunk_key::ChunkKey, error::TransferError, export::TransferPage, secrets::TransferKey};
 use axum::{
     extract::{Path, Request, State},
     middleware::Next,
@@ -54,6 +54,7 @@ pub(super) struct Caller {
     /// The calls that the caller may make. `None` if the caller has the admin token and is unrestricted.
     grant: Option<TicketGrant>,
     peer_key: Option<PublicKey>,
+    chunk_signer: Option<CellId>,
 }
 
 impl Caller {
@@ -70,24 +71,24 @@ pub async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (grant, peer_key) = if admin_token.is_presented_in(request.headers()) {
+    let (grant, peer_key, chunk_signer) = if admin_token.is_presented_in(request.headers()) {
         match request.headers().get(PEER_KEY_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
-            Ok(peer_key) => (grant_for_expelled_node(request.headers()), peer_key.map(PublicKey)),
+            Ok(peer_key) => (grant_for_expelled_node(request.headers()), peer_key.map(PublicKey), None),
             Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_KEY_HEADER}: {error}")).into_response(),
         }
     } else {
         match Ticket::from_headers(request.headers())
             .map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time()))
         {
-            Some(Ok(TicketClaims { grant, peer_key, .. })) => {
-                (Some(grant), Some(peer_key.unwrap_or(PublicKey::THROWAWAY)))
+            Some(Ok(TicketClaims { grant, peer_key, chunk_signer, .. })) => {
+                (Some(grant), Some(peer_key.unwrap_or(PublicKey::THROWAWAY)), chunk_signer)
             }
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),
         }
     };
 
-    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key });
+    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key, chunk_signer });
     next.run(request).await
 }
 
@@ -154,6 +155,7 @@ impl TransferService {
             };
 
             self.transfer_key = TransferKey::for_cell_pair(&secret, (!is_replication_call).then_some(account));
+            self.chunk_key = caller.chunk_signer.as_ref().map(|sender| ChunkKey::new(&secret, sender));
         }
 
         if let Call::RestoreObject(request) | Call::ObjectLock(ObjectLockCall::Restore(request)) = &call

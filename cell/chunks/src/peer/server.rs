@@ -22,6 +22,7 @@ use bulkhead_model::headers;
 use bulkhead_service::{
     auth::{self, Token},
     env::Clock,
+    listed,
     telemetry::trace_context,
 };
 use bytes::Bytes;
@@ -56,10 +57,10 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
         maintenance_body_memory_permits: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)),
     };
     Router::new()
-        .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
-        .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
-        .route(messages::CHUNK_PRESENCE_PATH, post(chunk_presence))
-        .route(DISK_SPACE_PATH, get(has_space))
+        .route(listed!("/chunks/{blob}/{index}"), put(put_chunk).patch(put_chunk).get(get_chunk))
+        .route(listed!("/chunks/{blob}/{index}/verify"), post(verify_chunk))
+        .route(listed!(messages::CHUNK_PRESENCE_PATH), post(chunk_presence))
+        .route(listed!(DISK_SPACE_PATH), get(has_space))
         .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require_token))
         .with_state(state)
 }

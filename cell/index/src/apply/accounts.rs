@@ -51,6 +51,9 @@ pub(super) fn put_account_record(
                 return Err(Rejection::CellFull { dimension: CapacityDimension::Accounts, used, max }.into());
             }
             transaction.cell_state.account_count += 1;
+            if let Some(secrets) = transaction.get(&keys::meta::cell_secrets())? {
+                transaction.put(keys::accounts::secret(account), &secrets.account_secret_seed);
+            }
             transaction.put(keys::accounts::totals(account), &AccountTotals::default());
         }
     }

@@ -41,6 +41,7 @@ mod replicas;
 mod restrictions;
 mod rewind;
 mod scheduled_deletions;
+mod secrets;
 mod sharing;
 mod ticks;
 mod tombstones;
@@ -61,6 +62,7 @@ use super::{
     metering::MeteringCommand,
     move_state::UNSERVED_EPOCH,
     record::Upload,
+    secrets::SecretCommand,
 };
 use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::ErasureConfig};
@@ -136,6 +138,8 @@ impl IndexStateMachine {
         transaction.erasure = self.erasure;
         transaction.may_have_stale_time = envelope.proposed_at.0 == 0;
 
+        // Copies of an account have other cell keys, so they need not learn that a secret was encrypted again.
+        let is_reencryption = matches!(envelope.command, Command::Secret(SecretCommand::Reencrypt(_)));
         let outcome: Outcome = match apply_command(
             &mut transaction,
             &envelope.request_id,
@@ -157,7 +161,9 @@ impl IndexStateMachine {
         sharing::remove_deleted_blob_rows(&mut transaction)?;
         pending_work::update_pending_work_index(&mut transaction)?;
         metering::update_version_counts(&mut transaction)?;
-        feeds::record_changes(&mut transaction)?;
+        if !is_reencryption {
+            feeds::record_changes(&mut transaction)?;
+        }
         inline::update_usage(&mut transaction)?;
         coding::track_changes(&mut transaction, self.erasure)?;
         Ok(ApplyOutput { mutations: transaction.into_mutations(), outcome: format::encode(&outcome).into() })
@@ -215,6 +221,7 @@ fn apply_command(
         Command::Move(_)
             | Command::Recovery(_)
             | Command::EncryptionKey(AccountKeyCommand::Rewrap(_))
+            | Command::Secret(SecretCommand::Reencrypt(_))
             | Command::Metering(MeteringCommand::DeleteOldRows { .. })
     );
 
@@ -226,6 +233,7 @@ fn apply_command(
             | Command::Recovery(_)
             | Command::TransitionStorageClass { .. }
             | Command::EncryptObject(_)
+            | Command::Secret(_)
             | Command::MaintainPacks(_)
             | Command::ResendReplicas(..)
             | Command::Replication(ReplicationCommand::UpdateStatus { .. })
@@ -327,6 +335,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::Replication(command) => replicas::run(transaction, command),
         Command::ResendReplicas(account, command) => replicas::mark_for_resending(transaction, account, command),
         Command::BucketImport(command) => bucket_import::run(transaction, *command),
+        Command::Secret(command) => secrets::run(transaction, command),
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
         Command::ChangeListener { account, bucket, id, command } => {

@@ -263,6 +263,7 @@ pub enum Command {
     Restriction(AccountId, crate::restrictions::RestrictionCommand),
     ResendReplicas(AccountId, crate::resend::ResendVersions),
     BucketImport(Box<BucketImportCommand>),
+    Secret(crate::secrets::SecretCommand),
 }
 
 impl Command {

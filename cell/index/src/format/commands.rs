@@ -137,7 +137,8 @@ impl Record for CommandEnvelope {
             Command::Recovery(_)
             | Command::Restriction(..)
             | Command::ResendReplicas(..)
-            | Command::BucketImport(_) => V15,
+            | Command::BucketImport(_)
+            | Command::Secret(_) => V15,
             Command::ChangeListener { command: ListenerCommand::OpenForAccount(_), .. } => V15,
             command if stores_version_of_format_15(command) || command.has_foreign_version_id() => V15,
             command if self.request_details.is_some() || has_object_of_format_14(command) => V14,

@@ -77,8 +77,9 @@ const V13: u8 = 13;
 /// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during
 /// failovers and restores.
 pub const V14: u8 = 14;
-/// Adds restrictions (recorded withdrawals of access), the recovery of cells, bucket quotas, bucket imports, and the
-/// history of rewritten deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
+/// Adds restrictions (recorded withdrawals of access), the recovery of cells, bucket quotas, bucket imports, the
+/// rotation of secrets, and the history of rewritten deduplication packs. From this format on, quotas and capacity
+/// count the bytes actually stored.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V15;
@@ -177,6 +178,7 @@ records! {
     BlobAncestry => "the ancestry of a blob",
     BucketQuotaRecord => "a bucket's quota",
     BucketImportRecord => "a bucket's import",
+    crate::secrets::CellSecrets => "the cell's secrets",
     StoredRestriction => "a restriction",
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",

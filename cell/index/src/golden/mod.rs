@@ -45,6 +45,7 @@ mod private_key;
 mod queues;
 mod relocation;
 mod rewinds;
+mod secrets;
 mod sharing;
 mod storage_classes;
 mod undo_transfer;

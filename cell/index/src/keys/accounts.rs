@@ -6,7 +6,7 @@
 //! | `02`, account | [`AccountTotals`] |
 //! | `03`, account | [`RateLimitsRecord`] |
 //! | `04`, account | [`AccountSettingsRecord`] |
-//! | `11`, account | [`AccountSecret`], if the account came from another cell |
+//! | `11`, account | [`AccountSecret`], unless it is derived from the cell key |
 //! | `12`, account | [`UndoDays`], if the account overrides the cell's default |
 //!
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in

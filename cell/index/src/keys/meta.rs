@@ -21,6 +21,7 @@
 //! | `26`, account | [`UncheckedAccountRecord`], during a recovery |
 //! | `27`, account | see `super::restrictions` |
 //! | `28` | [`LastFreshnessMarker`], once the control plane has written one |
+//! | `29` | [`CellSecrets`], once they have been rotated |
 
 use super::{Row, take_u64};
 use crate::{
@@ -32,6 +33,7 @@ use crate::{
     move_state::{MoveState, TransferPrivateKey},
     record::{BucketId, OpenUploadEpoch, UploadEpoch, Usage},
     replication::LatestReplicationJob,
+    secrets::CellSecrets,
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
@@ -56,6 +58,7 @@ const REPLICATION_JOB: u8 = 0x23;
 const LATEST_RECOVERY: u8 = 0x24;
 const GC_PROTECTED_EPOCHS: u8 = 0x25;
 const FRESHNESS_MARKER: u8 = 0x28;
+const CELL_SECRETS: u8 = 0x29;
 
 /// Prefix of the keys of [`open_upload_epoch`].
 pub const OPEN_UPLOAD_EPOCH_PREFIX: [u8; 1] = [OPEN_UPLOAD_EPOCH];
@@ -110,6 +113,10 @@ pub fn fleet_id() -> Row<StoredFleetId> {
 
 pub fn transfer_private_key() -> Row<TransferPrivateKey> {
     Row::new(FAMILY, vec![TRANSFER_PRIVATE_KEY])
+}
+
+pub fn cell_secrets() -> Row<CellSecrets> {
+    Row::new(FAMILY, vec![CELL_SECRETS])
 }
 
 pub fn fleet_recovery_notes() -> Row<DirectoryRecoveryNotes> {

@@ -43,7 +43,8 @@ impl RevocationKind {
         }
         if let Restriction::RevokedSession(_)
         | Restriction::RevokedShareLinks(_)
-        | Restriction::RevokedRoleSessions(_) = restriction
+        | Restriction::RevokedRoleSessions(_)
+        | Restriction::RevokedAccountSecret(_) = restriction
         {
             return Some((Self::Other, ""));
         }

@@ -15,6 +15,7 @@ mod vault_tokens;
 
 use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     command::Command,
     encryption::{AccountKeyCommand, RootKeys},
     format::ENCRYPTION_MIN_FORMAT,
@@ -39,7 +40,7 @@ use vault_tokens::TokenRenewals;
 pub struct RootKeyMaintenance {
     keyring: Keyring,
     /// The path of the root key file, and the cell key.
-    key_file_and_cell_key: (PathBuf, [u8; 32]),
+    key_file_and_cell_key: (PathBuf, CellKey),
     index: IndexHandle,
     env: Env,
     /// The list of root keys that was last read from the file and given to the keyring.
@@ -86,7 +87,7 @@ pub enum RootKeysError {
 }
 
 impl RootKeyMaintenance {
-    pub fn new(keyring: Keyring, key_file_and_cell_key: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
+    pub fn new(keyring: Keyring, key_file_and_cell_key: (PathBuf, CellKey), index: IndexHandle, env: Env) -> Self {
         let version_tracker = VaultKeyVersionTracker::new(keyring.clone(), index.clone(), env.clone());
         Self {
             keyring,
@@ -109,7 +110,7 @@ impl RootKeyMaintenance {
         let previous_list = self.key_list.clone();
         let tasks = self.env.tasks.clone();
         let reload_task = self.env.tasks.run_blocking_work(move || -> Result<_, RootKeysError> {
-            let key_list = RootKeyList::read(&file, cell_key)?;
+            let key_list = RootKeyList::read(&file, &cell_key)?;
             Ok(if previous_list.as_ref() == Some(&key_list) {
                 None
             } else {

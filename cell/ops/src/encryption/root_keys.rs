@@ -8,6 +8,7 @@ use super::{
     RootKeyError, Secret,
     vault::{self, VaultClient, VaultKeyConfig},
 };
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_index::encryption::{AccountKey, AccountKeyId, RootKeyName};
 use bulkhead_cell_limits::encryption::ROOT_KEYS_MAX;
 use bulkhead_model::AccountId;
@@ -76,7 +77,7 @@ impl RootKeyList {
     ///
     /// # Errors
     /// Fails on the first file that is unreadable or invalid.
-    pub fn read(path: &Path, cell_key: [u8; 32]) -> Result<Self, ConfigError> {
+    pub fn read(path: &Path, cell_key: &CellKey) -> Result<Self, ConfigError> {
         let file = match config::load::<RootKeysFile>(path) {
             Err(ConfigError::Unreadable { reason, .. }) if reason.kind() == std::io::ErrorKind::NotFound => {
                 RootKeysFile::default()
@@ -92,8 +93,8 @@ impl RootKeyList {
             RootKeyEntry::Vault(key) => Ok(KeySource::Vault(key)),
         };
 
-        let keys =
-            file.key.into_iter().map(read).chain([Ok(KeySource::Bytes(cell_key, None))]).collect::<Result<_, _>>()?;
+        let cell_keys = cell_key.all_bytes().into_iter().map(|bytes| Ok(KeySource::Bytes(bytes, None)));
+        let keys = file.key.into_iter().map(read).chain(cell_keys).collect::<Result<_, _>>()?;
         Ok(Self { keys, directory })
     }
 }
@@ -237,8 +238,8 @@ mod tests {
         for (name, text) in files {
             std::fs::write(dir.path().join(name), text).expect("writable");
         }
-        let key_list =
-            RootKeyList::read(&dir.path().join("root-keys.toml"), [7; 32]).map_err(|error| error.to_string())?;
+        let key_list = RootKeyList::read(&dir.path().join("root-keys.toml"), &CellKey::new([7; 32]))
+            .map_err(|error| error.to_string())?;
         let keys = RootKey::open_all(&key_list, &Tasks::default()).map_err(|error| error.to_string())?;
         Ok(keys.into_iter().map(|key| key.name.0).collect())
     }

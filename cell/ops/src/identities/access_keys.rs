@@ -20,6 +20,13 @@ pub struct NewAccessKey {
 }
 
 impl IdentityEdit<'_> {
+    /// Returns the secret of a key that this request creates. A retry returns the secret that an earlier attempt has
+    /// stored, because the cell key may have been rotated in between.
+    pub(super) fn secret_for_new_key(&self, id: &AccessKeyId, cell_key: &CellKey) -> Result<String, OpError> {
+        let stored = self.view.credential(id)?.and_then(|credential| cell_key.decrypt_secret(id, &credential).ok());
+        Ok(stored.unwrap_or_else(|| cell_key.derive_user_key_secret(id)))
+    }
+
     /// Returns the access keys of a user, ordered by their stored ids.
     ///
     /// # Errors
@@ -50,7 +57,7 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota: "AccessKeysPerUser", max: KEYS_PER_USER_MAX }.into());
         }
 
-        let secret = cell_key.derive_user_key_secret(&id);
+        let secret = self.secret_for_new_key(&id, cell_key)?;
         let credential = cell_key.encrypt_secret(self.rng, self.account, &id, &secret);
         let mut key = UserAccessKey {
             user,

@@ -156,7 +156,7 @@ impl IdentityEdit<'_> {
         let number = u64::try_from(self.request_id >> 64).unwrap_or_default();
         let new_stored_id =
             AccessKeyId::for_user(self.account, number.wrapping_add(self.key_ids_to_claim.len() as u64));
-        let generated_secret = cell_key.derive_user_key_secret(&new_stored_id);
+        let generated_secret = self.secret_for_new_key(&new_stored_id, cell_key)?;
         let chosen_secret = request.secret_access_key.as_ref().map(|secret| secret.0.clone());
         let id = request.access_key_id.clone().unwrap_or_else(|| new_stored_id.clone());
         let mut record = self.new_custom_key_record(request, id.clone(), manager)?;

@@ -423,7 +423,7 @@ impl IdentityEdit<'_> {
 
         // Encrypt with the account's secret instead of the cell key if possible, so that the session stays valid when
         // the account moves to another cell.
-        let account_token_key = CellKey::new(cell_key.account_secret(self.view.reader(), self.account)?);
+        let account_token_key = cell_key.session_key(self.view.reader(), self.account)?;
         let cell_key = if self.supports_account_moves { &account_token_key } else { cell_key };
         let token = session.to_token(cell_key, self.rng);
 

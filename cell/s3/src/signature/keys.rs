@@ -201,7 +201,7 @@ impl AccessKeyResolver {
 
     /// Decrypts a session token, and returns the session and its secret access key. Tokens are encrypted with a secret
     /// that belongs to the account and moves with it. Older builds, which could not move accounts, used the cell key,
-    /// so that is tried too.
+    /// so that is tried too until it is rotated.
     fn decrypt_session(
         &self,
         view: &IndexView,
@@ -214,8 +214,8 @@ impl AccessKeyResolver {
                 .map(|session| (session, encryption_key.derive_user_key_secret(key)))
         };
         let Some(account) = key.embedded_account_id() else { return Ok(None) };
-        Ok(decrypt_with(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?))
-            .or_else(|| decrypt_with(&self.cell_key)))
+        let session = decrypt_with(&self.cell_key.session_key(view.reader(), account)?);
+        Ok(session.or_else(|| Some(&self.cell_key).filter(|key| !key.has_been_rotated()).and_then(decrypt_with)))
     }
 
     /// Returns the holder of temporary credentials, with the holder's current permissions.

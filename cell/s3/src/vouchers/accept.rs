@@ -74,7 +74,10 @@ impl S3Api {
                 TrustedVoucher { voucher, cell_key: Some(delegation.cell_key) },
                 Scheme::Signed { issuer_key: delegation.issuer_key },
             )),
-            None => Voucher::decrypt(text, &self.voucher_keys.shared_key, scope, now)
+            None => self
+                .voucher_keys
+                .shared_key()
+                .and_then(|key| Voucher::decrypt(text, &key, scope, now))
                 .map(|voucher| (TrustedVoucher { voucher, cell_key: None }, Scheme::SharedKey)),
         };
         let Some((voucher, scheme)) = opened else {

@@ -34,7 +34,8 @@ pub struct SharedKey(CellKey);
 
 impl SharedKey {
     pub fn new(machine_token: &Token) -> Self {
-        let mac = Hmac::<Sha256>::new_from_slice(machine_token.as_bytes()).expect("HMAC takes keys of any length");
+        let mac =
+            Hmac::<Sha256>::new_from_slice(&machine_token.current_value()).expect("HMAC takes keys of any length");
         Self(CellKey::new(mac.chain_update(b"vouchers").finalize().into_bytes().into()))
     }
 }

@@ -1,7 +1,7 @@
 //! The part of the signer's cell: verifies a request for another cell, and issues a voucher or a proof for its body.
 
 use super::{
-    body_proof,
+    VoucherTrust, body_proof,
     encoding::{Voucher, scope_fields},
     keys::Authority,
 };
@@ -19,10 +19,11 @@ use crate::{
 };
 use bulkhead_cell_index::date::amz_date;
 use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, PART_BYTES_MAX, vouchers::VOUCHER_LIFETIME};
-use bulkhead_cell_ops::identities::attributes::CallerAttributes;
-use bulkhead_model::headers;
+use bulkhead_cell_ops::{OpError, identities::attributes::CallerAttributes};
+use bulkhead_model::{headers, rejection::Reason};
 use bulkhead_policy::{Caller, Policy};
 use bulkhead_s3::{credential, vouched_request};
+use bulkhead_service::delegation::KeyPair;
 use bytes::{Bytes, BytesMut};
 use http::{Method, StatusCode};
 use std::{sync::Arc, time::Duration};
@@ -65,17 +66,19 @@ impl S3Api {
 
         let keys = &self.voucher_keys;
         let clock = &self.node.env.clock;
-        let authority =
-            keys.find_or_update(|trust| trust.authority(account, &keys.public_key, clock.wall_time())).await;
-        match authority {
-            Some(Authority::Delegated(delegation)) => {
+        let find_authority = |trust: &VoucherTrust| {
+            keys.key_pairs()
+                .find_map(|pair| Some((trust.authority(account, &pair.public_key(), clock.wall_time())?, pair)))
+        };
+        match (keys.find_or_update(find_authority).await, keys.shared_key()) {
+            (Some((Authority::Delegated(delegation), key_pair)), _) => {
                 let request = self.verify_vouched_request(cx, scope).await?;
                 let voucher = self.build_voucher(&request.signer, scope, request.digest)?;
                 encode_within_limit(voucher, headers::VOUCHER_CHARACTERS_MAX, |voucher| {
-                    voucher.sign(&keys.key_pair, &delegation)
+                    voucher.sign(&key_pair, &delegation)
                 })
             }
-            Some(Authority::SharedKey) => {
+            (Some((Authority::SharedKey, _)), Some(shared_key)) => {
                 // A stolen machine must not be able to collect the signing keys of later days.
                 let latest_request_time = clock.wall_time().plus(Duration::from_secs(CLOCK_SKEW_SECONDS_MAX.into()));
                 if scope.date.as_str() > &amz_date(latest_request_time)[..8] {
@@ -90,10 +93,10 @@ impl S3Api {
                 let voucher =
                     self.build_voucher(&signer, scope, signer.signing_key_cache.get_or_derive(&secret, scope))?;
                 encode_within_limit(voucher, headers::ENCRYPTED_VOUCHER_CHARACTERS_MAX, |voucher| {
-                    voucher.encrypt(&keys.shared_key, &self.node.env.rng)
+                    voucher.encrypt(&shared_key, &self.node.env.rng)
                 })
             }
-            None => {
+            (Some((Authority::SharedKey, _)), None) | (None, _) => {
                 let message =
                     "Your account cannot use buckets in other cells until its cell has reached the control plane.";
                 Err(Error::new(Code::ServiceUnavailable, message).with_retry_after(1).mark_not_executed())
@@ -141,6 +144,7 @@ impl S3Api {
     /// Verifies the signatures of the chunks of the client's body, and discards the data. The bucket's cell applies the
     /// rate limits, which also pace this copy of the body.
     async fn prove_body(&self, cx: &mut RequestContext, scope: &CredentialScope) -> Result<Vec<u8>, Error> {
+        let key_pair = self.key_pair_for_proof(cx, scope)?;
         let request = self.verify_vouched_request(cx, scope).await?;
         let framing = BodyDeclaration::from_headers_without_checksum(&request.head)?.framing;
         let Framing::SignedChunks { is_trailer_signed } = framing else { return Err(Code::InvalidRequest.into()) };
@@ -160,7 +164,20 @@ impl S3Api {
         }
 
         let (_, chunks_digest) = decoder.finish()?;
-        Ok(body_proof::sign(&self.voucher_keys.key_pair, request.digest, chunks_digest))
+        Ok(body_proof::sign(&key_pair, request.digest, chunks_digest))
+    }
+
+    /// Returns the key pair that signed the request's voucher, which need not be the current one during a rotation.
+    fn key_pair_for_proof(&self, cx: &RequestContext, scope: &CredentialScope) -> Result<KeyPair, Error> {
+        let now = self.node.env.clock.wall_time();
+        let voucher = cx.head.headers.get(headers::KEY_VOUCHER);
+        let cell_key = voucher
+            .and_then(|text| Voucher::verify(text.as_bytes(), scope, now))
+            .map(|(_, delegation)| delegation.cell_key);
+
+        let mut key_pairs = self.voucher_keys.key_pairs();
+        let key_pair = key_pairs.find(|pair| cell_key.as_ref().is_none_or(|key| *key == pair.public_key()));
+        key_pair.ok_or_else(|| OpError::Overloaded(Reason::AccountMoving).into())
     }
 
     fn build_voucher(&self, signer: &Signer, scope: &CredentialScope, verifier: [u8; 32]) -> Result<Voucher, Error> {

@@ -38,6 +38,9 @@ pub struct VoucherTrust {
     scheme: Option<Scheme>,
     /// The scheme before the last change, and the time until which its vouchers are accepted.
     previous: Option<(Scheme, Timestamp)>,
+    /// The other keys of the control plane, while its key is being replaced.
+    #[serde(default)]
+    other_issuer_keys: Vec<String>,
     delegations: BTreeMap<AccountId, Delegation>,
 }
 
@@ -53,41 +56,46 @@ impl VoucherTrust {
             self.previous = self.scheme.replace(scheme).map(|previous| (previous, now.plus(PREVIOUS_SCHEME_GRACE)));
         }
 
+        self.other_issuer_keys = response.other_issuer_keys;
         self.delegations.extend(response.delegations.into_iter().map(|delegation| (delegation.account, delegation)));
         self.delegations.retain(|_, delegation| now < delegation.expires_at);
     }
 
     /// Whether the cell with this public key should ask for a new delegation for the account.
     pub fn needs_delegation(&self, account: AccountId, cell_key: &str, now: Timestamp) -> bool {
-        self.authority(account, cell_key, now.plus(DELEGATION_REMAINING_MIN)).is_none()
+        match self.authority(account, cell_key, now.plus(DELEGATION_REMAINING_MIN)) {
+            Some(Authority::Delegated(delegation)) => self.other_issuer_keys.contains(&delegation.issuer_key),
+            Some(Authority::SharedKey) => false,
+            None => true,
+        }
     }
 
     pub(super) fn authority(&self, account: AccountId, cell_key: &str, now: Timestamp) -> Option<Authority> {
         let Scheme::Signed { issuer_key } = self.scheme.as_ref()? else { return Some(Authority::SharedKey) };
         let delegation = self.delegations.get(&account)?;
-        let is_usable =
-            delegation.issuer_key == *issuer_key && delegation.cell_key == cell_key && now < delegation.expires_at;
+        let is_trusted =
+            delegation.issuer_key == *issuer_key || self.other_issuer_keys.contains(&delegation.issuer_key);
+        let is_usable = is_trusted && delegation.cell_key == cell_key && now < delegation.expires_at;
         is_usable.then(|| Authority::Delegated(delegation.clone()))
     }
 
     pub(super) fn accepts(&self, scheme: &Scheme, now: Timestamp) -> bool {
         self.scheme.as_ref() == Some(scheme)
+            || matches!(scheme, Scheme::Signed { issuer_key } if self.other_issuer_keys.contains(issuer_key))
             || self.previous.as_ref().is_some_and(|(previous, until)| previous == scheme && now < *until)
     }
 }
 
 /// A node's keys for vouchers.
 pub struct VoucherKeys {
-    pub(super) key_pair: KeyPair,
-    pub(super) public_key: String,
-    pub(super) shared_key: SharedKey,
+    admin_token: Token,
+    machine_token: Token,
     trust: watch::Receiver<VoucherTrust>,
     update_requests: mpsc::Sender<oneshot::Sender<()>>,
 }
 
 /// The means by which a background task keeps a node's [`VoucherTrust`] up to date.
 pub struct VoucherTrustUpdater {
-    pub public_key: String,
     pub trust: watch::Sender<VoucherTrust>,
     /// S3 requests that wait for an update. Dropping the sender ends the wait.
     pub requests: mpsc::Receiver<oneshot::Sender<()>>,
@@ -95,12 +103,24 @@ pub struct VoucherTrustUpdater {
 
 impl VoucherKeys {
     pub fn new(admin_token: &Token, machine_token: &Token) -> (Self, VoucherTrustUpdater) {
-        let key_pair = KeyPair::for_cell(admin_token);
-        let public_key = key_pair.public_key();
         let (trust_sender, trust) = watch::channel(VoucherTrust::default());
         let (update_requests, requests) = mpsc::channel(DELEGATION_WAITERS_MAX);
-        let updater = VoucherTrustUpdater { public_key: public_key.clone(), trust: trust_sender, requests };
-        (Self { key_pair, public_key, shared_key: SharedKey::new(machine_token), trust, update_requests }, updater)
+        let updater = VoucherTrustUpdater { trust: trust_sender, requests };
+        (
+            Self { admin_token: admin_token.clone(), machine_token: machine_token.clone(), trust, update_requests },
+            updater,
+        )
+    }
+
+    /// Returns the cell's key pairs, starting with the current one.
+    pub(super) fn key_pairs(&self) -> impl Iterator<Item = KeyPair> + use<> {
+        KeyPair::all_for_cell(&self.admin_token)
+    }
+
+    /// Returns `None` once the machine token is retired.
+    pub(super) fn shared_key(&self) -> Option<SharedKey> {
+        let shared_key = SharedKey::new(&self.machine_token);
+        (!self.machine_token.is_retired()).then_some(shared_key)
     }
 
     /// Returns the result of `find`. If there is none, tries again after asking the control plane for an update.
@@ -139,7 +159,7 @@ mod tests {
             issuer_key: issuer_key.into(),
             signature: String::new(),
         };
-        DelegationResponse { issuer_key: Some(issuer_key.into()), delegations: vec![delegation] }
+        DelegationResponse { issuer_key: Some(issuer_key.into()), delegations: vec![delegation], ..Default::default() }
     }
 
     #[test]
@@ -176,7 +196,10 @@ mod tests {
         assert!(trust.authority(account(), "cell", NOW.plus(DAY * 8)).is_some());
         assert!(trust.needs_delegation(account(), "new cell key", NOW));
 
-        trust.update(DelegationResponse { issuer_key: Some("new issuer".into()), delegations: Vec::new() }, NOW);
+        trust.update(
+            DelegationResponse { issuer_key: Some("new issuer".into()), delegations: Vec::new(), ..Default::default() },
+            NOW,
+        );
         assert!(trust.needs_delegation(account(), "cell", NOW));
     }
 }

@@ -179,7 +179,7 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
     let create_job = |n| {
         RootKeyMaintenance::new(
             cell.node(n).keyring.clone(),
-            (root_keys_file(n), CELL_KEY),
+            (root_keys_file(n), bulkhead_cell_index::cell_key::CellKey::new(CELL_KEY)),
             cell.node(n).index.clone(),
             cell.node(n).env.clone(),
         )

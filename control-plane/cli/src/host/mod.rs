@@ -143,6 +143,9 @@ pub enum Command {
     Revoke {
         /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
+        /// Revoke the host even if a cell could lose its majority or its last copy of some data.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         yes: TypedConfirmation,
         #[command(flatten)]
@@ -208,8 +211,8 @@ impl Command {
                     .await?,
                 ))
             }
-            Self::Revoke { host, yes: confirmation, wait } => {
-                revocation::revoke(&options.connect()?, &host, confirmation, wait).await
+            Self::Revoke { host, force, yes: confirmation, wait } => {
+                revocation::revoke(&options.connect()?, &host, force, confirmation, wait).await
             }
             Self::Remove { host, yes: confirmation, wait } => {
                 removal::remove(&options.connect()?, &host, confirmation, wait).await

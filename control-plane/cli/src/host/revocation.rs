@@ -8,16 +8,16 @@ use bulkhead_model::HostName;
 pub(super) async fn revoke(
     api: &Connection,
     name: &HostName,
+    force: bool,
     confirmation: TypedConfirmation,
     wait: WaitOption,
 ) -> Result<Output, CliError> {
     let host = api.call(hosts::SHOW.with_ids(name)).await?;
     let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
-    let warning =
-        format!("{host_table}This permanently cuts host {name} off. Its cells lose its nodes, even if they need them.");
+    let warning = format!("{host_table}This permanently cuts host {name} off. Its cells lose its nodes.");
     confirmation.confirm(&warning, name.as_str())?;
 
-    api.call(hosts::REVOKE.with_ids(name)).await?;
+    api.call(hosts::REVOKE.with_ids(name).with_query("force", force.then_some(true))).await?;
     let is_pending = |host: &&Host| host.lacks_revocations && !has_old_agent(host);
     let describe_pending = |hosts: &[Host]| hosts.iter().find(is_pending).map(describe_progress);
     let all_hosts = poll_hosts_until(api, wait, describe_pending).await?;
@@ -47,5 +47,6 @@ fn describe_result(revoked: &Host, unconfirmed: &[&Host]) -> String {
     if revoked.roles.control_plane {
         text.push_str("It has the CA's key, so a thief can issue another certificate. Keep it off your network.\n");
     }
+    text.push_str("If it was stolen, run `bulkhead secret rotate --all` next.\n");
     text + &format!("To put a new machine in its place, run `bulkhead host replace {name}`.\n")
 }

@@ -1,6 +1,7 @@
-//! `bulkhead tls`: creates a CA and certificates for mutual TLS. These commands need no control plane.
+//! `bulkhead tls`: creates a CA and certificates for mutual TLS.
 
 mod renew;
+mod request;
 
 #[cfg(any(test, fuzzing))]
 pub use renew::fuzz;
@@ -10,6 +11,7 @@ use crate::limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS};
 use bulkhead_control_plane::certificate_authority;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::text::format_count;
+use bulkhead_service::access::Role;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
@@ -17,6 +19,27 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
 };
+
+#[derive(Debug, Subcommand)]
+pub enum TlsCommand {
+    #[command(flatten)]
+    WithCaKey(Command),
+    /// Get a TLS certificate for this machine from the control plane.
+    ///
+    /// The control plane needs an [enrolment] section. Hosts get their certificates automatically.
+    #[command(after_help = "Example: bulkhead tls request --role router --role-token-file router.token \
+                      --address 10.64.0.11 --from 10.64.33.10:9004 --out tls")]
+    Request(request::Request),
+}
+
+impl TlsCommand {
+    pub async fn run(self) -> Result<Output, CliError> {
+        match self {
+            Self::WithCaKey(command) => command.run(&Clock::system()),
+            Self::Request(request) => request.run().await,
+        }
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -36,9 +59,8 @@ pub enum Command {
     ///
     /// An existing certificate with the same name is replaced. Running processes load the new certificate without a
     /// restart.
-    #[command(
-        after_help = "Example: bulkhead tls issue --authority fleet-ca --name c1-1 --address 10.64.0.11 --out tls"
-    )]
+    #[command(after_help = "Example: bulkhead tls issue --authority fleet-ca --name c1-1 --role node.c1 \
+                      --address 10.64.0.11 --out tls")]
     Issue {
         /// Directory containing ca.crt and ca.key.
         #[arg(long, value_name = "DIR")]
@@ -46,6 +68,9 @@ pub enum Command {
         /// Subject of the certificate, also used for the file names NAME.crt and NAME.key.
         #[arg(long)]
         name: String,
+        /// Role of the process: control-plane, router, node.CELL, dns or worker. Omit for an operator.
+        #[arg(long)]
+        role: Option<Role>,
         /// IP addresses of the process, separated by commas. Omit for an operator's certificate.
         #[arg(long, value_delimiter = ',', value_parser = crate::node::parse_address::<IpAddr>)]
         address: Vec<IpAddr>,
@@ -84,7 +109,7 @@ impl Command {
                     out.display()
                 )))
             }
-            Self::Issue { authority: authority_dir, name, address, out, days } => {
+            Self::Issue { authority: authority_dir, name, role, address, out, days } => {
                 let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
                 if name.is_empty() || name.starts_with('.') || !name.chars().all(is_name_char) || name == "ca" {
                     let advice = "use only letters, digits, '-', '_' and '.', and do not start with '.' or use \"ca\"";
@@ -101,8 +126,9 @@ impl Command {
 
                 let hosts: Vec<String> = address.iter().map(ToString::to_string).collect();
                 let pem = fs::read_to_string(&key_file).map_err(read_error)?;
+                let pem = pem.trim_start_matches('\u{feff}');
                 let certificate_and_key =
-                    certificate_authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
+                    certificate_authority::issue_with_role(pem, (&name, role), &hosts, days, clock)?;
                 write_certificate_and_key(&out, &name, &certificate_and_key)?;
 
                 let output_stem = out.join(&name);
@@ -144,7 +170,8 @@ mod tests {
 
         let issue = |name: &str| {
             let address = vec!["10.1.1.1".parse().expect("an address")];
-            Command::Issue { authority: ca.clone(), name: name.into(), address, out: out.clone(), days: 1 }.run(&clock)
+            Command::Issue { role: None, authority: ca.clone(), name: name.into(), address, out: out.clone(), days: 1 }
+                .run(&clock)
         };
 
         issue("c1-1").expect("issued");

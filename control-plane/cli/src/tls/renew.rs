@@ -257,7 +257,7 @@ mod tests {
             let authority = self.path(ca);
             let out = self.path("tls");
             let address = vec!["10.1.1.1".parse().expect("an address")];
-            let issue = Command::Issue { authority, name: name.into(), address, out, days: 90 };
+            let issue = Command::Issue { authority, name: name.into(), role: None, address, out, days: 90 };
             issue.run(&self.clock).expect("issued");
         }
 

@@ -43,15 +43,9 @@ pub async fn create(
     Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: request.role, token })))
 }
 
-/// The admin token that is set in this node's configuration instead of being created through the API.
-#[derive(Clone)]
-pub struct InitialToken {
-    pub digest: String,
-}
-
 pub async fn list(
     State(cx): State<Context>,
-    Extension(initial_token): Extension<InitialToken>,
+    Extension(authenticator): Extension<std::sync::Arc<crate::http::access::Authenticator>>,
 ) -> ApiResult<Vec<TokenInfo>> {
     let view = cx.directory.linearizable_view().await?;
     let tokens = read::tokens(&view)?.into_iter().map(|(name, record)| TokenInfo {
@@ -61,7 +55,7 @@ pub async fn list(
     });
 
     let created_at = read::fleet(&view)?.map(|fleet| fleet.id_assigned_at).unwrap_or_default();
-    let is_initial_token_valid = !read::is_token_revoked(&view, &initial_token.digest)?;
+    let is_initial_token_valid = !read::is_token_revoked(&view, &authenticator.initial_token_digest())?;
     Ok(Json(
         tokens
             .chain(is_initial_token_valid.then(|| TokenInfo {
@@ -75,7 +69,7 @@ pub async fn list(
 
 pub async fn revoke(
     State(cx): State<Context>,
-    Extension(initial_token): Extension<InitialToken>,
+    Extension(authenticator): Extension<std::sync::Arc<crate::http::access::Authenticator>>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, HttpError> {
     if name.starts_with(SSO_CALLER_PREFIX) {
@@ -86,7 +80,7 @@ pub async fn revoke(
     {
         return Err(HttpError::conflict(
             "the initial token cannot be revoked, because the standalone server needs it to start. To replace it, \
-             write a new token to admin.token on the server and on each control plane host, and restart them",
+             run `bulkhead secret rotate admin-token`",
         ));
     }
 
@@ -97,7 +91,7 @@ pub async fn revoke(
                  `bulkhead token create --name NAME --role admin`, then use it to revoke this one",
             ));
         }
-        INITIAL_TOKEN_NAME => Command::RevokeInitialToken { digest: initial_token.digest },
+        INITIAL_TOKEN_NAME => Command::RevokeInitialToken { digest: authenticator.initial_token_digest() },
         _ => Command::RevokeToken { name },
     };
 

@@ -134,6 +134,7 @@ pub async fn claim(
     if id.is_reserved() && id.embedded_account_id() != Some(account) {
         return Err(HttpError::bad_request(format!("the access key id {id} has a form that is reserved")));
     }
+    crate::http::machines::require_account(&cx.directory, account).await?;
     require_format(&cx).await?;
 
     // While the directory is on hold, it may lack claims. An account can still change the keys that it has claimed.

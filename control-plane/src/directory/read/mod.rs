@@ -6,6 +6,7 @@ pub mod hosts;
 pub mod key_claims;
 pub mod moves;
 pub mod placement;
+pub mod secrets;
 pub mod tombstones;
 pub mod workers;
 

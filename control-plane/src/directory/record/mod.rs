@@ -27,6 +27,7 @@ pub mod lost_node;
 pub mod moves;
 pub mod placement;
 pub mod rollout;
+pub mod secrets;
 pub mod setting;
 pub mod workers;
 

@@ -36,7 +36,7 @@ use bulkhead_hosting::protocol::{
     EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, MachineHardware, Secret,
 };
 use bulkhead_model::HostName;
-use bulkhead_service::{auth::Token, build};
+use bulkhead_service::{access::Role as CertificateRole, auth::Token, build};
 use std::collections::BTreeMap;
 
 /// Bytes of an uncompressed P-256 point.
@@ -110,16 +110,20 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
     check_identity_is_free(&cx, &invitation_digest, &name, &record)?;
 
     // Do everything that can fail before the invitation is consumed.
-    let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, host_provisioner.secret(*secret)?)));
+    let view = cx.directory.linearizable_view().await?;
+    let secrets =
+        FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, host_provisioner.secret(&view, *secret)?)));
+    let role = if roles.control_plane { CertificateRole::ControlPlane } else { CertificateRole::Host };
     let enrol_response = EnrolResponse {
         az,
-        certificate: host_provisioner.issue_tls_certificate(&name, &record)?,
-        ca: host_provisioner.ca_certificate()?,
+        certificate: host_provisioner.issue_tls_certificate(&view, (&name, &record), role)?,
+        ca: host_provisioner.ca_certificates(&view)?,
         secrets: secrets.collect::<Result<_, HttpError>>()?,
         control_plane_addresses: host_provisioner.control_plane_addresses(),
         region: host_provisioner.config.region.clone(),
         domains: host_provisioner.config.domains.clone(),
     };
+    drop(view);
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
     let record = Box::new(record);

@@ -22,9 +22,9 @@ use crate::{
         extract::{self, JsonBody},
         routes::Routes,
     },
-    limits::hosts::{INVITATION_SECONDS_MAX, TLS_CERTIFICATE_RENEWAL_MARGIN},
+    limits::hosts::INVITATION_SECONDS_MAX,
     provision::{
-        hosts::{HostProvisioner, rules::GROWTH_ADVICE},
+        hosts::{DueCertificates, HostProvisioner, rules::GROWTH_ADVICE},
         long_poll,
     },
     secrets,
@@ -38,7 +38,10 @@ use bulkhead_model::{Az, HostName, NodeId};
 use bulkhead_service::tls;
 use bulkhead_worker::limits::workers::REGION_OR_BUILD_BYTES_MAX;
 use http::StatusCode;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 const WORKERS_NEED_UPGRADE: &str = "transfer workers require a finished upgrade; see `bulkhead rollout status`";
 
@@ -154,7 +157,7 @@ async fn create_invitation(
         )));
     }
 
-    let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificate()?)
+    let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificates(&cx.directory.local_view())?)
         .ok_or_else(|| HttpError::execution_failed("the CA file contains no certificate"))?;
     let warnings = check_standalone_server(cx).await?;
     let token = secrets::generate_secret(&cx.env.rng);
@@ -258,7 +261,12 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
     let host_provisioner = require_host_provisioner(&cx)?;
     let stop_response = || {
         let desired_state = host_provisioner.desired_state_of_removed_host();
-        Json(ReportResponse { desired_state, certificate: None, desired_state_etag: None })
+        Json(ReportResponse {
+            desired_state,
+            certificate: None,
+            role_certificates: BTreeMap::new(),
+            desired_state_etag: None,
+        })
     };
     let Some(name) =
         caller::current_name().strip_prefix(HOST_CALLER_PREFIX).map(extract::parse_id::<HostName>).transpose()?
@@ -266,13 +274,15 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
         return Ok(stop_response());
     };
 
-    let needs_tls_renewal = report
-        .certificate_expires_at
-        .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN));
-    let last_etag = report.last_desired_state_etag.take().filter(|_| !needs_tls_renewal);
+    let last_etag = report.last_desired_state_etag.take();
     let config_changed_at = report.config_changed_at;
-    host_provisioner.reports.record(name.clone(), report);
-    if let Some(last_etag) = last_etag {
+    host_provisioner.reports.record(name.clone(), report.clone());
+
+    let view = cx.directory.local_view();
+    let record = read::hosts::host(&view, &name)?;
+    let due = record.map(|record| host_provisioner.due_certificates(&view, (&name, &record), &report)).transpose()?;
+    drop(view);
+    if let Some(last_etag) = last_etag.filter(|_| due.unwrap_or_default() == DueCertificates::default()) {
         cx.env
             .tasks
             .stop_token()
@@ -296,12 +306,20 @@ async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostRe
         return Ok(stop_response());
     }
 
-    let certificate = needs_tls_renewal.then(|| host_provisioner.issue_tls_certificate(&name, &record)).transpose()?;
+    let due = host_provisioner.due_certificates(&view, (&name, &record), &report)?;
+    let issue = |role| host_provisioner.issue_tls_certificate(&view, (&name, &record), role);
+    let certificate = due.own.map(issue).transpose()?;
+    let mut role_certificates = BTreeMap::new();
+    for role in due.processes {
+        role_certificates.insert(role.to_string(), issue(role)?);
+    }
+
     let desired_state = host_provisioner.build_desired_state(&view, &name, &record)?;
     Ok(Json(ReportResponse {
         desired_state_etag: Some(long_poll::desired_state_etag(&desired_state)),
         desired_state,
         certificate,
+        role_certificates,
     }))
 }
 

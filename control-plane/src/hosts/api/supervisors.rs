@@ -7,6 +7,7 @@ use crate::{
         access::WORKER_CALLER,
         error::{ApiResult, HttpError},
         extract::JsonBody,
+        machines,
     },
     provision::{long_poll, terraform::supervisors::Supervisors},
     rollouts::api::download_program,
@@ -16,6 +17,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer};
+use bulkhead_service::access::Role;
 
 fn require_supervisors(cx: &Context) -> Result<&Supervisors, HttpError> {
     cx.provisioner
@@ -33,6 +35,14 @@ pub async fn report(
     if caller::current_name() == WORKER_CALLER && !is_worker {
         return Err(HttpError::forbidden("the workers' token can report only on workers"));
     }
+
+    let process = match &server {
+        SupervisedServer::Node { cell, .. } => Role::Node(cell.clone()),
+        SupervisedServer::Router { .. } => Role::Router,
+        SupervisedServer::ControlPlane { .. } => Role::ControlPlane,
+        SupervisedServer::Worker { .. } => Role::Worker,
+    };
+    machines::require_role(&process)?;
 
     // Until the fleet has finished upgrading to directory format 12, the worker could be told to run a build that does
     // not support the worker role.

@@ -52,8 +52,7 @@ enum RoleSource {
 
 /// Issues and checks session tokens.
 pub struct Sessions {
-    signing_key: hmac::Key,
-    fingerprint_key: hmac::Key,
+    master_token: Token,
     lifetime: Duration,
     sso: Option<SsoConfig>,
     id_token_verifier: TokenVerifier,
@@ -65,20 +64,24 @@ impl Sessions {
     /// single node without a peer token uses random keys, so a restart ends its sessions. The keys are not derived from
     /// the admin token, because its holders could then forge sessions even after it is revoked.
     pub fn new(peer_token: Option<&Token>, lifetime_minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
-        let master_key = match peer_token {
-            Some(token) => hmac::Key::new(HMAC_SHA256, token.as_bytes()),
-            None => hmac::Key::new(HMAC_SHA256, crate::secrets::generate_token(&env.rng).as_bytes()),
-        };
-
-        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&master_key, purpose.as_bytes()).as_ref());
+        let random_token = || Token::new(&crate::secrets::generate_token(&env.rng)).expect("64 hex digits");
         Self {
-            signing_key: derive("operator session signature v1"),
-            fingerprint_key: derive("operator session fingerprint v1"),
+            master_token: peer_token.cloned().unwrap_or_else(random_token),
             lifetime: Duration::from_secs(lifetime_minutes * 60),
             sso,
             id_token_verifier: TokenVerifier::new(env.clone()),
             clock: env.clock.clone(),
         }
+    }
+
+    /// Derives a key from the token's current value, so that a rotation ends all sessions.
+    fn key(&self, purpose: &str) -> hmac::Key {
+        let master_key = hmac::Key::new(HMAC_SHA256, &self.master_token.current_value());
+        hmac::Key::new(HMAC_SHA256, hmac::sign(&master_key, purpose.as_bytes()).as_ref())
+    }
+
+    fn signing_key(&self) -> hmac::Key {
+        self.key("operator session signature v1")
     }
 
     /// Issues a session to a caller who has presented the API token with this digest.
@@ -149,21 +152,21 @@ impl Sessions {
         let expires = issued.plus(self.lifetime);
         let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, role_source, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
-        let mac = BASE64.encode(hmac::sign(&self.signing_key, payload.as_bytes()));
+        let mac = BASE64.encode(hmac::sign(&self.signing_key(), payload.as_bytes()));
         CreatedSession { token: format!("{TOKEN_PREFIX}{payload}.{mac}"), name, role, expires_at: expires }
     }
 
     /// Parses the payload, but only after its MAC is verified.
     fn verify_payload(&self, token: &str) -> Option<Payload> {
         let (payload, mac) = token.strip_prefix(TOKEN_PREFIX)?.split_once('.')?;
-        hmac::verify(&self.signing_key, payload.as_bytes(), &BASE64.decode(mac).ok()?).ok()?;
+        hmac::verify(&self.signing_key(), payload.as_bytes(), &BASE64.decode(mac).ok()?).ok()?;
         serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
     }
 
     /// Returns a keyed hash of an API token's digest. The key prevents the holder of a session from testing guesses of
     /// the API token.
     fn fingerprint(&self, digest: &str) -> String {
-        BASE64.encode(hmac::sign(&self.fingerprint_key, digest.as_bytes()))
+        BASE64.encode(hmac::sign(&self.key("operator session fingerprint v1"), digest.as_bytes()))
     }
 }
 

@@ -86,6 +86,32 @@ fn add_standalone_server(lines: &mut GoldenLines) {
     lines.add_command("RegisterStandaloneServer", command);
 }
 
+fn add_rotation(lines: &mut GoldenLines) {
+    use crate::directory::record::secrets::{Replacement, Rotation, SecretHistory, SecretName, Step};
+    use bulkhead_hosting::protocol::{FleetSecret, Secret};
+
+    let replacement = Replacement { previous: Secret("p".into()), new: Some(Secret("n".into())) };
+    let history = SecretHistory {
+        revision: 1,
+        rotated_at: SecretName::ALL.map(|(name, _)| (name, Timestamp(2))).into(),
+        token_revision: 3,
+        transfer_key_revisions: [("c1".parse().expect("a valid name"), 4)].into(),
+        is_recovery_file_outdated: true,
+    };
+    let rotation = Rotation {
+        started_at: Timestamp(5),
+        names: [SecretName::Ca].into(),
+        step: Step::Reencrypt,
+        files: [(FleetSecret::CaKey, replacement.clone())].into(),
+        ca_certificates: Some(replacement),
+        backup_key: Some(("f".into(), Secret("k".into()))),
+    };
+
+    lines.add("SecretHistory", &history);
+    lines.add("Rotation", &rotation);
+    lines.add_command("UpdateSecrets", crate::rotation::command::UpdateSecrets { history, rotation: Some(rotation) });
+}
+
 #[test]
 fn directory_format_13_host_encodings_are_stable() {
     let mut lines = GoldenLines::default();
@@ -113,5 +139,6 @@ fn directory_format_13_host_encodings_are_stable() {
     lines.add_command("RecordTargetCheck", BackupCommand::RecordTargetCheck { target_changed_at: Timestamp(4), check });
     lines.add_command("DeleteTargetCheck", BackupCommand::DeleteTargetCheck(TargetChecker::Worker("w".into())));
     add_standalone_server(&mut lines);
+    add_rotation(&mut lines);
     lines.assert_matches(include_str!("v13_hosts.txt"));
 }

@@ -1,15 +1,24 @@
 //! `/v1/certificates`: processes report which TLS certificates they use.
 
-use crate::{context::Context, http::extract::JsonBody};
+use crate::{
+    context::Context,
+    http::{error::HttpError, extract::JsonBody, machines},
+};
 use axum::{Extension, extract::State};
 use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates};
-use bulkhead_service::http::ClientAddress;
+use bulkhead_service::{access::Role, http::ClientAddress};
 
 pub async fn record_certificate_report(
     State(cx): State<Context>,
     peer: Option<Extension<ClientAddress>>,
     JsonBody(mut report): JsonBody<ReportTlsCertificates>,
-) {
+) -> Result<(), HttpError> {
+    machines::require_role(&match &report.process {
+        FleetProcess::Node { cell, .. } => Role::Node(cell.clone()),
+        FleetProcess::ControlPlane { .. } => Role::ControlPlane,
+        FleetProcess::Router { .. } => Role::Router,
+    })?;
+
     // A router that listens on all interfaces does not know its own IP address, so use the source address of this
     // connection.
     if let (FleetProcess::Router { admin_address }, Some(Extension(ClientAddress(peer_address)))) =
@@ -29,4 +38,5 @@ pub async fn record_certificate_report(
     }
 
     cx.process_reports.record_report(report);
+    Ok(())
 }

@@ -5,6 +5,7 @@ mod capacity;
 pub mod cells;
 mod hosts;
 mod purposes;
+mod secrets;
 
 use self::{capacity::CapacityCheck, purposes::CellPurposes};
 use super::rules::{self, DetectedProblem};
@@ -251,6 +252,10 @@ fn control_plane_problems(
     let import_job = cx.job_runner.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB_NAME);
     detected_problems.extend(import_job.as_ref().and_then(rules::action_needed::restriction_import_problem));
     detected_problems.extend(cx.health.signed_vouchers_blocker.lock().as_deref().map(rules::unsigned_vouchers_problem));
+    detected_problems.extend(
+        secrets::problems(cx, now)
+            .unwrap_or_else(|error| vec![rules::health_unknown_problem("secrets", error.to_string())]),
+    );
     detected_problems.extend(rules::process_problems(report_times, &members, cx.node_id, uptime, now));
     detected_problems
 }

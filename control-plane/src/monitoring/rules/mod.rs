@@ -17,6 +17,7 @@ mod operations;
 mod processes;
 mod queues;
 mod requests;
+pub mod secrets;
 pub mod slo;
 pub mod standalone;
 mod workers;

@@ -1,20 +1,13 @@
-//! Builds a host's desired state, which its agent applies, from the host's record. Also issues the host's TLS
-//! certificate.
+//! Builds a host's desired state, which its agent applies, from the host's record.
 
 use super::{HostProvisioner, rollouts};
 use crate::{
-    certificate_authority,
     directory::{
         format, read,
         record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
         rules::cell::is_being_stamped,
     },
-    limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
-    provision::{
-        ProvisionError,
-        long_poll::desired_state_etag,
-        tokens::{self, derive_cell_secret},
-    },
+    provision::{ProvisionError, long_poll::desired_state_etag},
 };
 use bulkhead_hosting::{
     files::to_toml,
@@ -27,17 +20,12 @@ use bulkhead_hosting::{
 use bulkhead_model::{HostName, Timestamp};
 use bulkhead_raft_store::StateReader;
 use bulkhead_service::auth::Token;
-use std::{collections::BTreeMap, fs, net::IpAddr, path::Path};
+use std::{collections::BTreeMap, net::IpAddr};
 
 /// The inputs that the desired states of all hosts share: the version of the in-memory index of host records, the
-/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, and the
-/// time at which the configuration of the hosts was changed.
-pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>, Option<Timestamp>);
-
-fn read_text(file: &Path) -> Result<String, ProvisionError> {
-    let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
+/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, the time
+/// at which the configuration of the hosts was changed, and the revision of the fleet's secrets.
+pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>, Option<Timestamp>, u64);
 
 impl HostProvisioner {
     /// The addresses of the control plane's voters. A standalone server comes last, and is listed even after it has
@@ -99,9 +87,10 @@ impl HostProvisioner {
             runs_router: host.runs_router,
             routers_serve_only_plain_http: self.routers_serve_only_plain_http()?,
             config: self.config_for_host(view, host, worker.is_some())?,
-            secrets: self.missing_secrets(name, host)?,
+            secrets: self.missing_secrets(view, name, host)?,
             removed_processes: self.removed_processes(view, name, host, worker.is_some())?,
             revoked_keys: read::hosts::revoked_keys(view)?,
+            rotation: Self::rotation_step(view, host)?,
             worker,
             nodes,
         })
@@ -114,7 +103,15 @@ impl HostProvisioner {
             let format = self.directory.raft_replica().format_version();
             let is_plain_http = self.routers_serve_only_plain_http()?;
             let config_changed_at = read::host_config::changed_at(&self.directory.local_view())?;
-            Ok((self.index()?.version, self.control_plane_addresses(), format, is_plain_http, config_changed_at))
+            let revision = read::secrets::history(&self.directory.local_view())?.revision;
+            Ok((
+                self.index()?.version,
+                self.control_plane_addresses(),
+                format,
+                is_plain_http,
+                config_changed_at,
+                revision,
+            ))
         };
 
         let is_unchanged = || {
@@ -146,8 +143,7 @@ impl HostProvisioner {
         host: &HostRecord,
     ) -> Result<Option<WorkerSetup>, ProvisionError> {
         let Some(WorkerRole { region }) = self.worker_role(view, name, host)? else { return Ok(None) };
-        let token =
-            tokens::worker_token(&self.config.host_dir().secret_file(FleetSecret::FleetKey), &host.token_digest)?;
+        let token = self.fleet_key(view)?.worker_token(&host.token_digest);
         Ok(Some(WorkerSetup { region, token: Secret(token) }))
     }
 
@@ -159,7 +155,7 @@ impl HostProvisioner {
             return Ok(None);
         }
 
-        Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
+        Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::parse(&setup.token.0).expect("64 hex digits")))
     }
 
     /// Returns whether every router serves only plain HTTP and listens on all network interfaces. The result is false
@@ -202,6 +198,7 @@ impl HostProvisioner {
     /// Returns the secrets that a host needs for its roles and has reported as missing.
     fn missing_secrets(
         &self,
+        view: &dyn StateReader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<BTreeMap<FleetSecret, Secret>, ProvisionError> {
@@ -209,7 +206,7 @@ impl HostProvisioner {
         let needed = FleetSecret::for_roles(host.roles()).iter().filter(|secret| missing.contains(secret));
         // A fleet that an old build created does not have every secret.
         let exists = |secret: &&FleetSecret| self.config.host_dir().secret_file(**secret).exists();
-        needed.filter(exists).map(|secret| Ok((*secret, self.secret(*secret)?))).collect()
+        needed.filter(exists).map(|secret| Ok((*secret, self.secret(view, *secret)?))).collect()
     }
 
     /// Returns the processes of the roles that were removed from a host. A control plane node keeps running until it
@@ -238,42 +235,15 @@ impl HostProvisioner {
             None => to_toml(&self.blueprints.for_cell(&node.cell, &cell.blueprint, &cell.blueprint_hash)?),
         };
 
-        let fleet_key_file = self.config.host_dir().secret_file(FleetSecret::FleetKey);
-        let derive_secret = |purpose| derive_cell_secret(&fleet_key_file, &node.cell, purpose).map(Secret);
+        let fleet_key = self.fleet_key(view)?;
         Ok(Some(NodeSetup {
             region: cell.region_or(&self.config.region).into(),
             blueprint,
-            admin_token: derive_secret("admin")?,
-            peer_token: derive_secret("peer")?,
-            cell_key: derive_secret("key")?,
+            admin_token: Secret(fleet_key.cell_token(&node.cell, "admin")),
+            peer_token: Secret(fleet_key.cell_token(&node.cell, "peer")),
+            cell_key: Secret(fleet_key.cell_key(&node.cell)),
             is_cell_being_certified: is_being_stamped(&cell.state),
             allocation: read::placement::allocation(view, node)?,
         }))
-    }
-
-    pub fn secret(&self, secret: FleetSecret) -> Result<Secret, ProvisionError> {
-        read_text(&self.config.host_dir().secret_file(secret)).map(Secret)
-    }
-
-    /// The certificate of the fleet's CA.
-    pub fn ca_certificate(&self) -> Result<String, ProvisionError> {
-        read_text(&self.config.host_dir().mutual_tls_files().ca)
-    }
-
-    /// Issues a TLS certificate for a host's public key and address. The CA's certificate is appended for machines that
-    /// know only the CA's fingerprint.
-    pub fn issue_tls_certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
-        let ca_key = self.secret(FleetSecret::CaKey)?;
-        let key = hex::decode(&host.public_key).unwrap_or_default();
-        let certificate = certificate_authority::issue_for_public_key(
-            &ca_key.0,
-            name.as_str(),
-            host.address,
-            &key,
-            TLS_CERTIFICATE_VALIDITY_DAYS,
-            &self.clock,
-        );
-
-        Ok(certificate? + &self.ca_certificate()?)
     }
 }

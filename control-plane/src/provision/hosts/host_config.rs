@@ -3,21 +3,19 @@
 use super::HostProvisioner;
 use crate::{
     directory::{command::host_config::ConfigureHosts, read, record::hosts::HostRecord},
-    provision::{ProvisionError, tokens},
+    provision::ProvisionError,
 };
-use bulkhead_hosting::{
-    host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients},
-    protocol::FleetSecret,
-};
+use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients};
 use bulkhead_raft_store::StateReader;
 use bulkhead_service::env::Rng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use std::sync::Arc;
 
 impl HostProvisioner {
-    fn host_config_key(&self) -> Result<LessSafeKey, ProvisionError> {
-        let key = tokens::host_config_key(&self.config.host_dir().secret_file(FleetSecret::FleetKey))?;
-        Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("the key has 32 bytes")))
+    /// Returns the keys of the configuration. The first one encrypts.
+    fn host_config_keys(&self, view: &dyn StateReader) -> Result<Vec<LessSafeKey>, ProvisionError> {
+        let to_cipher = |key: &[u8; 32]| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("32 bytes"));
+        Ok(self.fleet_key(view)?.host_config_keys().iter().map(to_cipher).collect())
     }
 
     pub fn encrypt_host_config(&self, config: &HostConfig, rng: &Rng) -> Result<Vec<u8>, ProvisionError> {
@@ -25,7 +23,7 @@ impl HostProvisioner {
         rng.fill(&mut nonce);
 
         let mut data = serde_json::to_vec(config).expect("plain data with string keys");
-        self.host_config_key()?
+        self.host_config_keys(&self.directory.local_view())?[0]
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut data)
             .expect("the size of a request is within the limit of AES-GCM");
         Ok([&nonce[..], &data].concat())
@@ -36,8 +34,9 @@ impl HostProvisioner {
         let Some(changed_at) = read::host_config::changed_at(view)? else { return Ok(None) };
         let mut cached = self.host_config_cache.lock();
         if cached.as_ref().is_none_or(|cached| cached.changed_at != changed_at) {
-            let key = self.host_config_key()?;
-            let config = read::host_config::encrypted(view)?.and_then(|mut encrypted| {
+            let encrypted = read::host_config::encrypted(view)?;
+            let config = self.host_config_keys(view)?.iter().find_map(|key| {
+                let mut encrypted = encrypted.clone()?;
                 let (nonce, data) = encrypted.0.split_first_chunk_mut::<NONCE_LEN>()?;
                 let json = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), data).ok()?;
                 serde_json::from_slice(json).ok()

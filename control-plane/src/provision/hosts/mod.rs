@@ -14,8 +14,11 @@ mod nodes;
 pub mod placement;
 mod rollouts;
 pub mod rules;
+mod secrets;
 #[cfg(test)]
 mod tests;
+
+pub use secrets::DueCertificates;
 
 use super::{ProvisionError, blueprints::BlueprintStore, long_poll::LongPoll, reports::LatestReports};
 use crate::{

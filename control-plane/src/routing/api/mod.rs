@@ -86,6 +86,7 @@ async fn freshness_marker(
     State(cx): State<Context>,
     extract::JsonBody(lookup): extract::JsonBody<FreshnessMarkerLookup>,
 ) -> ApiResult<Timestamp> {
+    crate::http::machines::require_cell(&lookup.cell)?;
     let view = cx.directory.linearizable_view().await?;
     let is_in_service = read::cell(&view, &lookup.cell)?.is_some_and(|record| cell::is_routed(&record.state))
         && !read::restrictions(&view, None)?.is_expelled(&lookup.cell, lookup.node);
@@ -99,6 +100,7 @@ async fn look_up(
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     extract::JsonBody(lookup): extract::JsonBody<RouteLookup>,
 ) -> ApiResult<CellRoutes> {
+    crate::http::machines::require_cell(&lookup.cell)?;
     cx.require_directory_verified().await?;
     publisher.ensure_generation_started(&cx.directory).await?;
     publisher.sync_with_leader(&cx.directory).await?;

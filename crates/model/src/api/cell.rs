@@ -27,6 +27,8 @@
 //! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`INVENTORY_PAGE_BUCKETS_MAX`] |
 //! | `GET /admin/v1/holdings/configuration` | – | [`StoredConfiguration`] |
 //! | `PUT /admin/v1/fleet/notes` | a string | – |
+//! | `POST /admin/v1/secrets/rotate` | [`RotateCellSecrets`] | the next value of `after`, or `null` at the end; idempotent |
+//! | `POST /admin/v1/accounts/{account}/rekey` | – | `204`; ends all sessions and share links |
 //! | `POST /admin/v1/public-key` | – | the 32 bytes of the cell's X25519 key, which the first call creates |
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: the few largest accounts |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
@@ -629,4 +631,12 @@ pub enum ClaimOutcome {
     BucketExists,
     #[serde(rename = "absent")]
     BucketAbsent,
+}
+
+/// Replaces the cell's transfer key, and encrypts the secrets of a page of accounts with the current cell key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateCellSecrets {
+    /// Identifies the rotation. The transfer key is replaced once for each.
+    pub rotation: u64,
+    pub after: Option<AccountId>,
 }

@@ -35,6 +35,9 @@ pub struct DelegationResponse {
     /// The public key of the control plane. Absent while older builds still need vouchers that are encrypted with the
     /// machine token.
     pub issuer_key: Option<String>,
+    /// The other keys of the control plane, which it has while its key is being replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_issuer_keys: Vec<String>,
     /// The delegations of those requested accounts that are routed to the cell.
     pub delegations: Vec<Delegation>,
 }

@@ -36,6 +36,7 @@ use axum::{
 use bulkhead_model::headers;
 use bulkhead_service::{
     auth::{self, Token},
+    listed,
     telemetry::trace_context,
 };
 use bytes::Bytes;
@@ -112,22 +113,22 @@ impl IntoResponse for ErrorResponse {
 /// Returns the routes that peers call. If a bearer `token` is given, calls that do not present it get status 401.
 pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
     let mut routes = Router::new()
-        .route(path::APPEND, post(append))
-        .route(path::VOTE, post(vote))
-        .route(path::PRE_VOTE, post(pre_vote))
-        .route(path::STREAMED_CHECKPOINT, post(install_streamed_checkpoint))
-        .route(path::RESUMABLE_CHECKPOINT, post(checkpoint_transfer))
-        .route(path::STATE_HEALTH, post(state_health))
-        .route(path::MUTATION_DIGESTS, post(mutation_digests))
-        .route(path::DOWNLOAD_STATE, post(download_state))
-        .route(path::READ_INDEX, post(read_index))
-        .route(path::CURRENT_VOTE, post(current_vote))
-        .route(path::PROPOSE, post(propose))
-        .route(path::TRANSFER_LEADER, post(transfer_leader))
-        .route(path::LATENCY_PROBE, post(latency_probe))
-        .route(path::STATUS_REPORT, post(status_report))
+        .route(listed!(path::APPEND), post(append))
+        .route(listed!(path::VOTE), post(vote))
+        .route(listed!(path::PRE_VOTE), post(pre_vote))
+        .route(listed!(path::STREAMED_CHECKPOINT), post(install_streamed_checkpoint))
+        .route(listed!(path::RESUMABLE_CHECKPOINT), post(checkpoint_transfer))
+        .route(listed!(path::STATE_HEALTH), post(state_health))
+        .route(listed!(path::MUTATION_DIGESTS), post(mutation_digests))
+        .route(listed!(path::DOWNLOAD_STATE), post(download_state))
+        .route(listed!(path::READ_INDEX), post(read_index))
+        .route(listed!(path::CURRENT_VOTE), post(current_vote))
+        .route(listed!(path::PROPOSE), post(propose))
+        .route(listed!(path::TRANSFER_LEADER), post(transfer_leader))
+        .route(listed!(path::LATENCY_PROBE), post(latency_probe))
+        .route(listed!(path::STATUS_REPORT), post(status_report))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&server), check_target_node))
-        .route(path::IDENTITY, post(identity));
+        .route(listed!(path::IDENTITY), post(identity));
 
     for path in server.status_reports.legacy_post_paths() {
         routes = routes.route(path, post(legacy_status_exchange));

@@ -12,7 +12,7 @@ use crate::{
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::{
     client::legacy::connect::{Connected, Connection, HttpConnector},
     rt::TokioIo,
@@ -48,7 +48,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> AsyncStream for T {}
 /// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dialer`].
 #[derive(Clone)]
 pub enum Connector {
-    Network { https: HttpsConnector<TcpConnector>, tls: Arc<ClientTls> },
+    Network { tcp: TcpConnector, tls: ClientTls },
     Custom(Arc<dyn Dialer>),
 }
 
@@ -92,19 +92,21 @@ impl Connector {
         });
 
         let tls = tls.unwrap_or_else(|| tls::client_config_with_no_roots().into());
-        let https = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.config.clone())
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(TcpConnector { direct, to_proxy, proxy: proxy.map(Arc::new) });
+        Self::Network { tcp: TcpConnector { direct, to_proxy, proxy: proxy.map(Arc::new) }, tls }
+    }
 
-        Self::Network { https, tls: Arc::new(tls) }
+    /// Returns a number that changes when this process's certificate or CA does.
+    pub(super) fn tls_generation(&self) -> u64 {
+        match self {
+            Self::Network { tls: ClientTls::Mutual(mutual), .. } => mutual.generation(),
+            Self::Network { .. } | Self::Custom(_) => 0,
+        }
     }
 
     /// Returns the reason why a connection to `server` failed, if the cause is a certificate.
     pub(super) fn certificate_error(&self, error: &(dyn Error + 'static), server: &str) -> Option<String> {
         match self {
-            Self::Network { tls, .. } => certificate_errors::describe_call_failure(error, server, &tls.config),
+            Self::Network { tls, .. } => certificate_errors::describe_call_failure(error, server, &tls.config()),
             Self::Custom(_) => None,
         }
     }
@@ -128,18 +130,21 @@ impl tower::Service<Uri> for Connector {
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         match self {
-            Self::Network { https, .. } => https.poll_ready(cx),
+            Self::Network { tcp, .. } => tcp.poll_ready(cx).map_err(Into::into),
             Self::Custom(_) => Poll::Ready(Ok(())),
         }
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         match self {
-            Self::Network { https, tls } => {
-                let connecting = https.call(uri);
-                let tls = Arc::clone(tls);
+            Self::Network { tcp, tls } => {
+                let connecting = HttpsConnector::from((tcp.clone(), tls.config())).call(uri);
+                let revoked_keys = match tls {
+                    ClientTls::Mutual(mutual) => Some(mutual.revoked_keys().clone()),
+                    ClientTls::Fixed(_) => None,
+                };
                 Box::pin(async move {
-                    let stream = NetworkStream::new(connecting.await?, tls.revoked_keys.as_ref())?;
+                    let stream = NetworkStream::new(connecting.await?, revoked_keys.as_ref())?;
                     Ok(Stream::Network(Box::new(stream)))
                 })
             }

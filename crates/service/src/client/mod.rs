@@ -51,7 +51,7 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
 #[derive(Debug, Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
-    authorization: Option<HeaderValue>,
+    token: Option<Token>,
     /// The id of the caller's fleet, which is sent with every call once it is set. Clones share it.
     fleet_id_header: Arc<OnceLock<HeaderValue>>,
     scheme: &'static str,
@@ -63,7 +63,7 @@ impl Client {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
             transport: Arc::new(Pool::<Body>::new(Connector::internal(tls, None), None)),
-            authorization: token.map(Token::authorization_header),
+            token: token.cloned(),
             fleet_id_header: Arc::default(),
             scheme,
         }
@@ -87,12 +87,7 @@ impl Client {
     /// Returns a client that presents `token` on every call, and sends the calls through `transport` instead of the
     /// network.
     pub fn with_transport(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
-        Self {
-            transport,
-            authorization: token.map(Token::authorization_header),
-            fleet_id_header: Arc::default(),
-            scheme: "http",
-        }
+        Self { transport, token: token.cloned(), fleet_id_header: Arc::default(), scheme: "http" }
     }
 
     /// Builds a request for [`Client::send`] to `path` (with its query) at `address`.
@@ -122,8 +117,8 @@ impl Client {
     /// Fails if there is no response within `timeout`.
     pub async fn send(&self, mut request: Request<Body>, timeout: Duration) -> Result<Response<Body>, ClientError> {
         let request_headers = request.headers_mut();
-        if let Some(authorization) = &self.authorization {
-            request_headers.insert(header::AUTHORIZATION, authorization.clone());
+        if let Some(token) = &self.token {
+            token.present_in(request_headers, header::AUTHORIZATION);
         }
         if let Some(fleet_id) = self.fleet_id_header.get() {
             request_headers.insert(headers::FLEET, fleet_id.clone());

@@ -175,6 +175,7 @@ impl<B: PoolRequestBody> PoolInner<B> {
 
     async fn connect(&self, uri: &Uri, address: &Authority) -> Result<Box<PooledConnection<B>>, PoolError> {
         let mut connector = self.connector.clone();
+        let tls_generation = connector.tls_generation();
         poll_fn(|cx| connector.poll_ready(cx)).await.map_err(PoolError::Unreachable)?;
         let stream = match connector.call(uri.clone()).await {
             Ok(stream) => stream,
@@ -194,6 +195,7 @@ impl<B: PoolRequestBody> PoolInner<B> {
             sender,
             connection: Some(connection),
             wake_proxy: Arc::default(),
+            tls_generation,
             _buffer_size: buffer_size,
         }))
     }
@@ -208,7 +210,7 @@ impl<B: PoolRequestBody> PoolInner<B> {
         let mut destinations = self.destinations.lock();
         let destination = destinations.get_or_insert(address);
         match destination.idle.pop() {
-            Some((idle_since, conn)) if !is_stale(idle_since, now) => Ok(conn),
+            Some((idle_since, conn)) if !is_stale(idle_since, now) && self.has_current_tls(&conn) => Ok(conn),
             // If the most recently used connection is stale, all of them are.
             _ => {
                 let (idle_sender, idle_receiver) = oneshot::channel();
@@ -219,7 +221,15 @@ impl<B: PoolRequestBody> PoolInner<B> {
         }
     }
 
+    fn has_current_tls(&self, conn: &PooledConnection<B>) -> bool {
+        conn.tls_generation == self.connector.tls_generation()
+    }
+
     fn release(&self, address: &Authority, mut conn: Box<PooledConnection<B>>) {
+        if !self.has_current_tls(&conn) {
+            return;
+        }
+
         let now = self.clock.now();
         let mut destinations = self.destinations.lock();
         let destination = destinations.get_or_insert(address);
@@ -275,6 +285,8 @@ struct PooledConnection<B: PoolRequestBody> {
     /// `None` once the connection has closed. Dropping the connection hands an unsent request back to the caller.
     connection: Option<http1::Connection<Stream, B>>,
     wake_proxy: Arc<WakeProxy>,
+    /// A connection is not reused after the certificate or the CA has changed.
+    tls_generation: u64,
     _buffer_size: Option<AssignedBufferSize>,
 }
 

@@ -11,7 +11,7 @@ pub use arguments::ConfigArguments;
 pub use check::find_problems;
 pub use example::{example, key_names};
 
-use crate::auth::Token;
+use crate::{auth::Token, secret_file::parse_key};
 use bulkhead_model::text::without_bom;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -62,13 +62,12 @@ fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, toml::de::Error> {
     toml::from_str(text)
 }
 
-/// Reads a bearer token from a file that contains it on a single line.
+/// Reads the current contents of a token's file. To follow later changes, use [`Token::watch`].
 ///
 /// # Errors
-/// Fails if the file cannot be read, or the token is too short to be a secret.
+/// Fails if the file cannot be read, or a token is too short to be a secret.
 pub fn read_token(file: &Path) -> Result<Token, ConfigError> {
-    Token::new(read(file)?.trim())
-        .map_err(|reason| ConfigError::Malformed { file: file.to_owned(), reason: reason.to_string() })
+    Token::parse(&read(file)?).map_err(|reason| ConfigError::Malformed { file: file.to_owned(), reason })
 }
 
 /// Reads a 32-byte key: 64 hex digits on one line.
@@ -76,17 +75,10 @@ pub fn read_token(file: &Path) -> Result<Token, ConfigError> {
 /// # Errors
 /// Fails if the file cannot be read or does not contain exactly such a key.
 pub fn read_key(file: &Path) -> Result<[u8; 32], ConfigError> {
-    let text = read(file)?;
-    let digits = text.trim();
-    let mut key = [0; 32];
-    hex::decode_to_slice(digits, &mut key).map_err(|_| ConfigError::Malformed {
-        file: file.to_owned(),
-        reason: format!("a key must be 64 hex digits (0-9, a-f); the file has {} characters", digits.len()),
-    })?;
-    Ok(key)
+    parse_key(read(file)?.trim()).map_err(|reason| ConfigError::Malformed { file: file.to_owned(), reason })
 }
 
-fn read(file: &Path) -> Result<String, ConfigError> {
+pub(crate) fn read(file: &Path) -> Result<String, ConfigError> {
     let text =
         std::fs::read_to_string(file).map_err(|reason| ConfigError::Unreadable { file: file.to_owned(), reason })?;
     Ok(without_bom(&text).to_owned())

@@ -8,11 +8,16 @@ use super::{
     body::ReadProgress,
     erased_handler::{ErasedHandler, ResponseBody, ResponseFuture},
     http2,
+    internal_client::InternalClient,
     minimum_rate::MinimumRate,
     proxy_protocol, revoked_clients,
     timeout_stream::TimeoutStream,
 };
-use crate::{env::Clock, limits, tls::certificate_errors};
+use crate::{
+    env::Clock,
+    limits,
+    tls::{VerifiedClient, certificate_errors},
+};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::{body::Incoming, server::conn::http1, service::Service};
@@ -82,12 +87,19 @@ pub(super) async fn run(
         tracing::debug!(server = options.name, %error, "the kernel's unsent bytes could not be limited");
     }
 
-    let Some(tls) = &options.tls else {
-        return serve_http1(stream, client, handler, options, clock, stop).await;
+    let (tls, generation) = match (&options.mutual_tls, &options.tls) {
+        (Some((mutual_tls, _)), _) => mutual_tls.current_server_config(),
+        (None, Some(tls)) => (Arc::clone(tls), 0),
+        (None, None) => return serve_http1(stream, client, None, handler, options, clock, stop).await,
     };
-    match timeout(limits::TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
+    match timeout(limits::TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
         Ok(Ok(stream)) => {
-            let revocation = options.revoked_keys.as_ref().map(|keys| keys.watch_peer(stream.get_ref().1));
+            let session = stream.get_ref().1;
+            let internal_client = options.mutual_tls.as_ref().map(|(tls, gate)| InternalClient {
+                certificate: VerifiedClient::new(tls, generation, session),
+                gate: gate.clone(),
+            });
+            let revocation = options.mutual_tls.as_ref().map(|(tls, _)| tls.revoked_keys().watch_peer(session));
             let mut revocation = revocation.unwrap_or_default();
             let mut handler = handler;
             if let Some(path) = options.path_for_revoked_clients.filter(|_| revocation.is_cancelled()) {
@@ -101,7 +113,7 @@ pub(super) async fn run(
                     let reason = format!("refused the client {}, whose certificate is revoked", client.address.0.ip());
                     certificate_errors::warn_rate_limited(&reason, clock.now());
                 }
-                () = serve_tls(stream, client, handler, options, clock, stop) => {}
+                () = serve_tls(stream, client, internal_client, handler, options, clock, stop) => {}
             }
         }
         Ok(Err(error)) => {
@@ -121,6 +133,7 @@ pub(super) async fn run(
 async fn serve_tls(
     stream: TlsStream<TcpStream>,
     client: ClientInfo,
+    internal_client: Option<InternalClient>,
     handler: ErasedHandler,
     options: &ListenerOptions,
     clock: &Clock,
@@ -128,10 +141,10 @@ async fn serve_tls(
 ) {
     let session = stream.get_ref().1;
     let client = ClientInfo { tls_version: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
-    if session.alpn_protocol() == Some(http2::ALPN) {
+    if internal_client.is_none() && session.alpn_protocol() == Some(http2::ALPN) {
         http2::serve(stream, client, handler, options, clock, stop).await;
     } else {
-        serve_http1(stream, client, handler, options, clock, stop).await;
+        serve_http1(stream, client, internal_client, handler, options, clock, stop).await;
     }
 }
 
@@ -169,6 +182,7 @@ impl ClientInfo {
 pub(super) async fn serve_http1<IO>(
     io: IO,
     client: ClientInfo,
+    internal_client: Option<InternalClient>,
     handler: ErasedHandler,
     options: &ListenerOptions,
     clock: &Clock,
@@ -182,6 +196,7 @@ pub(super) async fn serve_http1<IO>(
     let service = ConnectionService {
         handler,
         client,
+        internal_client,
         stall_timeout: options.stall_timeout,
         minimum_rate,
         has_ambiguous_framing: timeout_stream.ambiguous_framing_flag(),
@@ -231,6 +246,7 @@ pub(super) async fn serve_http1<IO>(
 struct ConnectionService {
     handler: ErasedHandler,
     client: ClientInfo,
+    internal_client: Option<InternalClient>,
     stall_timeout: Duration,
     /// Detects a client that sends more slowly than the minimum rate. Each request body gets its own copy.
     minimum_rate: MinimumRate,
@@ -243,9 +259,13 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Error = BoxError;
     type Future = ResponseFuture;
 
-    fn call(&self, request: Request<Incoming>) -> Self::Future {
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         if self.has_ambiguous_framing.load(Ordering::Relaxed) {
             return Box::pin(std::future::ready(Ok(ambiguous_request_response())));
+        }
+
+        if let Some(response) = self.internal_client.as_ref().and_then(|client| client.refusal(&mut request)) {
+            return Box::pin(std::future::ready(Ok(response)));
         }
 
         let has_expect_header = expects_continue(&request);

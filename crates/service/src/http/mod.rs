@@ -12,6 +12,7 @@ mod framing;
 pub mod fuzz;
 mod header_case;
 mod http2;
+mod internal_client;
 mod minimum_rate;
 mod proxy_protocol;
 mod revoked_clients;
@@ -24,10 +25,11 @@ pub use http2::ALPN as HTTP2_ALPN;
 
 use crate::{
     Env,
+    access::Gate,
     buffers::BufferSizePolicy,
     client::AsyncStream,
     limits, simulated_machine,
-    tls::{RevokedKeys, TransportSecurity},
+    tls::{MutualTls, TransportSecurity},
 };
 use bulkhead_model::IpNetwork;
 use bytes::Bytes;
@@ -105,10 +107,10 @@ pub struct ListenerOptions {
     /// Peers that must start each connection with a PROXY protocol header, which identifies the client. From any other
     /// peer, such a header is rejected as invalid HTTP.
     pub trusted_proxies: Arc<[IpNetwork]>,
-    /// The TLS configuration, or `None` for plain HTTP.
+    /// The TLS configuration of a listener for external clients.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// The connections of clients with these keys are closed.
-    pub revoked_keys: Option<RevokedKeys>,
+    /// The TLS configuration of an internal listener, and the gate that checks each of its requests.
+    pub mutual_tls: Option<(MutualTls, Gate)>,
     /// If set, a client with a revoked key can still connect, but can request only this path.
     pub path_for_revoked_clients: Option<&'static str>,
 }
@@ -130,15 +132,15 @@ impl ListenerOptions {
             drain_timeout: limits::DRAIN_TIMEOUT,
             trusted_proxies: Arc::default(),
             tls: None,
-            revoked_keys: None,
+            mutual_tls: None,
             path_for_revoked_clients: None,
         }
     }
 
     /// Applies the fleet's transport security. With mutual TLS, only Bulkhead's own processes can connect.
     #[must_use]
-    pub fn with_transport_security(self, transport_security: &TransportSecurity) -> Self {
-        Self { tls: transport_security.server_config(), revoked_keys: transport_security.revoked_keys(), ..self }
+    pub fn with_transport_security(self, transport_security: &TransportSecurity, gate: Gate) -> Self {
+        Self { mutual_tls: transport_security.mutual_tls().map(|tls| (tls.clone(), gate)), ..self }
     }
 }
 
@@ -259,7 +261,7 @@ fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> s
         let handler = handler.clone();
         let client = connection::ClientInfo { address: ClientAddress(peer), tls_version: None };
         Box::pin(async move {
-            connection::serve_http1(stream, client, handler, &options, &env.clock, &env.tasks.stop_token()).await
+            connection::serve_http1(stream, client, None, handler, &options, &env.clock, &env.tasks.stop_token()).await
         })
     })
 }

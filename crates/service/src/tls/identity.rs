@@ -18,7 +18,7 @@ use rustls::{
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 /// The contents of the files of a [`TlsConfig`].
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct PemFiles {
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -32,12 +32,6 @@ impl PemFiles {
             key: read_pem_file(&config.key, KEY_FILE_KIND)?,
             ca: read_pem_file(&config.ca, CA_FILE_KIND)?,
         })
-    }
-
-    /// Returns whether the certificate and key are the same. The CA is not compared, because it is loaded only at
-    /// startup.
-    pub fn has_same_identity(&self, other: &Self) -> bool {
-        self.certificate == other.certificate && self.key == other.key
     }
 
     /// Returns the certificate and its key, if peers that trust the CA will accept them when they connect to any of

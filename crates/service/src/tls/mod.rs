@@ -12,6 +12,7 @@
 pub(crate) mod certificate_errors;
 pub mod expiry;
 mod identity;
+mod mutual;
 mod pinned;
 mod public;
 mod renewal;
@@ -20,17 +21,17 @@ mod revocation;
 pub mod x509;
 
 pub use identity::CertificateAuthority;
+pub use mutual::MutualTls;
+pub(crate) use mutual::VerifiedClient;
 pub use pinned::{certificate_fingerprint, client_config_with_pinned_ca};
 pub use public::{PublicTls, TlsFiles, open_public_tls};
-pub use report::report_certificates_until_stopped;
+pub use report::{report_certificates_until_stopped, report_with_token_user};
 pub use revocation::{RevokedKeys, key_digest};
 
-use crate::{Env, env::Clock};
+use crate::{Env, access::Role, reload};
 use bulkhead_model::api::control_plane::TlsCertificateInfo;
-use identity::PemFiles;
-use renewal::{CurrentIdentity, RenewableCertificates};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, RootCertStore,
     crypto::{CryptoProvider, ring},
 };
 use schemars::JsonSchema;
@@ -59,19 +60,35 @@ impl TlsConfig {
     pub fn revoked_keys_file(&self) -> PathBuf {
         self.ca.with_extension("revoked")
     }
+
+    /// The file in which the processes of one role can have a certificate of their own for the same key, such as
+    /// `fleet.router.crt` beside `fleet.crt`. It need not exist.
+    pub fn certificate_of_role(&self, role: &Role) -> PathBuf {
+        self.certificate.with_extension(format!("{role}.crt"))
+    }
 }
 
 /// The TLS settings of a client.
 #[derive(Debug, Clone)]
-pub struct ClientTls {
-    pub config: ClientConfig,
-    /// Servers with these keys are refused.
-    pub revoked_keys: Option<RevokedKeys>,
+pub enum ClientTls {
+    Fixed(Arc<ClientConfig>),
+    /// Follows the changes of the files, and refuses servers whose keys are revoked.
+    Mutual(MutualTls),
+}
+
+impl ClientTls {
+    /// Returns the configuration for a new connection.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        match self {
+            Self::Fixed(config) => Arc::clone(config),
+            Self::Mutual(mutual) => mutual.current_client_config(),
+        }
+    }
 }
 
 impl From<ClientConfig> for ClientTls {
     fn from(config: ClientConfig) -> Self {
-        Self { config, revoked_keys: None }
+        Self::Fixed(Arc::new(config))
     }
 }
 
@@ -92,6 +109,17 @@ pub fn check_plain_http_allowed(
         )),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Checks that a process can authenticate itself. `key` is the name of the setting for the machine token's file.
+///
+/// # Errors
+/// Fails if the process has neither that token nor a certificate.
+pub fn check_has_credentials(tls: Option<&TlsConfig>, key: &str, token_file: Option<&Path>) -> Result<(), String> {
+    if tls.is_none() && token_file.is_none() {
+        return Err(format!("{key} is missing; it can be omitted only if there is a [tls] section"));
+    }
+    Ok(())
 }
 
 /// The reason why TLS cannot be set up.
@@ -120,110 +148,13 @@ pub enum TlsError {
     Verifier { ca: PathBuf, reason: String },
 }
 
-/// Mutual TLS with the certificate, key and CA of a [`TlsConfig`]. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct MutualTls {
-    config: TlsConfig,
-    listen_addresses: Arc<[SocketAddr]>,
-    clock: Clock,
-    current_identity: Arc<CurrentIdentity>,
-    /// The expiry information of the CA, which is loaded only at startup.
-    ca_expiry_info: Option<TlsCertificateInfo>,
-    server: Arc<ServerConfig>,
-    client: ClientConfig,
-    revoked_keys: RevokedKeys,
-}
-
-impl MutualTls {
-    /// Reads and validates the certificate, key and CA files. The key must belong to the certificate, the CA must
-    /// accept the certificate at the time of `clock`, and the certificate must be valid for `listen_addresses`. If that
-    /// list is empty, it is validated only as a client certificate.
-    ///
-    /// # Errors
-    /// Reports the file and its problem.
-    pub fn open(config: &TlsConfig, listen_addresses: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
-        let files = PemFiles::read(config)?;
-        let certified_key = files.validated_identity(config, listen_addresses, clock)?;
-        let roots = Arc::new(files.roots(config)?);
-        let ca_expiry_info = files.ca_expiry_info(config);
-        let current_identity = Arc::new(CurrentIdentity::new(certified_key, files));
-        let verifier = identity::client_verifier(&config.ca, &roots)?;
-        let server = ServerConfig::builder_with_provider(crypto_provider())
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(current_identity.clone());
-
-        let client = ClientConfig::builder_with_provider(crypto_provider())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_cert_resolver(current_identity.clone());
-
-        Ok(Self {
-            config: config.clone(),
-            listen_addresses: listen_addresses.into(),
-            clock: clock.clone(),
-            current_identity,
-            ca_expiry_info,
-            server: Arc::new(server),
-            client,
-            revoked_keys: RevokedKeys::open(config.revoked_keys_file())?,
-        })
-    }
-
-    /// Returns a server configuration that presents this process's certificate, and requires every client to present
-    /// one from the CA.
-    pub fn server_config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.server)
-    }
-
-    /// Returns a client configuration that trusts only the CA, and presents this process's certificate.
-    pub fn client_config(&self) -> ClientTls {
-        ClientTls { config: self.client.clone(), revoked_keys: Some(self.revoked_keys.clone()) }
-    }
-
-    /// Reads the files again, and uses a renewed certificate and key for new connections. Returns whether they had
-    /// changed. The CA is loaded only at startup.
-    ///
-    /// # Errors
-    /// Fails if the files would be rejected at startup. The current certificate stays in use, and the same file
-    /// contents are not tried again.
-    pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
-        let files = PemFiles::read(&self.config)?;
-        if !self.current_identity.record_if_changed(&files) {
-            return Ok(false);
-        }
-        let certified_key = files.validated_identity(&self.config, &self.listen_addresses, &self.clock)?;
-        self.current_identity.replace(certified_key);
-        Ok(true)
-    }
-
-    /// The certificates in use: this process's own, and the CA.
-    pub fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
-        self.current_identity
-            .expiry_info(&self.config.certificate)
-            .into_iter()
-            .chain(self.ca_expiry_info.clone())
-            .collect()
-    }
-}
-
-impl RenewableCertificates for MutualTls {
-    fn reload_if_changed(&self) -> Result<bool, TlsError> {
-        Self::reload_if_changed(self)
-    }
-
-    fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
-        Self::active_certificates(self)
-    }
-}
-
 /// How connections between the processes of a fleet are secured. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub enum TransportSecurity {
     /// Plain HTTP, for a single machine: any process that reaches a listener can connect.
     #[default]
     Plain,
-    Mutual(Box<MutualTls>),
+    Mutual(MutualTls),
 }
 
 impl TransportSecurity {
@@ -234,27 +165,32 @@ impl TransportSecurity {
     /// # Errors
     /// Fails in the same cases as [`MutualTls::open`].
     pub fn open(config: Option<&TlsConfig>, listen_addresses: &[SocketAddr], env: &Env) -> Result<Self, TlsError> {
+        Self::open_as(None, config, listen_addresses, env)
+    }
+
+    /// Like [`TransportSecurity::open`], but prefers the [certificate of the role](TlsConfig::certificate_of_role).
+    pub fn open_as(
+        role: Option<Role>,
+        config: Option<&TlsConfig>,
+        listen_addresses: &[SocketAddr],
+        env: &Env,
+    ) -> Result<Self, TlsError> {
         let Some(config) = config else { return Ok(Self::Plain) };
-        let mutual = MutualTls::open(config, listen_addresses, &env.clock)?;
+        let mutual = MutualTls::open_as(role, config, listen_addresses, &env.clock)?;
+        mutual.watch();
+
         env.tasks
             .spawn("certificate", renewal::watch_for_renewal(env.clone(), config.certificate.clone(), mutual.clone()));
-        env.tasks.spawn("revoked keys", mutual.revoked_keys.clone().reload_until_stopped(env.clone()));
-        Ok(Self::Mutual(Box::new(mutual)))
+        env.tasks.spawn("revoked keys", mutual.revoked_keys().clone().reload_until_stopped(env.clone()));
+        env.tasks.spawn("secret files", reload::reload_until_stopped(env.clone()));
+        Ok(Self::Mutual(mutual))
     }
 
     /// Returns `None` with plain HTTP.
-    pub fn revoked_keys(&self) -> Option<RevokedKeys> {
+    pub fn mutual_tls(&self) -> Option<&MutualTls> {
         match self {
             Self::Plain => None,
-            Self::Mutual(mutual) => Some(mutual.revoked_keys.clone()),
-        }
-    }
-
-    /// Returns the TLS configuration for listeners, or `None` with plain HTTP.
-    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        match self {
-            Self::Plain => None,
-            Self::Mutual(mutual) => Some(mutual.server_config()),
+            Self::Mutual(mutual) => Some(mutual),
         }
     }
 

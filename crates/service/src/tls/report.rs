@@ -24,6 +24,19 @@ pub async fn report_certificates_until_stopped(
     control_plane: FailoverClient,
     env: Env,
 ) {
+    report_with_token_user(process, s3_address, active_certificates, || None, control_plane, env).await;
+}
+
+/// Like [`report_certificates_until_stopped`], for a control plane node, which also reports who needs the machine
+/// token.
+pub async fn report_with_token_user(
+    process: FleetProcess,
+    s3_address: Option<std::net::SocketAddr>,
+    active_certificates: impl Fn() -> Vec<TlsCertificateInfo> + Send,
+    machine_token_user: impl Fn() -> Option<std::net::IpAddr> + Send,
+    control_plane: FailoverClient,
+    env: Env,
+) {
     let stop_token = env.tasks.stop_token();
     let is_cell_node = matches!(process, FleetProcess::Node { .. });
     let interval = if is_cell_node { CERTIFICATE_REPORT_INTERVAL } else { LIVENESS_REPORT_INTERVAL };
@@ -39,6 +52,7 @@ pub async fn report_certificates_until_stopped(
             certificates,
             s3_address,
             supports_signed_vouchers: true,
+            machine_token_user: machine_token_user(),
         };
         let broadcast = control_plane.broadcast(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
         let Some(failures) = stop_token.run_until_cancelled(broadcast).await else { return };

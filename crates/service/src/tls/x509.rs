@@ -1,6 +1,7 @@
 //! Reads the dates and identifiers of X.509 certificates, and reissues them with later dates. Verification is left to
 //! rustls.
 
+use crate::access::Identity;
 use bulkhead_model::Timestamp;
 use der::{
     Any, DateTime, Decode as _, Encode as _, EncodeValue, Tag, TagNumber, Tagged,
@@ -12,6 +13,9 @@ use std::time::{Duration, SystemTime};
 const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 const KEY_IDENTIFIER_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
+const URI_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(6) };
+/// The object identifier 2.5.29.17.
+const SUBJECT_ALTERNATIVE_NAME_OID: &[u8] = &[85, 29, 17];
 /// The object identifier 2.5.29.35.
 const AUTHORITY_KEY_IDENTIFIER_OID: &[u8] = &[85, 29, 35];
 
@@ -46,17 +50,26 @@ impl Certificate {
     /// The identifier of the issuer's key and the serial number, without their DER headers. `None` if the certificate
     /// has no such identifier.
     pub fn authority_key_id_and_serial(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let extensions = Vec::<Any>::from_der(contents_if_tagged(self.body.last()?, EXTENSIONS_TAG)?).ok()?;
-        let mut extensions = extensions.iter().filter_map(|extension| extension.decode_as::<Vec<Any>>().ok());
-        let extension = extensions.find(|fields| {
-            fields.first().and_then(|id| contents_if_tagged(id, Tag::ObjectIdentifier))
-                == Some(AUTHORITY_KEY_IDENTIFIER_OID)
-        })?;
-        let fields = Vec::<Any>::from_der(contents_if_tagged(extension.last()?, Tag::OctetString)?).ok()?;
-
+        let fields = self.extension(AUTHORITY_KEY_IDENTIFIER_OID)?;
         let key_id = contents_if_tagged(fields.first()?, KEY_IDENTIFIER_TAG)?;
         let serial = contents_if_tagged(&self.body[self.serial_index], Tag::Integer)?;
         Some((key_id.into(), serial.into()))
+    }
+
+    /// Returns the identity among the subject alternative names, if there is one.
+    pub fn identity(&self) -> Option<Identity> {
+        let names = self.extension(SUBJECT_ALTERNATIVE_NAME_OID)?;
+        names.iter().find_map(|name| Identity::from_uri(str::from_utf8(contents_if_tagged(name, URI_TAG)?).ok()?))
+    }
+
+    /// Returns the elements of an extension whose value is a sequence.
+    fn extension(&self, id: &[u8]) -> Option<Vec<Any>> {
+        let extensions = Vec::<Any>::from_der(contents_if_tagged(self.body.last()?, EXTENSIONS_TAG)?).ok()?;
+        let mut extensions = extensions.iter().filter_map(|extension| extension.decode_as::<Vec<Any>>().ok());
+        let extension = extensions.find(|fields| {
+            fields.first().and_then(|field| contents_if_tagged(field, Tag::ObjectIdentifier)) == Some(id)
+        })?;
+        Vec::<Any>::from_der(contents_if_tagged(extension.last()?, Tag::OctetString)?).ok()
     }
 
     /// Returns whether the issuer equals the subject, as in the certificate of a root CA.

@@ -5,6 +5,8 @@ use axum::{Router, http::StatusCode, routing::get};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
+    access::{Gate, Listener},
+    auth::Token,
     client::{Client, ClientError},
     env::Clock,
     http::{ListenerOptions, ServerHandle, serve},
@@ -92,11 +94,16 @@ async fn start_server(security: &TransportSecurity) -> ServerHandle {
     serve(
         &Env::for_tests(1),
         loopback_address(),
-        ListenerOptions::new("test").with_transport_security(security),
+        ListenerOptions::new("test").with_transport_security(security, open_gate()),
         routes,
     )
     .await
     .expect("a free port")
+}
+
+/// Returns a gate that lets every call through, because it accepts the machine token.
+pub fn open_gate() -> Gate {
+    Gate::new(Listener::NodeAdmin, &Token::new(&"m".repeat(32)).expect("long enough"))
 }
 
 pub fn open_transport_security(files: &TlsConfig) -> TransportSecurity {
@@ -178,8 +185,7 @@ async fn expiry_error_says_whose_certificate_expired_and_when() {
     let valid_files = test_ca.issue("good", LOOPBACK);
 
     let server =
-        start_server(&TransportSecurity::Mutual(Box::new(open_before_expiry(&test_ca.issue_expired("server", 2018)))))
-            .await;
+        start_server(&TransportSecurity::Mutual(open_before_expiry(&test_ca.issue_expired("server", 2018)))).await;
 
     let error =
         call(client_with_identity(&valid_files), &server).await.expect_err("the server's certificate has expired");
@@ -287,10 +293,10 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
 
 /// The certificate that a server presents.
 async fn presented_certificate(server: &ServerHandle, files: &TlsConfig) -> Vec<u8> {
-    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config().config;
+    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config().config();
     let stream = TcpStream::connect(server.address).await.expect("the server accepts connections");
     let name = ServerName::from(server.address.ip());
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("the handshake succeeds");
+    let stream = TlsConnector::from(config).connect(name, stream).await.expect("the handshake succeeds");
     stream.get_ref().1.peer_certificates().expect("the server presents a certificate")[0].to_vec()
 }
 
@@ -300,7 +306,7 @@ async fn renewed_certificate_is_used_without_restart_unless_invalid() {
     let files = test_ca.issue("server", LOOPBACK);
     let client_files = test_ca.issue("client", LOOPBACK);
     let mutual_tls = MutualTls::open(&files, &[loopback_address()], &Clock::system()).expect("an identity");
-    let server = start_server(&TransportSecurity::Mutual(Box::new(mutual_tls.clone()))).await;
+    let server = start_server(&TransportSecurity::Mutual(mutual_tls.clone())).await;
     let original_certificate = presented_certificate(&server, &client_files).await;
     assert!(matches!(mutual_tls.reload_if_changed(), Ok(false)));
 

@@ -39,7 +39,7 @@ impl Process {
 
     fn revoke(&self, other: &Self) {
         fs::write(self.files.revoked_keys_file(), format!("\n{}  -\n", other.key_digest())).expect("writable");
-        self.transport.revoked_keys().expect("mutual TLS").reload().expect("a valid file");
+        self.transport.mutual_tls().expect("mutual TLS").revoked_keys().reload().expect("a valid file");
     }
 
     fn client(&self) -> Client {
@@ -51,7 +51,7 @@ impl Process {
         let endless = get(|| async { Body::from_stream(stream::repeat(Ok::<_, Infallible>(&[0_u8; 1024][..]))) });
         let routes = Router::new().route("/a", nothing.clone()).route("/b", nothing).route("/endless", endless);
         let options = ListenerOptions { path_for_revoked_clients, ..ListenerOptions::new("test") };
-        let options = options.with_transport_security(&self.transport);
+        let options = options.with_transport_security(&self.transport, super::mutual_tls::open_gate());
         serve(&Env::for_tests(1), loopback_address(), options, routes).await.expect("a free port")
     }
 }
@@ -123,7 +123,7 @@ async fn invalid_line_prevents_a_start_but_not_the_other_revocations() {
     let ca = TestCa::new();
     let [server, stolen] = ["server", "stolen"].map(|name| Process::new(&ca, name));
     let listener = server.serve(None).await;
-    let revoked_keys = server.transport.revoked_keys().expect("mutual TLS");
+    let revoked_keys = server.transport.mutual_tls().expect("mutual TLS").revoked_keys();
     let file = server.files.revoked_keys_file();
     fs::write(&file, format!("abc\n{}\n", stolen.key_digest().to_uppercase())).expect("writable");
 

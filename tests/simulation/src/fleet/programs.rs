@@ -56,6 +56,15 @@ pub fn write_file(file: &str, text: &str) {
     fs::write(file, text).expect("a writable directory");
 }
 
+/// Returns the file of a cell's key, and creates it if necessary.
+pub fn cell_key_file(cell: CellNumber) -> PathBuf {
+    let file = format!("cell-{cell}.key");
+    if !fs::exists(&file).expect("a readable directory") {
+        write_file(&file, &format!("{:02x}", cell as u8).repeat(32));
+    }
+    file.into()
+}
+
 /// Writes the files that all programs share.
 pub fn write_shared_files(layout: FleetLayout) {
     write_file("blueprints/dev.toml", &toml::to_string(&layout.replicated_blueprint()).expect("plain values"));

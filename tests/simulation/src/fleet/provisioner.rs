@@ -22,6 +22,7 @@ use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_cell::config::Config;
 use bulkhead_cell_chunks::disk::FaultyDisk;
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_index::format;
 use bulkhead_control_plane::provision::{
     ProvisionError,
@@ -189,7 +190,7 @@ impl SimulatedProvisioner {
             admin_token: token(),
             peer_token: token(),
             control_plane_token: token(),
-            cell_key: [cell as u8; 32],
+            cell_key: CellKey::watch(&super::programs::cell_key_file(cell)).expect("a valid key"),
             endpoint_error: None,
         };
 

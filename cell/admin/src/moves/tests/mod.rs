@@ -74,7 +74,7 @@ impl TestCell {
         form_raft_group(&node).await;
 
         let transfer_service = TransferService::new(
-            node.with_cell_key(&[cell_key_byte; 32]),
+            node.with_cell_key(bulkhead_cell_index::cell_key::CellKey::new([cell_key_byte; 32])),
             &Token::new(machine_token).expect("long enough"),
         );
         Self { transfer_service, disks, _dir: dir }

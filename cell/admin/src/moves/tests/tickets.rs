@@ -32,6 +32,7 @@ use bulkhead_transfer::{
     CellClient, PresenceCommand,
     backup::{BackupKey, BackupPage},
     call::{self, Call, ExportedPage, ImportReceipt, PresenceCommandParams, TransferFailure},
+    call::{AccountStatus, Chunk},
     copy_deletion::{DiscardProof, RESTORE_FEED_CONSUMER},
     damage::DamageCall,
     replication::ReplicationQueue,
@@ -61,7 +62,13 @@ fn ticket_key() -> TicketKey {
 }
 
 fn ticket_claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
-    TicketClaims { account: account(account_number), grant, peer_key: None, expires_at: Timestamp(u64::MAX) }
+    TicketClaims {
+        account: account(account_number),
+        grant,
+        peer_key: None,
+        expires_at: Timestamp(u64::MAX),
+        chunk_signer: None,
+    }
 }
 
 impl TestCell {
@@ -389,6 +396,44 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
 
     let receipt = target.worker_client(1, IMPORT_GRANT, peer_key).await.call(&import(page)).await.expect("unaltered");
     assert_eq!(target.complete_import(&source, receipt).await, 3);
+    target.complete_move_from(&source).await;
+    assert!(target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
+}
+
+#[tokio::test]
+async fn worker_cannot_alter_swap_or_withhold_chunks() {
+    let (source, target) = TestCell::start_pair().await;
+    let signing_client = async |cell: &TestCell, grant, peer: &TestCell| {
+        let peer_key = Some(peer.public_key().await);
+        let client = cell.worker_client(1, export_grant(), peer_key).await;
+        let chunk_signer = Some(cell_id());
+        client.renew_ticket(ticket_key().issue(&TicketClaims { peer_key, chunk_signer, ..ticket_claims(1, grant) }));
+        client
+    };
+    let sender = signing_client(&source, export_grant(), &target).await;
+    let receiver = signing_client(&target, IMPORT_GRANT, &source).await;
+    let unsigned_receiver = target.worker_client(1, IMPORT_GRANT, Some(source.public_key().await)).await;
+
+    let import = Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page: first_page(&sender).await };
+    let Ok(ImportReceipt::NeedsChunks { import_id, blobs }) = receiver.call(&import).await else {
+        panic!("the page has a large object");
+    };
+    let mut chunks = Vec::new();
+    for chunk in blobs[0].chunks() {
+        chunks.push(sender.read_chunk(blobs[0].id, chunk).await.expect("granted"));
+    }
+
+    let write = |index, chunk| Call::WriteChunk { import_id, blob_index: 0, index, chunk };
+    let altered = Chunk::new(random_body(9, chunks[0].bytes.len()));
+    for chunk in [altered, chunks[1].clone(), Chunk::unrecoverable_placeholder()] {
+        assert_rejected(&receiver, &write(0, chunk.clone()), "corrupted in transit").await;
+        assert_rejected(&unsigned_receiver, &write(0, chunk), "corrupted in transit").await;
+    }
+
+    for (index, chunk) in (0..).zip(chunks) {
+        receiver.call::<()>(&write(index, chunk)).await.expect("authentic");
+    }
+    receiver.call::<AccountStatus>(&Call::CommitImport { import_id }).await.expect("all chunks are stored");
     target.complete_move_from(&source).await;
     assert!(target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }

@@ -34,6 +34,7 @@ use crate::{
         grants::{self, DENY_ALL, RestrictionFilter},
         replication_history, request_restrictions, revocations, statement_texts, withdrawals,
     },
+    secrets::SecretCommand,
     undo::UndoCommand,
 };
 use bulkhead_model::{AccountId, restrictions::Restriction};
@@ -65,7 +66,9 @@ impl ChangeSource {
         ) = command
         {
             Self::DirectoryRestrictions
-        } else if let Command::Move(_) | Command::DeleteAccount { .. } = command {
+        } else if let Command::Move(_) | Command::DeleteAccount { .. } | Command::Secret(SecretCommand::Reencrypt(_)) =
+            command
+        {
             Self::TransferOrDeletion
         } else {
             Self::RequestOrJob

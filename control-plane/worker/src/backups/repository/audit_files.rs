@@ -56,14 +56,15 @@ impl BackupRepository {
         let path = audit_file_path(number);
         let bytes = self.store.read_range(&path, Some(0..AUDIT_FILE_BYTES_MAX as u64)).await?;
         let bytes = bytes.ok_or_else(|| BackupError::Unavailable(format!("{path} is listed, but was not found")))?;
-        Ok(RawAuditFile { digest: digest(&bytes), plaintext: self.audit_cipher().decrypt(&path, &bytes) })
+        let plaintext = self.audit_ciphers().iter().find_map(|cipher| cipher.decrypt(&path, &bytes));
+        Ok(RawAuditFile { digest: digest(&bytes), plaintext })
     }
 
     /// Creates a file, and returns its digest.
     pub async fn write_audit_file(&self, number: u64, plaintext: &[u8]) -> Result<String, BackupError> {
         let path = audit_file_path(number);
         let mut bytes = Vec::new();
-        self.audit_cipher().encrypt_into(&self.env.rng, &path, plaintext, &mut bytes);
+        self.audit_ciphers()[0].encrypt_into(&self.env.rng, &path, plaintext, &mut bytes);
         if bytes.len() > AUDIT_FILE_BYTES_MAX {
             return Err(BackupError::Refused(format!("{path} would be larger than {AUDIT_FILE_BYTES_MAX} bytes")));
         }
@@ -95,8 +96,9 @@ impl BackupRepository {
         Ok(numbers)
     }
 
-    fn audit_cipher(&self) -> RecordCipher {
-        RecordCipher::new(&self.keys.file_key(ROOT_FOLDER))
+    /// Returns a cipher for each backup key, starting with the current one.
+    fn audit_ciphers(&self) -> Vec<RecordCipher> {
+        self.keys.all_file_keys(ROOT_FOLDER).iter().map(RecordCipher::new).collect()
     }
 }
 

@@ -46,6 +46,7 @@ pub async fn back_up(
         let is_new_unrecorded_chain = started_at >= source.due_at && Some(&name) > source.last_recorded_chain.as_ref();
         let needs_full_backup =
             source.needs_full_backup || started_at.plus(days(repository.target.full_interval_days)) <= now;
+        let has_current_key = name.ends_with(&repository.keys.chain_name_suffix());
         let chain = Chain::load(repository, account, name).await?;
         let must_end_chain = needs_full_backup && !is_new_unrecorded_chain && !chain.backup_points().is_empty();
         let last_index_file_summary = chain.index_file_summaries.last();
@@ -53,7 +54,8 @@ pub async fn back_up(
             summary.cell == source.cell_client.cell && history.left_cell_at(&chain, summary).is_none()
         });
 
-        if chain.index_file_error.is_some() || is_same_cell && !must_end_chain && !history.is_purged(&chain) {
+        let can_extend = is_same_cell && has_current_key && !must_end_chain && !history.is_purged(&chain);
+        if chain.index_file_error.is_some() || can_extend {
             match append_backup(repository, chain, write_backup).await {
                 // Fall back to a full backup if the chain is damaged, or if the cell's change feed no longer has the
                 // changes that the chain needs.
@@ -73,7 +75,8 @@ pub async fn back_up(
     let latest_chain_or_purge_at = newest_chain.map(|(_, started_at)| started_at).max(history.last_purged_at());
     let started_at =
         repository.env.clock.wall_time().0.max(latest_chain_or_purge_at.map_or(0, |at| at.0.saturating_add(1)));
-    let name = format!("{started_at:013}-{:08x}", repository.env.rng.u64() >> 32);
+    let name =
+        format!("{started_at:013}-{:08x}{}", repository.env.rng.u64() >> 32, repository.keys.chain_name_suffix());
 
     // Record the chain's start before asking the cell to retain its change feed. That request fails once the account is
     // purged, so if it succeeds, the account's folder in the backup target was created before any purge. A purge is

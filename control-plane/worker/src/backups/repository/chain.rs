@@ -189,6 +189,7 @@ impl Chain {
     /// and is recorded in `index_file_error`.
     pub async fn load(repository: &BackupRepository, account: AccountId, name: String) -> Result<Self, BackupError> {
         let mut chain = Self::new(repository, account, name);
+        repository.require_key_of(&chain.path)?;
         let names = repository.store.list(&format!("{}/", chain.path)).await?;
         let last_index_number = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
         let mut pending_summaries =

@@ -171,10 +171,10 @@ impl BackupRepository {
     }
 
     async fn open_unchecked(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let key = MasterKey::parse(&store::read_secret_file(&target.key_file, env).await?);
+        let key = MasterKey::parse_all(&store::read_secret_file(&target.key_file, env).await?);
         let key = key.map(BackupKeys::Master).ok_or_else(|| {
             BackupError::Refused(format!(
-                "{} must contain 64 hex digits; generate a key with `openssl rand -hex 32`",
+                "{} must contain 64 hex digits on each line; generate a key with `openssl rand -hex 32`",
                 target.key_file
             ))
         })?;
@@ -201,6 +201,17 @@ impl BackupRepository {
             Ok(_) => Err(BackupError::Refused(format!("the key in {file} does not match the backups in {target_url}"))),
             Err(_) => Err(BackupError::Damaged { file: TARGET_INFO_FILE.into(), reason: "damaged".into() }),
         }
+    }
+
+    /// Fails if a chain was written after a rotation whose key is missing from the key file.
+    fn require_key_of(&self, chain_path: &str) -> Result<(), BackupError> {
+        if self.keys.has_key_of(chain_path) {
+            return Ok(());
+        }
+        Err(BackupError::Unavailable(format!(
+            "{chain_path} needs a newer backup key than those in {}; use the newest recovery file",
+            self.target.key_file
+        )))
     }
 
     /// Fails if the target would let one writer overwrite the files of another.

@@ -68,6 +68,7 @@ impl BackupRepository {
 
     /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
     async fn read_restrictions(&self, chain_path: &str, number: u32) -> Result<Option<Restrictions>, BackupError> {
+        self.require_key_of(chain_path)?;
         let file = file_name(chain_path, number);
         let ciphertext = self.store.read_range(&file, None).await?;
         let plaintext =

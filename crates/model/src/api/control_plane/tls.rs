@@ -3,7 +3,10 @@
 use crate::{CellId, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{fmt, net::SocketAddr};
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
 
 /// A server process of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -83,4 +86,7 @@ pub struct ReportTlsCertificates {
     /// False for an older build, which depends on vouchers that are encrypted with the machine token.
     #[serde(default)]
     pub supports_signed_vouchers: bool,
+    /// From a control plane node: the address of a process that has recently needed the machine token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine_token_user: Option<IpAddr>,
 }

@@ -1,0 +1,102 @@
+//! Replaces the secrets that the cell's index stores.
+
+use crate::{AdminState, error::AdminError};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use bulkhead_cell_index::{
+    cell_key::{self, CellKey},
+    command::Command,
+    format::V15,
+    keys,
+    secrets::{self, CellSecrets, Reencryption, SecretCommand},
+};
+use bulkhead_cell_limits::encryption::{REENCRYPTED_ACCOUNTS_PER_CALL_MAX, REENCRYPTIONS_PER_COMMAND_MAX};
+use bulkhead_model::{AccountId, api::cell::RotateCellSecrets};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_service::env::Rng;
+use http::StatusCode;
+
+pub(super) async fn rotate(
+    State(admin): State<AdminState>,
+    Json(RotateCellSecrets { rotation, after }): Json<RotateCellSecrets>,
+) -> Result<Json<Option<AccountId>>, AdminError> {
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    admin.require_format(V15)?;
+    let stored = keys::meta::cell_secrets().get(view.reader())?;
+    drop(view);
+
+    if stored.is_none_or(|stored| stored.rotation != rotation) {
+        let secrets =
+            CellSecrets { rotation, account_secret_seed: admin.cell_key.new_account_secret_seed(&admin.env.rng) };
+        let transfer_key = admin.transfer_service.new_private_key();
+        admin.execute(Command::Secret(SecretCommand::ReplaceCellSecrets { secrets, transfer_key })).await?;
+    }
+
+    let cell_key = admin.cell_key.clone();
+    let rng = admin.env.rng.clone();
+    let (changes, last_account) = admin
+        .run_linearizable_read(move |view| {
+            let mut changes = Vec::new();
+            let mut last_account = None;
+            for account in secrets::stored_accounts(view.reader(), after, REENCRYPTED_ACCOUNTS_PER_CALL_MAX)? {
+                changes.extend(reencrypt_account(view.reader(), account, &cell_key, &rng)?);
+                last_account = Some(account);
+            }
+            Ok((changes, last_account))
+        })
+        .await?;
+
+    for changes in changes.chunks(REENCRYPTIONS_PER_COMMAND_MAX) {
+        admin.execute(Command::Secret(SecretCommand::Reencrypt(changes.to_vec()))).await?;
+    }
+    Ok(Json(last_account))
+}
+
+/// Returns the changes after which the current key alone yields the secrets of an account.
+fn reencrypt_account(
+    view: &dyn StateReader,
+    account: AccountId,
+    cell_key: &CellKey,
+    rng: &Rng,
+) -> Result<Vec<Reencryption>, StoreError> {
+    let current_key = cell_key.current();
+    let mut changes = Vec::new();
+
+    let old = keys::accounts::secret(account).get(view)?;
+    if old.as_ref().is_none_or(|old| current_key.decrypt_account_secret(account, old).is_err()) {
+        let new = current_key.encrypt_account_secret(rng, account, &cell_key.account_secret(view, account)?);
+        changes.push(Reencryption::AccountSecret { account, old, new });
+    }
+
+    for (key, old) in secrets::credentials(view, account)? {
+        if current_key.decrypt_secret(&key, &old).is_err() {
+            let to_store_error = |error: cell_key::DecryptError| StoreError::Corrupt {
+                subject: "a credential",
+                reason: error.to_string(),
+            };
+            let secret = cell_key.decrypt_secret(&key, &old).map_err(to_store_error)?;
+            let new = current_key.encrypt_secret(rng, account, &key, &secret);
+            changes.push(Reencryption::Credential { key, old, new });
+        }
+    }
+
+    Ok(changes)
+}
+
+pub(super) async fn rekey_account(
+    State(admin): State<AdminState>,
+    Path(account): Path<AccountId>,
+) -> Result<StatusCode, AdminError> {
+    let cell_key = admin.cell_key.clone();
+    let old_secret = admin.run_linearizable_read(move |view| cell_key.account_secret(view.reader(), account)).await?;
+    admin.require_format(V15)?;
+
+    let mut new_secret = [0; 32];
+    admin.env.rng.fill(&mut new_secret);
+    let secret = admin.cell_key.encrypt_account_secret(&admin.env.rng, account, &new_secret);
+    let revocation = cell_key::revocation_of(&old_secret);
+    admin.execute(Command::Secret(SecretCommand::ReplaceAccountSecret { account, secret, revocation })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

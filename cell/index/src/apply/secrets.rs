@@ -1,0 +1,48 @@
+//! Applies the commands that replace secrets.
+
+use super::{ApplyResult, restrictions, transaction::Transaction};
+use crate::{
+    command::{CommandResponse, Rejection},
+    keys,
+    secrets::{Reencryption, SecretCommand},
+};
+
+pub(super) fn run(transaction: &mut Transaction<'_>, command: SecretCommand) -> ApplyResult {
+    match command {
+        SecretCommand::ReplaceCellSecrets { secrets, transfer_key } => {
+            if transaction.get(&keys::meta::cell_secrets())?.is_none_or(|stored| stored.rotation != secrets.rotation) {
+                transaction.put(keys::meta::cell_secrets(), &secrets);
+                transaction.put(keys::meta::transfer_private_key(), &transfer_key);
+            }
+        }
+        SecretCommand::Reencrypt(changes) => {
+            changes.into_iter().try_for_each(|change| reencrypt(transaction, change))?
+        }
+        SecretCommand::ReplaceAccountSecret { account, secret, revocation } => {
+            transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
+            transaction.put(keys::accounts::secret(account), &secret);
+            restrictions::impose(transaction, account, [revocation])?;
+        }
+    }
+
+    Ok(CommandResponse::Ok)
+}
+
+fn reencrypt(transaction: &mut Transaction<'_>, change: Reencryption) -> ApplyResult<()> {
+    match change {
+        Reencryption::Credential { key, old, new } => {
+            let row = keys::credentials::by_access_key(&key);
+            if transaction.get(&row)? == Some(old) {
+                transaction.put(row, &new);
+            }
+        }
+        Reencryption::AccountSecret { account, old, new } => {
+            let row = keys::accounts::secret(account);
+            if transaction.get(&keys::accounts::record(account))?.is_some() && transaction.get(&row)? == old {
+                transaction.put(row, &new);
+            }
+        }
+    }
+
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! Collects the state of the fleet's secrets for the health rules.
+
+use crate::{
+    context::Context,
+    directory::read,
+    limits::ROTATION_DURATION_EXPECTED,
+    monitoring::rules::{DetectedProblem, secrets},
+    rotation::plan::rotation_status,
+};
+use bulkhead_model::Timestamp;
+use bulkhead_raft_store::StoreError;
+
+pub(super) fn problems(cx: &Context, now: Timestamp) -> Result<Vec<DetectedProblem>, StoreError> {
+    let view = cx.directory.local_view();
+    let mut problems = Vec::new();
+    match rotation_status(cx, &view)? {
+        Some(rotation) if rotation.started_at.plus(ROTATION_DURATION_EXPECTED) < now => {
+            problems.push(secrets::stalled_rotation(&rotation.waiting_for));
+        }
+        None if read::secrets::history(&view)?.is_recovery_file_outdated => {
+            problems.push(secrets::outdated_recovery_file());
+        }
+        Some(_) | None => {}
+    }
+
+    // A fleet on one machine has nothing to confine.
+    let spans_machines = cx.api_addresses.iter().any(|address| !address.ip().is_loopback());
+    if spans_machines && cx.process_reports.accepts_machine_token() {
+        let is_fleet_on_hosts = cx.provisioner.host_provisioner().is_some();
+        problems.push(secrets::accepted_machine_token(is_fleet_on_hosts, cx.process_reports.machine_token_user()));
+    }
+
+    Ok(problems)
+}

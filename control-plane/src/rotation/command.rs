@@ -1,0 +1,27 @@
+//! The directory command that starts, advances and finishes a rotation.
+
+use crate::directory::{
+    command::DirectoryCommand,
+    format::V13,
+    record::secrets::{Rotation, SecretHistory},
+};
+use serde::{Deserialize, Serialize};
+
+/// Stores both records, unless they have changed since `history` was read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateSecrets {
+    pub history: SecretHistory,
+    pub rotation: Option<Rotation>,
+}
+
+impl DirectoryCommand for UpdateSecrets {
+    const TAG: Option<u32> = Some(77);
+
+    fn min_format_version(&self) -> u8 {
+        V13
+    }
+
+    fn name(&self) -> String {
+        "UpdateSecrets".into()
+    }
+}

@@ -1,0 +1,65 @@
+//! Definitions of the API endpoints for the fleet's secrets.
+
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
+
+pub use crate::directory::record::secrets::{SecretName, Step};
+use crate::http::endpoint::Endpoint;
+use bulkhead_model::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const LIST: Endpoint<(), Secrets> =
+    Endpoint::get("/v1/secrets", "List the fleet's secrets, without their values, and the running rotation.");
+pub const ROTATE: Endpoint<RotateSecrets, Secrets> =
+    Endpoint::post("/v1/secrets/rotation", "Start replacing secrets.").require_admin().with_status(202);
+pub const CONFIRM_RECOVERY_FILE: Endpoint<SavedRecoveryFile, ()> =
+    Endpoint::post("/v1/secrets/recovery-file", "Record that a recovery file with the current secrets was saved.")
+        .require_admin()
+        .with_status(204);
+pub const REKEY_ACCOUNT: Endpoint<(), (), 1> = Endpoint::post(
+    "/v1/accounts/{account}/rekey",
+    "Replace the secret behind the account's temporary credentials and share links, which ends all of them.",
+)
+.with_status(204);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Secrets {
+    pub secrets: Vec<SecretInfo>,
+    pub rotation: Option<RotationStatus>,
+    pub is_recovery_file_outdated: bool,
+    /// Changes with each step of a rotation.
+    pub revision: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SecretInfo {
+    pub name: SecretName,
+    /// False if the fleet does not have the secret, so that there is nothing to rotate.
+    pub is_in_use: bool,
+    /// The end of the last rotation that the directory knows.
+    pub rotated_at: Option<Timestamp>,
+    /// How to replace the secret, if the control plane cannot do that.
+    pub manual_procedure: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RotationStatus {
+    pub names: Vec<SecretName>,
+    pub started_at: Timestamp,
+    pub step: Step,
+    /// The hosts or cells that have not finished the step.
+    pub waiting_for: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotateSecrets {
+    pub names: Vec<SecretName>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedRecoveryFile {
+    /// The value of [`Secrets::revision`] before the secrets were read.
+    pub revision: u64,
+}
