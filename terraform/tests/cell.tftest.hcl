@@ -372,3 +372,29 @@ run "workers_in_other_regions_reach_only_the_admin_api" {
     error_message = "Each range gets one rule for the admin port."
   }
 }
+
+run "a_node_that_requests_its_certificate_can_read_only_its_cells_secrets" {
+  command = plan
+  module {
+    source = "./modules/cell"
+  }
+  variables {
+    control_plane = { api = ["10.64.33.10:9002"], enrolment = ["10.64.33.10:9004"], security_group_id = "sg-control0000000000" }
+  }
+
+  assert {
+    condition     = alltrue([for arn in jsondecode(module.machine.policy).Statement[1].Resource : strcontains(arn, "bulkhead/c1/")])
+    error_message = "The role can read neither the CA nor the machine token."
+  }
+  assert {
+    condition = alltrue([
+      for script in module.machine.user_data :
+      strcontains(script, "bulkhead-certificate 'node.c1' 'admin.token' $address /etc/bulkhead '10.64.33.10:9004'") && strcontains(script, base64encode("retired"))
+    ])
+    error_message = "Each node requests a certificate for its cell, and accepts no machine token."
+  }
+  assert {
+    condition     = aws_vpc_security_group_egress_rule.flow["enrolment"].to_port == 9004
+    error_message = "Nodes can reach the enrolment port."
+  }
+}

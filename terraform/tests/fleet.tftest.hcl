@@ -171,3 +171,30 @@ run "the_control_plane_gets_the_token_of_the_workers" {
     error_message = "Every node accepts the workers."
   }
 }
+
+run "with_a_router_token_the_control_plane_issues_the_certificates" {
+  command = plan
+  module {
+    source = "./environments/example"
+  }
+  variables {
+    secrets = {
+      admin_token  = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/admin-a1B2c3"
+      router_token = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/router-a1B2c3"
+      peer_token   = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/peer-a1B2c3"
+      certify_key  = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/certify-a1B2c3"
+      authority    = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/authority-a1B2c3"
+    }
+  }
+
+  assert {
+    condition     = length(module.control_plane.control_plane.enrolment) == 3
+    error_message = "Each node of the control plane has an enrolment address."
+  }
+  assert {
+    condition = alltrue([
+      for script in module.control_plane.user_data : strcontains(script, "/etc/bulkhead control-plane") && !strcontains(script, "text >/etc/bulkhead/machine.token")
+    ])
+    error_message = "The control plane has its role, and fetches no machine token."
+  }
+}

@@ -60,6 +60,7 @@ variable "fleet" {
     })
     control_plane = object({
       api               = list(string)
+      enrolment         = optional(list(string))
       security_group_id = string
       worker_cidrs      = optional(list(string), [])
     })
@@ -71,8 +72,8 @@ variable "fleet" {
       sha256  = string
     })
     kms_key_arn   = string
-    machine_token = string
-    authority     = string
+    machine_token = optional(string)
+    authority     = optional(string)
     domains       = list(string)
     boundary_arn  = optional(string)
     tags          = optional(map(string), {})

@@ -13,7 +13,7 @@ locals {
     } : program => { version = var.builds.version, source = var.builds.source, sha256 = sha256 }
   }
   # Secrets that routers and cells share with the control plane.
-  common = { machine_token = var.secrets.machine_token, authority = var.secrets.authority }
+  common = { router_token = var.secrets.router_token, machine_token = var.secrets.machine_token, authority = var.secrets.authority }
   # What all cells that the control plane stamps have in common.
   fleet = {
     network                  = module.network.network

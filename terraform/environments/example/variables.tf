@@ -62,7 +62,8 @@ variable "secrets" {
   description = "ARNs of secrets in Secrets Manager: the control plane's tokens, the key that signs certifications of cells, and the fleet's CA."
   type = object({
     admin_token   = string
-    machine_token = string
+    router_token  = optional(string)
+    machine_token = optional(string)
     peer_token    = string
     certify_key   = string
     authority     = string

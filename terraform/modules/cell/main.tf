@@ -8,6 +8,7 @@ locals {
   name      = "bulkhead-${var.cell}"
   tags      = merge(var.tags, { "bulkhead:cell" = var.cell, "bulkhead:blueprint" = var.blueprint_hash })
   ports     = { s3 = 9000, admin = 9001, peer = 9002 }
+  enrols    = var.control_plane.enrolment != null
   spreads   = local.blueprint.topology.nodes_per_az + 1 <= 7
 
   # Numbered AZ by AZ in turn, as the control plane does: nodes 1 to 3 are in three AZs.
@@ -29,13 +30,13 @@ module "machine" {
   # The control plane may create roles only below this path, and only within the permissions boundary.
   path         = "/bulkhead/cells/"
   boundary_arn = var.boundary_arn
-  files        = { "blueprint.json" = trimspace(file(var.blueprint_file)) }
-  secrets = {
-    "admin.token"   = var.secrets.admin_token
-    "peer.token"    = var.secrets.peer_token
-    "cell.key"      = var.secrets.cell_key
-    "machine.token" = var.secrets.machine_token
-  }
+  enrolment    = { addresses = var.control_plane.enrolment, role = "node.${var.cell}", token_file = "admin.token" }
+  files        = merge({ "blueprint.json" = trimspace(file(var.blueprint_file)) }, local.enrols ? { "machine.token" = "retired" } : {})
+  secrets = merge(local.enrols ? {} : { "machine.token" = var.secrets.machine_token }, {
+    "admin.token" = var.secrets.admin_token
+    "peer.token"  = var.secrets.peer_token
+    "cell.key"    = var.secrets.cell_key
+  })
   configs = {
     for node, az in local.nodes : node => templatefile("${path.module}/config.toml.tftpl", {
       cell          = var.cell

@@ -24,11 +24,11 @@ locals {
     control-s3    = { from = var.control_plane.security_group_id, port = local.ports.s3, why = "the load that certifies" }
     peer          = { from = local.cell, port = local.ports.peer, why = "Raft and chunks" }
   }
-  egress = {
+  egress = merge(local.enrols ? { enrolment = { to = var.control_plane.security_group_id, port = 9004, why = "certificates" } } : {}, {
     peer    = { to = local.cell, port = local.ports.peer, why = "Raft and chunks" }
     claims  = { to = var.control_plane.security_group_id, port = 9002, why = "claims of bucket names" }
     secrets = { to = var.network.secrets_security_group_id, port = 443, why = "Secrets Manager" }
-  }
+  })
 }
 
 resource "aws_vpc_security_group_ingress_rule" "flow" {

@@ -54,6 +54,7 @@ variable "control_plane" {
   description = "The output `control_plane` of the control-plane module."
   type = object({
     api               = list(string)
+    enrolment         = optional(list(string))
     security_group_id = string
     worker_cidrs      = optional(list(string), [])
   })
@@ -65,13 +66,13 @@ variable "router_security_group_id" {
 }
 
 variable "secrets" {
-  description = "ARNs of secrets in Secrets Manager, which must exist: admin token, peer token and encryption key of this cell, the token with which it calls the control plane, and the fleet's CA."
+  description = "ARNs of secrets in Secrets Manager, which must exist: admin token, peer token and encryption key of this cell. Unless the control plane issues certificates, also the machine token and the fleet's CA."
   type = object({
     admin_token   = string
     peer_token    = string
     cell_key      = string
-    machine_token = string
-    authority     = string
+    machine_token = optional(string)
+    authority     = optional(string)
   })
 }
 

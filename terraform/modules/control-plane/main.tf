@@ -2,8 +2,10 @@
 
 locals {
   azs   = sort(keys(var.network.subnets.control))
-  ports = { api = 9002, peer = 9003 }
-  nodes = { for at, az in local.azs : tostring(at + 1) => az }
+  ports = { api = 9002, peer = 9003, enrolment = 9004 }
+  # Whether the control plane issues the certificates of all other machines.
+  enrols = var.secrets.router_token != null
+  nodes  = { for at, az in local.azs : tostring(at + 1) => az }
   # Fixed addresses, because the configuration of every node contains all of them.
   address = { for node, az in local.nodes : node => cidrhost(var.network.subnets.control[az].cidr, 10) }
   apis    = [for node in sort(keys(local.nodes)) : "${local.address[node]}:${local.ports.api}"]
@@ -19,32 +21,34 @@ locals {
 }
 
 module "machine" {
-  source      = "../machine"
-  name        = "${var.name}-control"
-  program     = "bulkhead-control-plane"
-  region      = var.network.region
-  build       = var.build
-  kms_key_arn = var.kms_key_arn
-  authority   = var.secrets.authority
-  new_fleet   = var.new_fleet
-  tags        = local.tags
+  source              = "../machine"
+  name                = "${var.name}-control"
+  program             = "bulkhead-control-plane"
+  region              = var.network.region
+  build               = var.build
+  kms_key_arn         = var.kms_key_arn
+  authority           = var.secrets.authority
+  new_fleet           = var.new_fleet
+  issues_certificates = local.enrols
+  tags                = local.tags
   tools = var.stamping == null ? {} : {
     "terraform"         = var.stamping.terraform
     "bulkhead-loadtest" = merge(var.build, { sha256 = var.stamping.loadtest_sha256 })
     "stamping.tar.gz"   = merge(var.build, { sha256 = var.stamping.archive_sha256 })
   }
   files = merge(
+    var.secrets.machine_token == null ? { "machine.token" = "retired" } : {},
     { for name, file in var.blueprint_files : "${name}.toml" => file(file) },
     var.stamping == null ? {} : {
       "fleet.json" = jsonencode({ fleet = merge(var.stamping.fleet, { boundary_arn = module.stamping[0].boundary_arn }) })
     }
   )
-  secrets = merge({ for arn in var.secrets.worker_token[*] : "worker.token" => arn }, {
-    "admin.token"   = var.secrets.admin_token
-    "machine.token" = var.secrets.machine_token
-    "peer.token"    = var.secrets.peer_token
-    "certify.key"   = var.secrets.certify_key
-  })
+  secrets = merge(
+    { for arn in var.secrets.worker_token[*] : "worker.token" => arn },
+    { for arn in var.secrets.router_token[*] : "router.token" => arn },
+    { for arn in var.secrets.machine_token[*] : "machine.token" => arn },
+    { "admin.token" = var.secrets.admin_token, "peer.token" = var.secrets.peer_token, "certify.key" = var.secrets.certify_key },
+  )
   configs = {
     for node, az in local.nodes : node => join("", [local.restore, templatefile("${path.module}/config.toml.tftpl", {
       node    = node
@@ -55,7 +59,7 @@ module "machine" {
       members = "[${join(", ", [
         for other, az in local.nodes : "{ node = ${other}, az = \"${az}\", peer = \"${local.address[other]}:${local.ports.peer}\" }"
       ])}]"
-    }), local.provision])
+    }), local.enrols ? templatefile("${path.module}/enrolment.toml.tftpl", { address = local.address[node], ports = local.ports }) : "", local.provision])
   }
 }
 
@@ -69,7 +73,7 @@ module "stamping" {
   image                     = var.image
   kms_key_arn               = var.kms_key_arn
   machine_token             = var.secrets.machine_token
-  authority                 = var.secrets.authority
+  authority                 = var.secrets.machine_token == null ? null : var.secrets.authority
   build                     = var.stamping.fleet.build
   states                    = var.stamping.states
   control_security_group_id = aws_security_group.control.id

@@ -2,6 +2,7 @@ output "control_plane" {
   description = "The addresses of the API and the security group, for the router and cell modules."
   value = {
     api               = local.apis
+    enrolment         = local.enrols ? [for node in sort(keys(local.nodes)) : "${local.address[node]}:${local.ports.enrolment}"] : null
     security_group_id = aws_security_group.control.id
     worker_cidrs      = var.worker_cidrs
   }

@@ -14,11 +14,11 @@ resource "aws_security_group" "control" {
 
 locals {
   control = aws_security_group.control.id
-  flows = {
+  flows = merge(local.enrols ? { enrolment = { from = local.control, to = local.control, port = local.ports.enrolment, why = "certificates of workers" } } : {}, {
     peer    = { from = local.control, to = local.control, port = local.ports.peer, why = "Raft" }
     api     = { from = local.control, to = local.control, port = local.ports.api, why = "the API of the leader" }
     secrets = { from = local.control, to = var.network.secrets_security_group_id, port = 443, why = "Secrets Manager" }
-  }
+  })
 }
 
 resource "aws_vpc_security_group_ingress_rule" "flow" {
@@ -73,6 +73,17 @@ resource "aws_vpc_security_group_ingress_rule" "cells" {
   from_port         = local.ports.api
   to_port           = local.ports.api
   description       = "claims of bucket names"
+  tags              = local.tags
+}
+
+resource "aws_vpc_security_group_ingress_rule" "enrolment" {
+  for_each          = local.enrols ? merge({ for az, subnet in var.network.subnets.cell : az => subnet.cidr }, { for range in var.worker_cidrs : range => range }) : {}
+  security_group_id = local.control
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = local.ports.enrolment
+  to_port           = local.ports.enrolment
+  description       = "certificates of cells and workers"
   tags              = local.tags
 }
 

@@ -21,15 +21,21 @@ variable "blueprint_files" {
 }
 
 variable "secrets" {
-  description = "ARNs of secrets in Secrets Manager: the admin token, the token of routers and cells, the token between control-plane nodes, the seed of the key that signs certifications of cells, the fleet's CA, and optionally the token of transfer workers."
+  description = "ARNs of secrets in Secrets Manager: the admin token, the routers' token, the token between control-plane nodes, the seed of the key that signs certifications of cells, the fleet's CA, and optionally the token of transfer workers. A fleet without the routers' token needs the machine token, and all its machines can read the CA."
   type = object({
     admin_token   = string
-    machine_token = string
+    router_token  = optional(string)
+    machine_token = optional(string)
     peer_token    = string
     certify_key   = string
     authority     = string
     worker_token  = optional(string)
   })
+
+  validation {
+    condition     = var.secrets.router_token != null || var.secrets.machine_token != null
+    error_message = "secrets needs router_token, or in an older fleet machine_token."
+  }
 }
 
 variable "stamping" {

@@ -11,6 +11,11 @@ locals {
       sha256 = tool.sha256
     }
   }
+  requests_certificate = var.enrolment.addresses != null
+  certificate_arguments = (local.requests_certificate ?
+    "'${var.enrolment.role}' '${var.enrolment.token_file}' $address /etc/bulkhead '${join(",", var.enrolment.addresses)}'" :
+    "'${var.region}' '${var.authority}' $address /etc/bulkhead${var.issues_certificates ? " control-plane" : ""}"
+  )
   scripts = {
     for key, config in var.configs : key => templatefile("${path.module}/boot.sh.tftpl", {
       program    = var.program
@@ -22,9 +27,9 @@ locals {
       sha256     = var.build.sha256
       tools      = { for name, tool in local.tools : name => { source = "s3://${tool.object}", sha256 = tool.sha256 } }
       secrets    = var.secrets
-      # The CA that signs the machine's certificate. Its key is in no file of the machine.
-      authority   = var.authority
-      certificate = file("${path.module}/certificate.sh")
+
+      certificate           = file("${path.module}/${local.requests_certificate ? "request-certificate.sh" : "certificate.sh"}")
+      certificate_arguments = local.certificate_arguments
       files = {
         for name, content in merge(var.files, { "config.toml" = "${config}${file("${path.module}/tls.toml")}" }) : name => base64encode(content)
       }
@@ -64,7 +69,7 @@ resource "aws_iam_role_policy" "machine" {
         Sid      = "Secrets"
         Effect   = "Allow"
         Action   = "secretsmanager:GetSecretValue"
-        Resource = sort(concat(values(var.secrets), [var.authority]))
+        Resource = sort(concat(values(var.secrets), local.requests_certificate ? [] : [var.authority]))
       },
       {
         Sid       = "SecretsKey"

@@ -40,13 +40,29 @@ variable "secrets" {
 }
 
 variable "authority" {
-  description = "ARN in Secrets Manager of the fleet's CA: certificate and key as PEM. Each machine signs its own certificate with it."
+  description = "ARN in Secrets Manager of the fleet's CA: certificate and key as PEM. Without `enrolment`, each machine signs its own certificate with it."
   type        = string
 
   validation {
-    condition     = can(regex("^arn:[^:]+:secretsmanager:[^:]+:[0-9]{12}:secret:[^*]+$", var.authority))
+    condition     = var.enrolment.addresses != null || can(regex("^arn:[^:]+:secretsmanager:[^:]+:[0-9]{12}:secret:[^*]+$", var.authority))
     error_message = "authority must be the whole ARN of a secret, without a wildcard: processes on several machines speak mutual TLS."
   }
+}
+
+variable "enrolment" {
+  description = "With `addresses`, the machines request certificates for this role from the control plane, and cannot read the CA. `token_file` is one of `secrets`."
+  type = object({
+    addresses  = optional(list(string))
+    role       = optional(string)
+    token_file = optional(string)
+  })
+  default = {}
+}
+
+variable "issues_certificates" {
+  description = "Only for nodes of the control plane: whether they keep the CA in /etc/bulkhead/authority.pem."
+  type        = bool
+  default     = false
 }
 
 variable "new_fleet" {

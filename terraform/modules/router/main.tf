@@ -1,9 +1,10 @@
 # Routers in three AZs behind a network load balancer. A router stores only its routing table, so a broken machine is simply replaced.
 
 locals {
-  azs   = sort(keys(var.network.subnets.router))
-  ports = { s3 = 9000, admin = 9001 }
-  tags  = merge(var.tags, { "bulkhead:role" = "router" })
+  azs    = sort(keys(var.network.subnets.router))
+  enrols = var.control_plane.enrolment != null
+  ports  = { s3 = 9000, admin = 9001 }
+  tags   = merge(var.tags, { "bulkhead:role" = "router" })
 }
 
 module "machine" {
@@ -15,7 +16,9 @@ module "machine" {
   kms_key_arn = var.kms_key_arn
   authority   = var.secrets.authority
   tags        = local.tags
-  secrets     = { "machine.token" = var.secrets.machine_token }
+  enrolment   = { addresses = var.control_plane.enrolment, role = "router", token_file = "router.token" }
+  files       = local.enrols ? { "machine.token" = "retired" } : {}
+  secrets     = local.enrols ? { "router.token" = var.secrets.router_token } : { "machine.token" = var.secrets.machine_token }
   keeps_data  = false
   configs = {
     router = templatefile("${path.module}/config.toml.tftpl", {

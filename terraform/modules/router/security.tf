@@ -28,13 +28,13 @@ resource "aws_security_group" "router" {
 locals {
   balancer = aws_security_group.balancer.id
   router   = aws_security_group.router.id
-  flows = {
+  flows = merge(local.enrols ? { enrolment = { from = local.router, to = var.control_plane.security_group_id, port = 9004, why = "certificates" } } : {}, {
     s3      = { from = local.balancer, to = local.router, port = local.ports.s3, why = "requests of tenants" }
     probes  = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.s3, why = "probes" }
     admin   = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.admin, why = "checks during rollouts" }
     routing = { from = local.router, to = var.control_plane.security_group_id, port = 9002, why = "the routing table" }
     secrets = { from = local.router, to = var.network.secrets_security_group_id, port = 443, why = "Secrets Manager" }
-  }
+  })
 }
 
 resource "aws_vpc_security_group_ingress_rule" "flow" {

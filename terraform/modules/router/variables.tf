@@ -67,15 +67,17 @@ variable "control_plane" {
   description = "The output `control_plane` of the control-plane module."
   type = object({
     api               = list(string)
+    enrolment         = optional(list(string))
     security_group_id = string
   })
 }
 
 variable "secrets" {
-  description = "ARNs of secrets in Secrets Manager: the token with which routers call the control plane, and the fleet's CA."
+  description = "ARNs of secrets in Secrets Manager: the routers' token if the control plane issues certificates, and otherwise the machine token and the fleet's CA."
   type = object({
-    machine_token = string
-    authority     = string
+    router_token  = optional(string)
+    machine_token = optional(string)
+    authority     = optional(string)
   })
 }
 

@@ -26,7 +26,7 @@ resource "aws_iam_policy" "boundary" {
     Version = "2012-10-17"
     Statement = [
       { Effect = "Allow", Action = "s3:GetObject", Resource = "arn:aws:s3:::${trimprefix(var.build.source, "s3://")}/*/bulkhead-cell" },
-      { Effect = "Allow", Action = "secretsmanager:GetSecretValue", Resource = concat(local.secrets, [var.machine_token, var.authority]) },
+      { Effect = "Allow", Action = "secretsmanager:GetSecretValue", Resource = concat(local.secrets, var.machine_token[*], var.authority[*]) },
       {
         Effect    = "Allow"
         Action    = "kms:Decrypt"

@@ -39,12 +39,12 @@ variable "build" {
 }
 
 variable "machine_token" {
-  description = "ARN of the token with which cells call the control plane."
+  description = "ARN of the token with which cells call the control plane, or null."
   type        = string
 }
 
 variable "authority" {
-  description = "ARN of the fleet's CA, which signs the TLS certificates of cells' machines."
+  description = "ARN of the fleet's CA, which signs the TLS certificates of cells' machines, or null if they request them."
   type        = string
 }
 

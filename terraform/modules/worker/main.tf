@@ -15,6 +15,7 @@ module "machine" {
   build       = var.build
   kms_key_arn = var.kms_key_arn
   authority   = var.secrets.authority
+  enrolment   = { addresses = var.control_plane.enrolment, role = "worker", token_file = "worker.token" }
   secrets     = { "worker.token" = var.secrets.worker_token }
   uses_role   = length(var.backup_policy_arns) > 0
   tags        = local.tags

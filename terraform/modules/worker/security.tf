@@ -56,6 +56,17 @@ resource "aws_vpc_security_group_egress_rule" "remote" {
   tags              = local.tags
 }
 
+resource "aws_vpc_security_group_egress_rule" "enrolment" {
+  for_each          = toset(var.control_plane.enrolment == null ? [] : var.remote_cidrs)
+  security_group_id = aws_security_group.worker.id
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = 9004
+  to_port           = 9004
+  description       = "certificates"
+  tags              = local.tags
+}
+
 resource "aws_vpc_security_group_ingress_rule" "secrets" {
   security_group_id            = var.network.secrets_security_group_id
   referenced_security_group_id = aws_security_group.worker.id

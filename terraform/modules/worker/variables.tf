@@ -16,9 +16,10 @@ variable "instance_type" {
 }
 
 variable "control_plane" {
-  description = "The output `control_plane` of the control-plane module. In another region, pass only `api`, and set `remote_cidrs`."
+  description = "The output `control_plane` of the control-plane module. In another region, pass only `api` and `enrolment`, and set `remote_cidrs`."
   type = object({
     api               = list(string)
+    enrolment         = optional(list(string))
     security_group_id = optional(string)
   })
 }
@@ -35,10 +36,10 @@ variable "remote_cidrs" {
 }
 
 variable "secrets" {
-  description = "ARNs in this region's Secrets Manager of the workers' token and the fleet's CA."
+  description = "ARNs in this region's Secrets Manager of the workers' token and, unless the control plane issues certificates, the fleet's CA."
   type = object({
     worker_token = string
-    authority    = string
+    authority    = optional(string)
   })
 }
 
