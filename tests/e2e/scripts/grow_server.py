@@ -1,87 +1,28 @@
 """Grows a standalone server into three hosts while a client writes, and then reads everything from those hosts.
 On the way, an outdated copy of the server is started, and the server loses its control plane data.
 
-Usage: grow_server.py PROGRAMS DIRECTORY. Run it as root in new mount, network and process namespaces, which also end the
-processes that it starts. Each machine is a network namespace on one bridge.
+Usage: grow_server.py PROGRAMS DIRECTORY. See support/machines.py.
 """
 
 import json
 import os
-import shlex
 import shutil
-import subprocess
-import sys
-from pathlib import Path
 
-from support.fleet import (
-    DEADLINE_SECONDS,
-    Account,
-    CommandFailed,
-    compliance,
-    read,
-    wait,
+from support.fleet import DEADLINE_SECONDS, Account, compliance, read, wait
+from support.machines import (
+    BLUEPRINT,
+    DIRECTORY,
+    PROGRAMS,
+    Machine,
+    network,
+    shell,
+    wait_until_settled,
 )
-from support.logs import find_logs, last_warnings
 from support.standalone import ROOT_PASSWORD, ROOT_USER, ROOT_VARIABLES
-from support.tools import REPOSITORY
 from support.traffic import repeating
 
-PROGRAMS, DIRECTORY = map(Path, sys.argv[1:])
-BLUEPRINT = REPOSITORY / "tests/e2e/package/hosts/modest.toml"
 READY_FILE = DIRECTORY / "ready"
-NETWORK = "10.91.0"
 OBJECT_SIZES = (100, 20_000, 100_000)
-
-
-def shell(commands):
-    subprocess.run(["sh", "-ec", commands], check=True)
-
-
-class Machine:
-    """A machine with its own network. Other machines do not see its files at the path `data`."""
-
-    def __init__(self, name, number, data):
-        self.name, self.address, self.data = name, f"{NETWORK}.{number}", data
-        self.s3_url = f"http://{self.address}:9000"
-        self.disk = DIRECTORY / name
-        self.disk.mkdir()
-        shell(f"""mkdir -p {data}
-                  ip netns add {name}
-                  ip link add to-{name} type veth peer name eth0 netns {name}
-                  ip link set to-{name} master switch up
-                  ip -n {name} address add {self.address}/24 dev eth0
-                  ip -n {name} link set eth0 up
-                  ip -n {name} link set lo up""")
-
-    def command(self, program, *words):
-        mount = f'mount --bind {self.disk} {self.data} && exec "$@"'
-        return ["ip", "netns", "exec", self.name, "sh", "-c", mount, "sh", PROGRAMS / program, *map(str, words)]
-
-    def spawn(self, program, *words, variables=None):
-        with open(DIRECTORY / f"{self.name}.log", "a") as log:
-            return subprocess.Popen(self.command(program, *words), env=os.environ | (variables or {}), stdout=log, stderr=log)
-
-    def run(self, *words):
-        """Runs `bulkhead`, and returns its standard output."""
-        done = subprocess.run(self.command("bulkhead", "--data", self.data, *words), check=False, capture_output=True, text=True)
-        entry = f"{self.name}$ bulkhead {' '.join(map(str, words))}\n{done.stderr}{done.stdout}"
-        if done.returncode:
-            raise CommandFailed(entry)
-        if "--json" not in words:
-            print(entry, flush=True)
-        return done.stdout
-
-    def json(self, *words):
-        return json.loads(self.run(*words, "--json"))
-
-    def refuses(self, reason, *words):
-        try:
-            outcome = f"succeeded: {self.run(*words)}"
-        except CommandFailed as error:
-            if reason in str(error):
-                return
-            outcome = error
-        raise AssertionError(f"expected {reason!r} from {words}, but got {outcome}")
 
 
 class Tenant:
@@ -213,24 +154,6 @@ def start_backups(server):
     server.run("apply", fleet_file)
 
 
-def join(server, host):
-    invitation = server.run("host", "invite", "--az", host.name, "--control-plane", "--router")
-    options = shlex.split(invitation.partition("bulkhead host join")[2])
-    host.run("host", "join", *options, "--name", host.name)
-    host.spawn("bulkhead-host", "--data", host.data, "--overrides", DIRECTORY / "host.d")
-
-
-def wait_until_settled(hosts):
-    """Waits until the fleet consists of these hosts, and none of them has a restart ahead."""
-    addresses = [host.address for host in hosts]
-
-    def is_settled():
-        listed = hosts[0].json("host", "list")
-        return all(host["state"] == "serving" and host["report"]["control_plane"] == addresses for host in listed)
-
-    wait("the hosts to restart without the server", is_settled)
-
-
 def grow(server, hosts):
     process = start_server(server)
     tenant = Tenant(server)
@@ -248,7 +171,7 @@ def grow(server, hosts):
         server.refuses("three hosts", "cell", "replace", "standalone", "--blueprint", "fit", "--yes")
         server.refuses("newer program", "rollout", "start", "--build", PROGRAMS / "bulkhead")
         for host in hosts:
-            join(server, host)
+            host.join(server.run("host", "invite", "--az", host.name, "--control-plane", "--router"))
 
         # A fitted cell would have to reach rates that these machines, which share their cores, cannot promise.
         assert "cell c1" in server.run("cell", "replace", "standalone", "--blueprint", "fit", "--dry-run")
@@ -288,20 +211,9 @@ def grow(server, hosts):
 
 
 def main():
-    shell(f"""mount -t tmpfs tmpfs /run
-              [ ! -e /etc/machine-id ] || mount --bind /dev/null /etc/machine-id
-              ip link set lo up
-              ip link add switch type bridge
-              ip address add {NETWORK}.100/24 dev switch
-              ip link set switch up""")
-    server = Machine("server", 9, "/run/server")
-    hosts = [Machine(name, number, "/run/host") for number, name in enumerate("abc", 1)]
-    try:
-        grow(server, hosts)
-    except BaseException:
-        for log in find_logs(DIRECTORY):
-            print(log, *last_warnings(log), sep="\n  ")
-        raise
+    with network():
+        server = Machine("server", 9, "/run/server")
+        grow(server, [Machine(name, number, "/run/host") for number, name in enumerate("abc", 1)])
 
 
 if __name__ == "__main__":

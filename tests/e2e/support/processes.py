@@ -24,7 +24,7 @@ def http_request(address, method, path, tls=None, timeout=DEADLINE_SECONDS, **op
     with closing(connection):
         connection.request(method, path, **options)
         response = connection.getresponse()
-        return response.status, response.read().decode()
+        return response.status, response.read().decode(errors="replace")
 
 
 def tls_client(ca, certificate=None, key=None):

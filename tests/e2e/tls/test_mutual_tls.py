@@ -1,13 +1,17 @@
 """With mutual TLS, internal listeners require a certificate from the fleet's CA, and tenants need none."""
 
+import os
+import socket
 import subprocess
 from http.client import BadStatusLine
 from pathlib import Path
 from ssl import SSLError
 
 import pytest
-from support.fleet import dev_options, wait
-from support.processes import http_request, processes, tls_client
+from support.fleet import dev_options, set_table_keys, wait
+from support.internal_calls import call_as
+from support.processes import http_request, processes, tls_client, wait_until_ready
+from support.tools import REPOSITORY, run_tool
 
 pytestmark = dev_options("--mutual-tls")
 
@@ -91,3 +95,47 @@ def test_status_reports_the_certificates_of_all_processes(fleet):
         return report and report["processes"] == expected and report["unknown"] == [] and report
 
     assert wait("all processes to report", complete_report)["expiring"] == []
+
+
+def test_machine_on_aws_gets_a_certificate_only_for_its_own_role_and_address(fleet, scratch):
+    authority, config = scratch / "ca", scratch / "etc"
+    fleet.run("tls", "authority", "--out", authority)
+    (scratch / "authority.pem").write_text((authority / "ca.crt").read_text() + (authority / "ca.key").read_text())
+    with Path(fleet.data, "tls/ca.crt").open("a") as trusted:
+        trusted.write((authority / "ca.crt").read_text())
+    config.mkdir()
+    (config / "config.toml").touch()
+    (config / "admin.token").write_text(Path(fleet.data, "cells/c1/admin.token").read_text())
+    (scratch / "router.token").write_text(os.urandom(32).hex())
+
+    [control_plane] = processes(fleet, role="control-plane")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        listen = f"127.0.0.1:{free.getsockname()[1]}"
+    section = {"listen": listen, "authority_file": f"{scratch}/authority.pem", "router_token_file": f"{scratch}/router.token"}
+    fleet.control_plane("stop")
+    control_plane.config_file.write_text(set_table_keys(control_plane.config_file.read_text(), "enrolment", section))
+    fleet.control_plane("start")
+    wait_until_ready([control_plane])
+
+    script = REPOSITORY / "terraform/modules/machine/request-certificate.sh"
+    path = {"PATH": f"{fleet.programs}:{os.environ['PATH']}"}
+    run_tool("bash", script, "node.c1", "admin.token", "127.0.0.1", config, listen, home=scratch, env=path)
+    assert "PRIVATE KEY" not in (config / "ca.pem").read_text()
+    node = tls_client(Path(fleet.data, "tls/ca.crt"), config / "tls.pem")
+    for cell, status in {"c1": 200, "c2": 403}.items():
+        assert call_as(node, control_plane.addresses["api"], "POST", "/v1/delegations", {"cell": cell, "accounts": []}) == status
+
+    def request(role, token_file=config / "admin.token", address="127.0.0.1"):
+        options = ["--role", role, "--role-token-file", token_file, "--address", address, "--from", listen]
+        return fleet.run("tls", "request", *options, "--out", scratch / "out", check=False).output
+
+    for role in ("node.c2", "router", "worker"):
+        assert f"the token is not that of the role {role}" in request(role)
+    assert "cannot be requested" in request("control-plane")
+    assert "cannot request a certificate for 127.0.0.2" in request("node.c1", address="127.0.0.2")
+    assert not (scratch / "out").exists()
+    assert "Wrote" in request("router", scratch / "router.token")
+
+    fleet.nodes("kill", "c1")
+    wait("the write-off", lambda: fleet.run("cell", "write-off", "c1", "--yes"))
+    assert "was written off" in request("node.c1")

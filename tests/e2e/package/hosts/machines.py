@@ -25,11 +25,11 @@ def sh(line):
     subprocess.run(["bash", "-euc", line], check=True)
 
 
-def until(what, look):
+def until(what, look, patience=PATIENCE):
     """Returns the first result of `look` that is true."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + patience
     while not (found := look()):
-        assert time.monotonic() < deadline, f"waited {PATIENCE} s until {what}"
+        assert time.monotonic() < deadline, f"waited {patience} s until {what}"
         time.sleep(0.3)
     return found
 

@@ -182,6 +182,10 @@ def set_up_and_upgrade_released_fleet(site):
     site.run("mkdir -p /media/safe; sudo bulkhead recovery-file save /media/safe/bulkhead-recovery.toml")
     site.finish_step("moved the configuration into the fleet file")
 
+    # This takes the switch to signed vouchers, which waits several minutes for older routers.
+    until("the token is retired", lambda: site.admin.call("bulkhead secret rotate machine-token").returncode == 0, 600)
+    site.finish_step("retired the machine token")
+
 
 def check_configuration(site):
     site.wait_until_healthy()
@@ -196,6 +200,12 @@ def check_configuration(site):
     site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml")
     assert site.json("apply /srv/exported.toml")["changes"] == []
     site.finish_step("a second apply changed nothing")
+
+
+def rotate_secrets(site):
+    site.run("sudo bulkhead secret rotate --all")
+    site.run(site.wait_for_remedy("secrets", "bulkhead recovery-file save") + " /media/safe/bulkhead-recovery.toml")
+    site.finish_step("rotated all secrets")
 
 
 def cell_names(site):
@@ -417,9 +427,9 @@ def main():
         power_on(site.machines)
         prepare_files(site)
         (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
-        for step in (check_configuration, drill, restore_elsewhere, upgrade, grow, replace_server, change_roles):
+        for step in (check_configuration, rotate_secrets, drill, restore_elsewhere, upgrade, grow, replace_server):
             step(site)
-        for step in (drain, recover_directory, make_mistakes, revoke_server):
+        for step in (change_roles, drain, recover_directory, make_mistakes, revoke_server):
             step(site)
 
         site.client.finish()

@@ -39,6 +39,7 @@ mod replication;
 mod revocations;
 mod rewind;
 mod root_keys;
+mod secrets;
 mod sharing;
 mod standalone;
 mod standbys;
@@ -88,6 +89,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<disasters::Disasters>::default(),
         Box::new(standalone::Standalone),
         Box::<imports::Imports>::default(),
+        Box::new(secrets::SecretRotation),
     ]
 }
 

@@ -1,0 +1,109 @@
+"""A stolen machine exposes one cell, and secrets can be replaced while the fleet serves."""
+
+import tempfile
+
+import pytest
+from support.errors import error
+from support.fleet import Account, read, wait
+from support.namespaces import isolated
+from support.policies import allow, policy
+from support.sessions import client
+from support.standalone import Server
+from support.tools import REPOSITORY, run_tool, script
+from support.traffic import uninterrupted_writes
+
+
+# The cells must pass their load tests, which other tests could starve.
+@pytest.mark.alone
+@pytest.mark.timeout(1500, func_only=True)
+def test_stolen_machine_is_confined_and_locked_out(programs, scratch):
+    # A host refuses a file system in memory, which `scratch` may be.
+    with tempfile.TemporaryDirectory(prefix="stolen-", dir="/var/tmp") as directory:
+        command = isolated(*script("stolen_machine"), programs, directory)
+        run_tool(*command, home=scratch, env={"PYTHONPATH": str(REPOSITORY / "tests/e2e")}, timeout=1400)
+
+
+def test_standalone_server_rotates_its_secrets_and_keeps_its_data(programs):
+    server = Server(programs)
+    try:
+        server.start()
+        root = server.root()
+        root.bucket("kept")
+        bodies = root.fill("kept", 2)
+        session = client(root, root.client("sts").get_session_token()["Credentials"])
+
+        with uninterrupted_writes(root):
+            for _ in range(2):
+                assert "recovery-file save" in server.run("secret", "rotate", "--all").stdout
+        later = server.account("later")
+        assert server.stop() == 0
+        server.start()
+
+        root.assert_holds("kept", bodies)
+        assert read(session, "kept", "k0") == bodies["k0"]
+        later.s3.list_buckets()
+    finally:
+        server.down()
+
+
+def test_transfer_keys_are_replaced_after_a_crash_and_transfers_continue(fleet, account):
+    account.bucket("kept")
+    bodies = account.fill("kept", 2)
+    fleet.standby(account)
+    assert "must be replaced by hand" in fleet.fails("secret", "rotate", "ca")
+    wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
+
+    other_cell = account.other_cell()
+    fleet.nodes("kill", other_cell)
+    fleet.run("secret", "rotate", "transfer-keys", "--wait", 0)
+    wait("the other cells", lambda: fleet.json("secret", "list")["rotation"]["waiting_for"] == [f"cell {other_cell}"])
+    fleet.control_plane("kill")
+    fleet.nodes("start", other_cell)
+    fleet.control_plane("start")
+    wait("the end of the rotation", lambda: not fleet.json("secret", "list")["rotation"])
+
+    bodies |= account.fill("kept", 1, prefix="later")
+    fleet.run("account", "move", account.id, "--to", other_cell)
+    fleet.caught_up()
+    fleet.run("account", "failover", account.id, "--yes")
+    account.assert_holds("kept", bodies)
+
+
+def test_rekey_replaces_every_credential_and_no_restore_brings_one_back(fleet, account):
+    account.bucket("kept")
+    bodies = account.fill("kept", 1)
+    iam = account.client("iam")
+    iam.create_user(UserName="app")
+    iam.put_user_policy(UserName="app", PolicyName="all", PolicyDocument=policy(allow("s3:*", "*")))
+    trust = policy({"Effect": "Allow", "Action": "sts:AssumeRole", "Principal": {"AWS": account.id}})
+    role = iam.create_role(RoleName="job", AssumeRolePolicyDocument=trust)["Role"]["Arn"]
+    iam.put_role_policy(RoleName="job", PolicyName="all", PolicyDocument=policy(allow("s3:*", "*")))
+    iam.put_user_policy(UserName="app", PolicyName="role", PolicyDocument=policy(allow("sts:AssumeRole", "*")))
+
+    user_key = iam.create_access_key(UserName="app")["AccessKey"]
+    session = client(account, user_key, "sts").assume_role(RoleArn=role, RoleSessionName="old")["Credentials"]
+    old_clients = [account.s3, client(account, user_key), client(account, session)]
+    assert all(read(s3, "kept", "k0") == bodies["k0"] for s3 in old_clients)
+    fleet.standby(account)
+    fleet.caught_up()
+    fleet.nodes("kill", "c3")
+
+    assert "--yes" in fleet.fails("account", "rekey", account.id)
+    new_keys = fleet.json("account", "rekey", account.id, "--yes")["keys"]
+    assert sorted(key["user"] or "" for key in new_keys) == ["", "app"]
+    for key in new_keys:
+        Account(fleet, account.key | key).assert_holds("kept", bodies)
+
+    def old_credentials_are_refused():
+        return all(read(s3, "kept", "k0") in ("InvalidAccessKeyId", "InvalidToken", "AccessDenied") for s3 in old_clients)
+
+    wait("the old credentials to be refused", old_credentials_are_refused)
+
+    # The standby has missed the rekey.
+    fleet.nodes("kill", account.cell())
+    fleet.nodes("start", "c3")
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+    root = Account(fleet, account.key | fleet.json("key", "create", account.id))
+    root.assert_holds("kept", bodies)
+    assert old_credentials_are_refused()
+    assert error(old_clients[2].list_buckets)
