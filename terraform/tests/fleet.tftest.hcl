@@ -178,6 +178,7 @@ run "with_a_router_token_the_control_plane_issues_the_certificates" {
     source = "./environments/example"
   }
   variables {
+    cells = {}
     secrets = {
       admin_token  = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/admin-a1B2c3"
       router_token = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/router-a1B2c3"

@@ -188,7 +188,7 @@ impl ConfigGenerator<'_> {
             peer_token_file: dir.join("peer.token"),
             cell_key_file: dir.join("cell.key"),
             control_plane: &self.control_plane_api_addresses(),
-            control_plane_token_file: Some(&self.host_dir.secret_file(FleetSecret::MachineToken)),
+            control_plane_token_file: &self.host_dir.secret_file(FleetSecret::MachineToken),
             region,
             domains: &self.identity.domains,
             plain_http: false,

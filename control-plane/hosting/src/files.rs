@@ -28,7 +28,7 @@ pub struct NodeConfig<'a> {
     pub peer_token_file: PathBuf,
     pub cell_key_file: PathBuf,
     pub control_plane: &'a [SocketAddr],
-    pub control_plane_token_file: Option<&'a Path>,
+    pub control_plane_token_file: &'a Path,
     pub region: &'a str,
     pub domains: &'a [String],
     pub plain_http: bool,

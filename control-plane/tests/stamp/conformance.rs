@@ -113,12 +113,8 @@ impl Fixture {
         let config: ProvisionConfig = config["provision"].clone().try_into()?;
         let machine_token_file = fleet.path("machine");
         let rng = env.rng.clone();
-        let fleet_node_settings = FleetNodeSettings {
-            control_plane_addresses: Vec::new(),
-            machine_token_file: Some(machine_token_file),
-            tls: None,
-            rng,
-        };
+        let fleet_node_settings =
+            FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
         let provisioner = Provisioner::new(
             &config,
             fleet_node_settings,

@@ -128,6 +128,11 @@ variable "cells" {
     added   = optional(map(string), {})
     removed = optional(set(string), [])
   }))
+
+  validation {
+    condition     = length(var.cells) == 0 || var.secrets.router_token == null
+    error_message = "With secrets.router_token, cells must be empty, because the control plane issues certificates only to the cells that it has stamped."
+  }
 }
 
 variable "outbound" {

@@ -8,7 +8,7 @@ locals {
   name      = "bulkhead-${var.cell}"
   tags      = merge(var.tags, { "bulkhead:cell" = var.cell, "bulkhead:blueprint" = var.blueprint_hash })
   ports     = { s3 = 9000, admin = 9001, peer = 9002 }
-  enrols    = var.control_plane.enrolment != null
+  enrols    = terraform_data.requests_certificates.input
   spreads   = local.blueprint.topology.nodes_per_az + 1 <= 7
 
   # Numbered AZ by AZ in turn, as the control plane does: nodes 1 to 3 are in three AZs.
@@ -16,6 +16,15 @@ locals {
     for at in range(3 * local.blueprint.topology.nodes_per_az) : tostring(at + 1) => local.blueprint.topology.azs[at % 3]
   }
   nodes = { for node, az in merge(local.planned, var.added) : node => az if !contains(var.removed, node) }
+}
+
+# A cell keeps the choice that it was created with, because nodes with a role refuse peers that have none.
+resource "terraform_data" "requests_certificates" {
+  input = var.control_plane.enrolment != null
+
+  lifecycle {
+    ignore_changes = [input]
+  }
 }
 
 module "machine" {
@@ -30,7 +39,7 @@ module "machine" {
   # The control plane may create roles only below this path, and only within the permissions boundary.
   path         = "/bulkhead/cells/"
   boundary_arn = var.boundary_arn
-  enrolment    = { addresses = var.control_plane.enrolment, role = "node.${var.cell}", token_file = "admin.token" }
+  enrolment    = { addresses = local.enrols ? var.control_plane.enrolment : null, role = "node.${var.cell}", token_file = "admin.token" }
   files        = merge({ "blueprint.json" = trimspace(file(var.blueprint_file)) }, local.enrols ? { "machine.token" = "retired" } : {})
   secrets = merge(local.enrols ? {} : { "machine.token" = var.secrets.machine_token }, {
     "admin.token" = var.secrets.admin_token

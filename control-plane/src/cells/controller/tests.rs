@@ -78,12 +78,8 @@ pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Pr
 
     let rng = fixture.cx.env.rng.clone();
     let machine_token_file = dir.join("machine.token");
-    let fleet_node_settings = FleetNodeSettings {
-        control_plane_addresses: Vec::new(),
-        machine_token_file: Some(machine_token_file),
-        tls: None,
-        rng,
-    };
+    let fleet_node_settings =
+        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
     let key_path = dir.join("certification.key");
     Provisioner::new(
         &ProvisionConfig::Local(config),

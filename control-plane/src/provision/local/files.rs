@@ -22,7 +22,7 @@ pub struct FleetNodeSettings {
     /// The API addresses of the control plane.
     pub control_plane_addresses: Vec<SocketAddr>,
     /// The file with the token that cells present to the control plane.
-    pub machine_token_file: Option<PathBuf>,
+    pub machine_token_file: PathBuf,
     /// The control plane's TLS files. The nodes run on the same machine, so they use the same certificate.
     pub tls: Option<TlsConfig>,
     pub rng: Rng,
@@ -80,7 +80,7 @@ pub(super) fn write_cell_files(
             peer_token_file: peer_token_file.clone(),
             cell_key_file: key_file.clone(),
             control_plane: &fleet_settings.control_plane_addresses,
-            control_plane_token_file: fleet_settings.machine_token_file.as_deref(),
+            control_plane_token_file: &fleet_settings.machine_token_file,
             region: &config.region,
             domains: &config.domains,
             // Plain HTTP is safe here: in a local fleet, even non-loopback addresses belong to networks within this
@@ -218,7 +218,7 @@ mod tests {
 
         let fleet_settings = FleetNodeSettings {
             control_plane_addresses: vec!["127.0.0.1:9002".parse().expect("an address")],
-            machine_token_file: Some(dir.path().join("machine.token")),
+            machine_token_file: dir.path().join("machine.token"),
             tls: Some(TlsConfig {
                 certificate: "/t/fleet.crt".into(),
                 key: "/t/fleet.key".into(),

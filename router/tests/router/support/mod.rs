@@ -140,7 +140,7 @@ pub async fn start_router_with(
         s3: any_port(),
         admin: any_port(),
         control_plane: vec![control_plane],
-        control_plane_token_file: Some(token_file),
+        control_plane_token_file: token_file,
         domains: vec!["localhost".into()],
         website_domains: vec!["s3-website.localhost".into()],
         connections_per_source_max: bulkhead_router::limits::CONNECTIONS_PER_SOURCE_MAX,
