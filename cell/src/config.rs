@@ -61,10 +61,8 @@ pub struct ConfigFile {
     pub root_keys_file: Option<PathBuf>,
     /// API addresses of the control plane, which the node uses to reserve bucket names.
     pub control_plane: Vec<SocketAddr>,
-    /// File containing the machine token. Omit it once all processes have certificates with roles (see
-    /// docs/operators/tls.md).
-    #[schemars(required)]
-    pub control_plane_token_file: Option<PathBuf>,
+    /// File containing the machine token, or the word `retired` if all processes have certificates with roles.
+    pub control_plane_token_file: PathBuf,
     /// Region reported to S3 clients.
     pub region: String,
     /// Base domains for virtual-hosted-style requests (`bucket.<domain>`).
@@ -200,8 +198,6 @@ impl Validate for ConfigFile {
             }
         }
 
-        let token_file = self.control_plane_token_file.as_deref();
-        bulkhead_service::tls::check_has_credentials(self.tls.as_ref(), "control_plane_token_file", token_file)?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &self.internal_listen_addresses())?;
         if let Some(endpoint) = &self.endpoint {
             endpoint.validate(&self.domains, &self.internal_listen_addresses())?;
@@ -252,7 +248,7 @@ impl Config {
             blueprint,
             admin_token: Token::watch(&file.admin_token_file)?,
             peer_token: Token::watch(&file.peer_token_file)?,
-            control_plane_token: Token::watch_machine_token(file.control_plane_token_file.as_deref())?,
+            control_plane_token: Token::watch_machine_token(&file.control_plane_token_file)?,
             cell_key: CellKey::watch(&file.cell_key_file)?,
             endpoint_error,
             file,

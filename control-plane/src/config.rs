@@ -21,7 +21,7 @@ use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
     config::{DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
-    tls::{TlsConfig, check_has_credentials, check_plain_http_allowed},
+    tls::{TlsConfig, check_plain_http_allowed},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -44,10 +44,8 @@ pub struct Config {
     pub peer: SocketAddr,
     /// File containing the admin token.
     pub token_file: PathBuf,
-    /// File containing the machine token. Omit it once all processes have certificates with roles (see
-    /// docs/operators/tls.md).
-    #[schemars(required)]
-    pub machine_token_file: Option<PathBuf>,
+    /// File containing the machine token, or the word `retired` if all processes have certificates with roles.
+    pub machine_token_file: PathBuf,
     /// File containing the token that control plane nodes use to authenticate each other and to sign operator
     /// sessions. Optional for a single node, whose sessions then end when it restarts.
     #[serde(default)]
@@ -427,7 +425,6 @@ impl Validate for Config {
             snapshots.validate()?;
         }
 
-        check_has_credentials(self.tls.as_ref(), "machine_token_file", self.machine_token_file.as_deref())?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("api", self.api), ("peer", self.peer)])?;
         self.telemetry.validate()
     }

@@ -286,11 +286,10 @@ impl Node {
 
 fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, StartError> {
     let admin = Token::watch(&config.token_file)?;
-    let machine = Token::watch_machine_token(config.machine_token_file.as_deref())?;
+    let machine = Token::watch_machine_token(&config.machine_token_file)?;
     let peer = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
-    let default_worker_token_file =
-        || config.machine_token_file.as_ref().unwrap_or(&config.token_file).with_file_name("worker.token");
+    let default_worker_token_file = || config.machine_token_file.with_file_name("worker.token");
 
     Ok(ConfiguredTokens {
         admin,

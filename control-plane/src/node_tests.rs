@@ -76,7 +76,7 @@ fn config(dir: &Path, node: u64) -> Config {
         api: address(node, 9002),
         peer: address(node, 9003),
         token_file: write_token("admin.token", ADMIN_TOKEN),
-        machine_token_file: Some(write_token("machine.token", "machine-machine-machine-machine-machine")),
+        machine_token_file: write_token("machine.token", "machine-machine-machine-machine-machine"),
         peer_token_file: Some(write_token("peer.token", "peer-peer-peer-peer-peer-peer-peer-peer")),
         blueprints: None,
         members: members(),

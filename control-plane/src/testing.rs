@@ -387,12 +387,8 @@ fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> 
 
     let rng = env.rng.clone();
     let machine_token_file = temp_dir.join("machine.token");
-    let fleet_node_settings = FleetNodeSettings {
-        control_plane_addresses: Vec::new(),
-        machine_token_file: Some(machine_token_file),
-        tls: None,
-        rng,
-    };
+    let fleet_node_settings =
+        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
     let key_file = temp_dir.join("certification.key");
     Provisioner::new(
         &ProvisionConfig::Local(config),

@@ -24,10 +24,8 @@ pub struct Config {
     pub admin: SocketAddr,
     /// API addresses of the control plane nodes. Only one needs to be reachable.
     pub control_plane: Vec<SocketAddr>,
-    /// File containing the machine token. Omit it once all processes have certificates with roles (see
-    /// docs/operators/tls.md).
-    #[schemars(required)]
-    pub control_plane_token_file: Option<PathBuf>,
+    /// File containing the machine token, or the word `retired` if all processes have certificates with roles.
+    pub control_plane_token_file: PathBuf,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
     /// Mutual TLS for the admin listener and for connections to nodes and the control plane. If omitted, these use
@@ -73,8 +71,6 @@ impl Validate for Config {
             return Err(format!("listen and admin ({}) must differ", self.admin));
         }
 
-        let token_file = self.control_plane_token_file.as_deref();
-        bulkhead_service::tls::check_has_credentials(self.tls.as_ref(), "control_plane_token_file", token_file)?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }

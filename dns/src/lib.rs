@@ -35,7 +35,7 @@ use zone::CurrentZone;
 /// Starts the DNS server from its saved state. Returns the HTTP server for health checks and metrics.
 async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
     let transport_security = TransportSecurity::open_as(Some(Role::Dns), config.tls.as_ref(), &[config.admin], env)?;
-    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
+    let token = Token::watch_machine_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), transport_security.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client.clone(), &config.control_plane);

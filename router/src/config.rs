@@ -33,10 +33,8 @@ pub struct Config {
     pub admin: SocketAddr,
     /// API addresses of the control plane nodes. Only one needs to be reachable.
     pub control_plane: Vec<SocketAddr>,
-    /// File containing the machine token. Omit it once all processes have certificates with roles (see
-    /// docs/operators/tls.md).
-    #[schemars(required)]
-    pub control_plane_token_file: Option<PathBuf>,
+    /// File containing the machine token, or the word `retired` if all processes have certificates with roles.
+    pub control_plane_token_file: PathBuf,
     /// Base domains for virtual-hosted-style requests (`bucket.<domain>`). Path-style requests always work.
     #[serde(default)]
     pub domains: Vec<String>,
@@ -253,8 +251,6 @@ impl Validate for Config {
         check_domains("website_domains", &self.website_domains, &self.domains)?;
         check_connections_per_source(self.connections_per_source_max)?;
         self.validate_console()?;
-        let token_file = self.control_plane_token_file.as_deref();
-        bulkhead_service::tls::check_has_credentials(self.tls.as_ref(), "control_plane_token_file", token_file)?;
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }

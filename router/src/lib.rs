@@ -221,7 +221,7 @@ async fn start_inner(
     local_node: Option<(LocalNode, SocketAddr)>,
 ) -> Result<RunningRouter, StartError> {
     let transport = TransportSecurity::open_as(Some(Role::Router), config.tls.as_ref(), &[config.admin], &env)?;
-    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
+    let token = Token::watch_machine_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), transport.client_config());
     let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client, &config.control_plane);

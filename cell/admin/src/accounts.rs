@@ -34,6 +34,7 @@ pub(super) async fn put_desired_state(
     let account = parse_id(&account)?;
     let document: AccountDocument = parse_json(&body)?;
     admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
+    crate::secrets::prepare_for_new_account(&admin).await?;
     admin.execute(Command::SetAccount(Box::new(to_set_account_command(&admin, account, document)?))).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -61,6 +62,7 @@ pub(super) async fn put(
 ) -> Result<StatusCode, AdminError> {
     let account = parse_id(&account)?;
     let PutAccount { display_name, email, epoch } = parse_json(&body)?;
+    crate::secrets::prepare_for_new_account(&admin).await?;
     admin.execute(Command::PutAccount { account, record: Account { display_name, email, epoch } }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

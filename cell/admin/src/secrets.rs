@@ -54,6 +54,19 @@ pub(super) async fn rotate(
     Ok(Json(last_account))
 }
 
+/// Gives a cell that was created after a rotation its own seed. The secrets of its accounts would otherwise be derived
+/// from the original key, which the rotation has retired.
+pub(super) async fn prepare_for_new_account(admin: &AdminState) -> Result<(), AdminError> {
+    if admin.cell_key.has_been_rotated()
+        && keys::meta::cell_secrets().get(admin.index.linearizable_view(admin.deadline()).await?.reader())?.is_none()
+        && admin.require_format(V15).is_ok()
+    {
+        let seed = admin.cell_key.new_account_secret_seed(&admin.env.rng);
+        admin.execute(Command::Secret(SecretCommand::CreateAccountSecretSeed(seed))).await?;
+    }
+    Ok(())
+}
+
 /// Returns the changes after which the current key alone yields the secrets of an account.
 fn reencrypt_account(
     view: &dyn StateReader,

@@ -161,6 +161,22 @@ async fn node_reports_not_ready_until_raft_group_is_formed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn secret_of_account_in_new_cell_is_not_derived_from_retired_key() {
+    let mut node = TestNode::start_with_raft_group().await;
+    let key_file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(key_file.path(), format!("{}\nretired {}", "02".repeat(32), "01".repeat(32))).expect("writable");
+    node.admin.cell_key = CellKey::watch(key_file.path()).expect("two keys");
+    node.app = routes(node.admin.clone(), Token::new(ADMIN_TOKEN).expect("valid"), Metrics::without_global_recorder());
+    let account = "100000000001".parse().expect("an id");
+    let secret =
+        || node.admin.cell_key.account_secret(node.admin.index.local_view().reader(), account).expect("readable");
+
+    let derived_from_retired_key = secret();
+    assert_eq!(node.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
+    assert_ne!(secret(), derived_from_retired_key);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn account_and_key_are_created_and_deleted() {
     let node = TestNode::start_with_raft_group().await;
     assert_eq!(node.call(Method::GET, ACCOUNT_PATH, None).await.0, StatusCode::NOT_FOUND);

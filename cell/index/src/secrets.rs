@@ -31,6 +31,8 @@ pub enum SecretCommand {
         secret: AccountSecret,
         revocation: Restriction,
     },
+    /// Does nothing if the cell has a seed.
+    CreateAccountSecretSeed(AccountSecret),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -136,6 +136,8 @@ impl Agent {
             let stops = processes_to_stop.iter().map(|process| self.stop(&process.name));
             futures::future::try_join_all(stops).await?;
             processes_to_keep.into_iter().try_for_each(|process| self.restart_if_exited(process))?;
+            // A rotation of the backup key waits for every host to store it.
+            desired_state.config.iter().filter(|_| is_drained).try_for_each(|config| self.overrides.store(config))?;
             self.applied_desired_state_version = desired_state.version;
             return Ok(());
         }

@@ -98,12 +98,10 @@ struct Supervisor {
 pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::Result<()> {
     let server_config: ServerConfig = config::load(&config_file)?;
     let server = server_config.server().context("the configuration does not specify a server")?;
-    let token = if server_config.name.is_some() {
-        Token::watch(
-            server_config.token_file.as_ref().context("the configuration has no token for the control plane")?,
-        )?
-    } else {
-        Token::watch_machine_token(server_config.control_plane_token_file.as_deref())?
+    let token = match (&server_config.name, &server_config.token_file, &server_config.control_plane_token_file) {
+        (Some(_), Some(file), _) => Token::watch(file)?,
+        (None, _, Some(file)) => Token::watch_machine_token(file)?,
+        _ => anyhow::bail!("the configuration has no token for the control plane"),
     };
     let transport = TransportSecurity::open(server_config.tls.as_ref(), &[], &env)?;
 

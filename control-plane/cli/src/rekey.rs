@@ -21,7 +21,8 @@ use std::collections::BTreeSet;
 const PASSES_MAX: usize = 5;
 
 const LIMITS: &str = "This cannot undo what a thief has already read or changed. Review the account's users, roles, \
-    policies and replication rules.\nThe account key and the KMS keys are unchanged, so a thief who also gets the disks of \
+    policies and replication rules.\nIf a fleet file declares a secret of one of these keys, change it there too, or \
+    the next `apply` sets the old one again.\nThe account key and the KMS keys are unchanged, so a thief who also gets the disks of \
     the account's current cell can decrypt its objects.\n";
 
 #[derive(Default, Serialize)]

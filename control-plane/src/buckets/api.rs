@@ -113,6 +113,12 @@ pub async fn release(
     }
 
     if let Some((account, account_record, has_copies)) = find_owner(&cx, &bucket, claim).await? {
+        // Another cell must not cancel the claim of a bucket that is being created.
+        let is_committed = read::bucket(&cx.directory.local_view(), &bucket)?.is_some_and(|record| record.committed);
+        if !is_committed && machines::require_cell(&account_record.cell).is_err() {
+            return Ok(StatusCode::NO_CONTENT);
+        }
+
         // Confirm with the account's current cell that the bucket does not exist. The caller may be a cell that no
         // longer serves the account, after a failover or after it was declared lost.
         let request = ResolveClaim { bucket: bucket.clone(), account, claim };

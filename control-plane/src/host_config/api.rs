@@ -51,6 +51,11 @@ async fn show(State(cx): State<Context>) -> ApiResult<HostConfigSummary> {
     let overrides = config.overrides.iter().map(|(name, text)| (name.clone(), with_local_paths(text, &files_dir)));
     Ok(Json(HostConfigSummary {
         changed_at: current.map(|current| current.changed_at),
+        earlier_key_digests: config
+            .files
+            .iter()
+            .filter_map(|(name, file)| Some((name.clone(), endpoints::earlier_key_digests(file)?)))
+            .collect(),
         file_digests: config.files.iter().map(|(name, file)| (name.clone(), file_digest(file))).collect(),
         overrides: overrides.collect(),
         files_dir,

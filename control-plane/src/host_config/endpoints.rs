@@ -5,6 +5,7 @@
 use crate::http::endpoint::Endpoint;
 use bulkhead_hosting::host_config::{HostConfig, HostFile};
 use bulkhead_model::Timestamp;
+use bulkhead_service::secret_file::SecretFile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -26,6 +27,9 @@ pub struct HostConfigSummary {
     pub files_dir: PathBuf,
     /// The SHA-256 of each file, by its name.
     pub file_digests: BTreeMap<String, String>,
+    /// For each file with a key that was rotated, the digests of its earlier contents.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_key_digests: BTreeMap<String, Vec<String>>,
 }
 
 /// Replaces all overrides, and adds or replaces the given files. Other files are kept, because one of them may be the
@@ -40,4 +44,11 @@ pub struct SetHostConfig {
 
 pub fn file_digest(file: &HostFile) -> String {
     hex::encode(Sha256::digest(&file.content.0))
+}
+
+/// Returns `None` unless the file is a list of keys. Each rotation has added a line at its start.
+pub fn earlier_key_digests(file: &HostFile) -> Option<Vec<String>> {
+    let keys = SecretFile::parse(&file.content.0).ok().filter(|keys| keys.keys().is_ok() && keys.accepted.len() > 1)?;
+    let digest = |start| hex::encode(Sha256::digest(keys.accepted[start..].join("\n").to_ascii_lowercase()));
+    Some((1..keys.accepted.len()).map(digest).collect())
 }

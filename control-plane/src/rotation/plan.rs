@@ -23,7 +23,7 @@ use bulkhead_hosting::{
     host_config::DIR_NAME,
     protocol::{FleetSecret, HostReport, Secret},
 };
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, Timestamp, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::secret_file::SecretFile;
 use std::{
@@ -175,6 +175,12 @@ pub async fn start(cx: &Context, mut names: BTreeSet<SecretName>) -> Result<(), 
 
     let view = cx.directory.linearizable_view().await?;
     match read::secrets::rotation(&view)? {
+        Some(running) if has_revoked_host_since(&view, running.started_at)? => {
+            return Err(HttpError::conflict(
+                "a host was revoked during the running rotation, and may know its new secrets; wait until \
+                 `bulkhead secret list` shows that it has finished, and run this command again",
+            ));
+        }
         Some(running) if running.names.is_superset(&names) => return Ok(()),
         Some(_) => return Err(HttpError::conflict("another rotation is running; see `bulkhead secret list`")),
         None => {}
@@ -198,6 +204,26 @@ pub async fn start(cx: &Context, mut names: BTreeSet<SecretName>) -> Result<(), 
     cx.directory.propose(UpdateSecrets { history, rotation: Some(rotation) }).await?;
     cx.controller_wakeup.notify_waiters();
     Ok(())
+}
+
+fn has_revoked_host_since(view: &dyn StateReader, time: Timestamp) -> Result<bool, StoreError> {
+    let restrictions = read::restrictions(view, None)?;
+    let mut revocations = restrictions.imposed().filter(|entry| matches!(entry, Restriction::RevokedHostKey(_)));
+    Ok(revocations.any(|revocation| restrictions.get(revocation).is_some_and(|state| state.imposed_at >= time)))
+}
+
+/// Whether this host's files are in the middle of a rotation that a recovery has removed from the directory.
+pub fn is_rotation_interrupted(cx: &Context, view: &dyn StateReader) -> Result<bool, ProvisionError> {
+    let Some(hosts) = cx.provisioner.host_provisioner() else { return Ok(false) };
+    if read::secrets::rotation(view)?.is_some() {
+        return Ok(false);
+    }
+
+    let mut value_counts = vec![hosts.ca_certificates(view)?.matches("BEGIN CERTIFICATE").count()];
+    for secret in [FleetSecret::FleetKey, FleetSecret::AdminToken] {
+        value_counts.push(SecretFile::parse(&hosts.secret(view, secret)?.0).unwrap_or_default().accepted.len());
+    }
+    Ok(value_counts.iter().any(|count| *count > 1))
 }
 
 pub fn outdates_recovery_file(rotation: &Rotation) -> bool {

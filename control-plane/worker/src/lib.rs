@@ -89,7 +89,7 @@ impl Worker {
         let readiness_jobs = Arc::clone(&jobs);
         let readiness_check: health::ReadinessCheck =
             Arc::new(move || Vec::from_iter((!readiness_jobs.has_connected()).then(|| "the control plane".to_owned())));
-        let gate = Gate::new(Listener::WorkerAdmin, &Token::watch_machine_token(None)?);
+        let gate = Gate::new(Listener::WorkerAdmin, &Token::retired_machine_token());
         let routes = health::routes(metrics, Arc::clone(&readiness_check));
         let admin_server =
             http::serve(&env, address, ListenerOptions::new("admin").with_transport_security(&transport, gate), routes)

@@ -55,13 +55,14 @@ impl Token {
         Ok(Self { values, is_machine_token: false })
     }
 
-    /// Like [`Token::watch`], for the token that processes without an identity share. It is retired if it has no file.
-    pub fn watch_machine_token(file: Option<&Path>) -> Result<Self, ConfigError> {
-        let values = match file {
-            Some(file) => Watched::open(file, |text, _| parse_values(text))?,
-            None => Watched::fixed(Vec::new()),
-        };
-        Ok(Self { values, is_machine_token: true })
+    /// Like [`Token::watch`], for the token that processes without an identity share. It may be retired.
+    pub fn watch_machine_token(file: &Path) -> Result<Self, ConfigError> {
+        Ok(Self { values: Watched::open(file, |text, _| parse_values(text))?, is_machine_token: true })
+    }
+
+    /// The machine token of a process that never had it.
+    pub fn retired_machine_token() -> Self {
+        Self { values: Watched::fixed(Vec::new()), is_machine_token: true }
     }
 
     /// Whether the token has no value left.

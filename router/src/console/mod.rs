@@ -90,7 +90,7 @@ pub(crate) async fn start(
 /// Returns a function that looks up an account's endpoints in the control plane. The console gets this function instead
 /// of the machine token, the shared secret that authenticates routers to the control plane.
 fn endpoint_lookup(config: &Config, transport: &TransportSecurity) -> Result<EndpointLookup, StartError> {
-    let token = Token::watch_machine_token(config.control_plane_token_file.as_deref())?;
+    let token = Token::watch_machine_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), transport.client_config());
     let control_plane = FailoverClient::new(client, &config.control_plane);
     Ok(Box::new(move |account, timeout| {

@@ -12,7 +12,7 @@ import signal
 from contextlib import suppress
 from http.client import HTTPException
 
-from support.fleet import Account, moment, read, wait
+from support.fleet import DEADLINE_SECONDS, Account, moment, read, wait
 from support.internal_calls import call_as, check_table
 from support.machines import BLUEPRINT, DIRECTORY, Machine, network, wait_until_settled
 from support.policies import allow, policy
@@ -20,7 +20,7 @@ from support.processes import tls_client
 from support.tools import REPOSITORY
 from support.traffic import OK, Writer, repeating
 
-RUNBOOK = (REPOSITORY / "docs/operators/secrets.md").read_text().split("## A machine was stolen\n")[1].split("\n## ")[0]
+RUNBOOK = (REPOSITORY / "docs/operators" / "secrets.md").read_text().split("## A machine was stolen\n")[1].split("\n## ")[0]
 SECRET_FILES = ["admin.token", "peer.token", "fleet.key", "tls/ca.key", "host-worker.token", "fleet.d/backup.key"]
 NODE_SECRET_FILES = ["admin.token", "peer.token", "cell.key"]
 RECOVERY_FILE = DIRECTORY / "recovery.toml"
@@ -287,6 +287,10 @@ def run(hosts, successor):
     far.assert_holds("far", far.bodies)
     admin.run("account", "move", "far", "--to", "c1")
     far.assert_holds("far", far.bodies)
+
+    # A drained host must not delay a rotation.
+    admin.run("host", "drain", hosts[4].name)
+    admin.run("secret", "rotate", "backup-key", "--wait", DEADLINE_SECONDS)
 
 
 def main():

@@ -1,6 +1,8 @@
 """A stolen machine exposes one cell, and secrets can be replaced while the fleet serves."""
 
+import os
 import tempfile
+from pathlib import Path
 
 import pytest
 from support.errors import error
@@ -26,7 +28,11 @@ def test_stolen_machine_is_confined_and_locked_out(programs, scratch):
 def test_standalone_server_rotates_its_secrets_and_keeps_its_data(programs):
     server = Server(programs)
     try:
-        server.start()
+        Path(server.backup_key).write_text(os.urandom(32).hex())
+        os.mkdir(server.backups)
+        fleet_file = Path(server.dir, "fleet.toml")
+        fleet_file.write_text(f'[backups]\ntarget = "{server.backups}"\nkey = {{ file = "{server.backup_key}" }}\n')
+        server.start("--file", fleet_file)
         root = server.root()
         root.bucket("kept")
         bodies = root.fill("kept", 2)
@@ -37,7 +43,7 @@ def test_standalone_server_rotates_its_secrets_and_keeps_its_data(programs):
                 assert "recovery-file save" in server.run("secret", "rotate", "--all").stdout
         later = server.account("later")
         assert server.stop() == 0
-        server.start()
+        server.start("--file", fleet_file)
 
         root.assert_holds("kept", bodies)
         assert read(session, "kept", "k0") == bodies["k0"]

@@ -4,7 +4,7 @@ use super::{ApplyResult, restrictions, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     keys,
-    secrets::{Reencryption, SecretCommand},
+    secrets::{CellSecrets, Reencryption, SecretCommand},
 };
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: SecretCommand) -> ApplyResult {
@@ -13,6 +13,11 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: SecretCommand) -> 
             if transaction.get(&keys::meta::cell_secrets())?.is_none_or(|stored| stored.rotation != secrets.rotation) {
                 transaction.put(keys::meta::cell_secrets(), &secrets);
                 transaction.put(keys::meta::transfer_private_key(), &transfer_key);
+            }
+        }
+        SecretCommand::CreateAccountSecretSeed(account_secret_seed) => {
+            if transaction.get(&keys::meta::cell_secrets())?.is_none() {
+                transaction.put(keys::meta::cell_secrets(), &CellSecrets { rotation: 0, account_secret_seed });
             }
         }
         SecretCommand::Reencrypt(changes) => {

@@ -221,7 +221,7 @@ pub fn node_config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAd
         cell_key_file: unused_path(),
         root_keys_file: None,
         control_plane: vec![control_plane],
-        control_plane_token_file: None,
+        control_plane_token_file: unused_path(),
         region: "eu-test-1".to_owned(),
         domains: vec!["s3.test".to_owned()],
         drills: false,

@@ -13,6 +13,7 @@ use bulkhead_api::{Account, BackupOverview, BackupScope, BackupTarget, Cell};
 use bulkhead_hosting::{host_config::Recipients, process::path_to_string};
 use bulkhead_model::api::control_plane::AccountState;
 use bulkhead_service::env::Rng;
+use bulkhead_service::secret_file::SecretFile;
 use sha2::{Digest as _, Sha256};
 use std::path::Path;
 use toml::Table;
@@ -186,7 +187,11 @@ fn key_file_on_hosts(
     };
 
     let digests = [key.clone(), format!("{key}\n")].map(|content| hex::encode(Sha256::digest(content)));
-    let holds_key = |name: &str| hosts.summary.file_digests.get(name).is_some_and(|digest| digests.contains(digest));
+    // After a rotation, the fleet file may still name an earlier key.
+    let holds_key = |name: &str| {
+        let earlier_digests = hosts.summary.earlier_key_digests.get(name).into_iter().flatten();
+        hosts.summary.file_digests.get(name).into_iter().chain(earlier_digests).any(|digest| digests.contains(digest))
+    };
     if let Some(current) = current {
         match hosts.stored_name(current) {
             Some(name) if holds_key(&name) => return Ok(current.to_owned()),
@@ -211,11 +216,9 @@ fn generate_key() -> String {
 }
 
 fn read_key(source: &Source, reference: &Reference) -> Result<String, CliError> {
-    let key = source.content(&KEY, reference)?.trim().to_ascii_lowercase();
-    if key.len() != 64 || !key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(source.error(&KEY, "expected 64 hex digits; create a key with `openssl rand -hex 32`"));
-    }
-    Ok(key)
+    let keys = SecretFile::parse(&source.content(&KEY, reference)?.to_ascii_lowercase());
+    let keys = keys.ok().filter(|keys| keys.keys().is_ok()).map(|keys| keys.to_text());
+    keys.ok_or_else(|| source.error(&KEY, "expected 64 hex digits; create a key with `openssl rand -hex 32`"))
 }
 
 fn check_same_key(source: &Source, key: &str, current_file: &str) -> Result<(), CliError> {
@@ -223,7 +226,8 @@ fn check_same_key(source: &Source, key: &str, current_file: &str) -> Result<(), 
         let reason = format!("cannot compare it with the current key in {current_file}: {error}");
         source.error(&KEY, format!("{reason}; run this command on a machine that has that file"))
     })?;
-    if current_key.trim().eq_ignore_ascii_case(key) { Ok(()) } else { Err(different_key_error(source)) }
+    let current_keys = SecretFile::parse(&current_key.to_ascii_lowercase()).unwrap_or_default();
+    if current_keys.to_text().ends_with(key) { Ok(()) } else { Err(different_key_error(source)) }
 }
 
 fn different_key_error(source: &Source) -> CliError {

@@ -44,6 +44,7 @@ impl CurrentHosts {
             overrides: BTreeMap::new(),
             files_dir: Path::new(host_dir::DEFAULT_DIR).join(DIR_NAME),
             file_digests: BTreeMap::new(),
+            earlier_key_digests: BTreeMap::new(),
         };
         let wildcard_address = Ipv4Addr::UNSPECIFIED.into();
         Self { summary, overrides: Table::new(), host_dir: None, initial_domains: Vec::new(), wildcard_address }

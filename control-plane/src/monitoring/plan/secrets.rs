@@ -5,18 +5,19 @@ use crate::{
     directory::read,
     limits::ROTATION_DURATION_EXPECTED,
     monitoring::rules::{DetectedProblem, secrets},
-    rotation::plan::rotation_status,
+    provision::ProvisionError,
+    rotation::plan::{is_rotation_interrupted, rotation_status},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::StoreError;
 
-pub(super) fn problems(cx: &Context, now: Timestamp) -> Result<Vec<DetectedProblem>, StoreError> {
+pub(super) fn problems(cx: &Context, now: Timestamp) -> Result<Vec<DetectedProblem>, ProvisionError> {
     let view = cx.directory.local_view();
     let mut problems = Vec::new();
     match rotation_status(cx, &view)? {
         Some(rotation) if rotation.started_at.plus(ROTATION_DURATION_EXPECTED) < now => {
             problems.push(secrets::stalled_rotation(&rotation.waiting_for));
         }
+        None if is_rotation_interrupted(cx, &view)? => problems.push(secrets::interrupted_rotation()),
         None if read::secrets::history(&view)?.is_recovery_file_outdated => {
             problems.push(secrets::outdated_recovery_file());
         }

@@ -16,6 +16,14 @@ pub fn stalled_rotation(waiting_for: &[String]) -> DetectedProblem {
     )
 }
 
+pub fn interrupted_rotation() -> DetectedProblem {
+    problem(
+        "rotation of secrets",
+        "was interrupted by a recovery, so the old secrets are still accepted",
+        "bulkhead secret rotate --all",
+    )
+}
+
 pub fn outdated_recovery_file() -> DetectedProblem {
     problem(
         "recovery file",

@@ -111,17 +111,6 @@ pub fn check_plain_http_allowed(
     }
 }
 
-/// Checks that a process can authenticate itself. `key` is the name of the setting for the machine token's file.
-///
-/// # Errors
-/// Fails if the process has neither that token nor a certificate.
-pub fn check_has_credentials(tls: Option<&TlsConfig>, key: &str, token_file: Option<&Path>) -> Result<(), String> {
-    if tls.is_none() && token_file.is_none() {
-        return Err(format!("{key} is missing; it can be omitted only if there is a [tls] section"));
-    }
-    Ok(())
-}
-
 /// The reason why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {

@@ -411,7 +411,8 @@ def revoke_server(site):
     assert is_served(connect_as(site.admin, site.spare, 9002))
 
     stolen.refused("sudo bulkhead account list", "revoked")
-    site.admin.refused(f"sudo bulkhead host revoke {site.spare.name} --yes", "no majority")
+    site.admin.refused(f"sudo bulkhead host revoke {site.spare.name} --yes", "could lose its majority", "--force")
+    site.admin.refused(f"sudo bulkhead host revoke {site.spare.name} --yes --force", "no majority")
     until("health reports it", lambda: "it is revoked" in site.admin.call("bulkhead health").stdout)
     print(site.admin.call("bulkhead health; bulkhead host list").stdout)
 
