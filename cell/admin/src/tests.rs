@@ -163,6 +163,9 @@ async fn node_reports_not_ready_until_raft_group_is_formed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn secret_of_account_in_new_cell_is_not_derived_from_retired_key() {
     let mut node = TestNode::start_with_raft_group().await;
+    let is_upgraded = || node.admin.index.replica().format_version() == bulkhead_cell_index::format::NEWEST_FORMAT;
+    crate::testing::wait_until(&node.admin.env, "the newest format", is_upgraded).await;
+
     let key_file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(key_file.path(), format!("{}\nretired {}", "02".repeat(32), "01".repeat(32))).expect("writable");
     node.admin.cell_key = CellKey::watch(key_file.path()).expect("two keys");
