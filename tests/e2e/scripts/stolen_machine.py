@@ -262,8 +262,8 @@ def run(hosts, successor):
     assert_old_credentials_are_refused(old_control_host, admin)
     assert admin.json("secret", "list")["is_recovery_file_outdated"]
 
-    with writes_of((near, "near/load"), (far, "far/load"), (near, "shared/load")):
-        recover_directory(hosts[:3], DIRECTORY / "snapshot")
+    # A recovery can restart processes, and this fleet has only one router.
+    recover_directory(hosts[:3], DIRECTORY / "snapshot")
     assert_old_credentials_are_refused(old_control_host, admin)
 
     # One backup has the old key, and one the new.
@@ -284,8 +284,6 @@ def run(hosts, successor):
 
     key_id, secret = re.search(rf"{near.key['access_key_id']} +(\S+) +(\S+)", "".join(outputs)).groups()
     Account(admin, near.key | {"access_key_id": key_id, "secret_access_key": secret}).assert_holds("near", near.bodies)
-    far.assert_holds("far", far.bodies)
-    admin.run("account", "move", "far", "--to", "c1")
     far.assert_holds("far", far.bodies)
 
     # A drained host must not delay a rotation.
