@@ -373,8 +373,25 @@ run "workers_in_other_regions_reach_only_the_admin_api" {
   }
 }
 
-run "a_node_that_requests_its_certificate_can_read_only_its_cells_secrets" {
+# An earlier run has created the cell without enrolment.
+run "an_existing_cell_keeps_signing_its_own_certificates" {
   command = plan
+  module {
+    source = "./modules/cell"
+  }
+  variables {
+    control_plane = { api = ["10.64.33.10:9002"], enrolment = ["10.64.33.10:9004"], security_group_id = "sg-control0000000000" }
+  }
+
+  assert {
+    condition     = contains(jsondecode(module.machine.policy).Statement[1].Resource, var.secrets.authority)
+    error_message = "The role can still read the CA."
+  }
+}
+
+run "a_node_that_requests_its_certificate_can_read_only_its_cells_secrets" {
+  command   = plan
+  state_key = "new_cell"
   module {
     source = "./modules/cell"
   }
