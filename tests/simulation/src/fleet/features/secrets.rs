@@ -1,5 +1,5 @@
 //! The rotation of secrets in the fleet simulation. The operator gives a cell a new key, and replaces the transfer keys
-//! of all cells while moves, standbys, backups and faults go on. The other features check that nothing is lost.
+//! of all cells during moves, standbys, backups and faults. The other features check that nothing is lost.
 
 use super::{Action, Actor, Feature};
 use crate::fleet::{programs::cell_key_file, run::Fleet, steps::Step};
