@@ -10,10 +10,15 @@ use bulkhead_cell_index::{
     command::Command,
     format::V15,
     keys,
+    restrictions::RestrictionCommand,
     secrets::{self, CellSecrets, Reencryption, SecretCommand},
 };
 use bulkhead_cell_limits::encryption::{REENCRYPTED_ACCOUNTS_PER_CALL_MAX, REENCRYPTIONS_PER_COMMAND_MAX};
-use bulkhead_model::{AccountId, api::cell::RotateCellSecrets};
+use bulkhead_model::{
+    AccountId,
+    api::cell::{RekeyAccount, RotateCellSecrets},
+    restrictions::Restrictions,
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
 use http::StatusCode;
@@ -85,11 +90,7 @@ fn reencrypt_account(
 
     for (key, old) in secrets::credentials(view, account)? {
         if current_key.decrypt_secret(&key, &old).is_err() {
-            let to_store_error = |error: cell_key::DecryptError| StoreError::Corrupt {
-                subject: "a credential",
-                reason: error.to_string(),
-            };
-            let secret = cell_key.decrypt_secret(&key, &old).map_err(to_store_error)?;
+            let secret = cell_key.decrypt_secret(&key, &old).map_err(corrupt_credential_error)?;
             let new = current_key.encrypt_secret(rng, account, &key, &secret);
             changes.push(Reencryption::Credential { key, old, new });
         }
@@ -98,13 +99,33 @@ fn reencrypt_account(
     Ok(changes)
 }
 
+fn corrupt_credential_error(error: cell_key::DecryptError) -> StoreError {
+    StoreError::Corrupt { subject: "a credential", reason: error.to_string() }
+}
+
 pub(super) async fn rekey_account(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
+    Json(RekeyAccount { revoked_keys }): Json<RekeyAccount>,
 ) -> Result<StatusCode, AdminError> {
     let cell_key = admin.cell_key.clone();
-    let old_secret = admin.run_linearizable_read(move |view| cell_key.account_secret(view.reader(), account)).await?;
+    let now = admin.env.clock.wall_time();
+    let (old_secret, key_revocations) = admin
+        .run_linearizable_read(move |view| {
+            let mut revocations = Restrictions::default();
+            for (key, credential) in secrets::credentials(view.reader(), account)? {
+                if revoked_keys.contains(&key) {
+                    let secret = cell_key.decrypt_secret(&key, &credential).map_err(corrupt_credential_error)?;
+                    revocations.impose(cell_key::revocation_of_key_secret(account, &secret), now);
+                }
+            }
+            Ok((cell_key.account_secret(view.reader(), account)?, revocations))
+        })
+        .await?;
     admin.require_format(V15)?;
+    if !key_revocations.is_empty() {
+        admin.execute(Command::Restriction(account, RestrictionCommand::Merge(key_revocations))).await?;
+    }
 
     let mut new_secret = [0; 32];
     admin.env.rng.fill(&mut new_secret);

@@ -501,6 +501,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
     let expires_at = bulkhead_model::Timestamp(u64::MAX);
     let key = TicketKey::new(&node.admin.properties.cell, &Token::new(ADMIN_TOKEN).expect("long enough"));
     let ticket = key.issue(&TicketClaims {
+        terms: None,
         chunk_signer: None,
         account,
         grant: TicketGrant::SendReplicas { job_number: 0 },

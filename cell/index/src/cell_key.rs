@@ -250,6 +250,11 @@ pub fn revocation_of(account_secret: &[u8; 32]) -> Restriction {
     Restriction::RevokedAccountSecret(hex::encode(&hmac(account_secret, b"fingerprint")[..16]))
 }
 
+/// Returns the restriction that keeps an account's access keys from getting this secret again.
+pub fn revocation_of_key_secret(account: AccountId, secret: &str) -> Restriction {
+    revocation_of(&hmac(secret.as_bytes(), format!("access key of account {account}").as_bytes()))
+}
+
 fn derive_account_secret(key: &[u8], account: AccountId) -> [u8; 32] {
     hmac(key, format!("secret of account {account}").as_bytes())
 }

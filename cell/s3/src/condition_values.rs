@@ -7,12 +7,15 @@ use super::{
 };
 use bulkhead_cell_index::{
     date::{parse_amz_date, xml_date},
+    keys,
     version::{Tags, VersionAttributes},
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
+use bulkhead_cell_ops::NodeContext;
 use bulkhead_model::{Timestamp, headers};
 use bulkhead_policy::{ConditionValueList, ConditionValueSource, Key, TagOwner, WebIdentity};
 use bulkhead_s3::Call;
+use bulkhead_transfer::call::feed_consumer_name;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use std::{borrow::Cow, sync::Arc};
@@ -30,6 +33,20 @@ pub struct RequestConditionValues {
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The cell's region. The region in the signature is not used, because the client can choose it freely.
     pub region: Arc<str>,
+    pub is_source_ip_unverified: bool,
+}
+
+/// Whether the client's address is only the word of a node whose cell has no copy of the account. A cell that has one,
+/// as after a move, knows the data anyway, and still gets the requests of clients that use an outdated address.
+pub fn is_source_ip_unverified(head: &RequestHead, node: &NodeContext) -> bool {
+    let Some(relaying_cell) = head.headers.get(headers::RELAYING_CELL) else { return false };
+    let has_copy = || {
+        let consumer_name = feed_consumer_name(&relaying_cell.to_str().ok()?.parse().ok()?);
+        let account = head.headers.get(headers::ACCOUNT)?.to_str().ok()?.parse().ok()?;
+        let feed = keys::feeds::feed(account).get(node.index.local_view().reader()).ok()??;
+        Some(feed.consumers.iter().any(|consumer| consumer.name == consumer_name))
+    };
+    has_copy() != Some(true)
 }
 
 impl RequestConditionValues {
@@ -121,6 +138,7 @@ impl RequestConditionValues {
         let number_value = |number_value: u64| Some(Cow::Owned(number_value.to_string()));
         match key {
             Key::SourceIp => self.header(headers::CLIENT_IP),
+            Key::IsSourceIpUnverified => self.is_source_ip_unverified.then_some(Cow::Borrowed("true")),
             Key::SecureTransport => {
                 text_value(if self.head.headers.contains_key(headers::TLS_VERSION) { "true" } else { "false" })
             }
@@ -231,6 +249,7 @@ mod tests {
             post_signature_algorithm: None,
             web_identity: None,
             region: "r".into(),
+            is_source_ip_unverified: false,
         };
 
         for (name, expected) in [
@@ -269,6 +288,7 @@ mod tests {
         ] {
             let values = RequestConditionValues {
                 head: Arc::new(test_head("GET", target, &[])),
+                is_source_ip_unverified: false,
                 xml_body: Bytes::new(),
                 web_identity: None,
                 region: "r".into(),

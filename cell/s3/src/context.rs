@@ -262,6 +262,7 @@ impl RequestContext {
             post_signature_algorithm,
             web_identity,
             region: Arc::clone(&self.node().region),
+            is_source_ip_unverified: crate::condition_values::is_source_ip_unverified(&self.head, self.node()),
         };
 
         AuthorizationContext {

@@ -58,6 +58,7 @@ pub fn heads(input: &[u8]) {
         post_signature_algorithm: None,
         web_identity: None,
         region: "us-east-1".into(),
+        is_source_ip_unverified: false,
     };
     Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(condition_values.get(&key)));
 }

@@ -11,7 +11,10 @@ use bulkhead_api::CreateUserKey;
 use bulkhead_control_plane::{limits::ACCESS_KEYS_PER_ACCOUNT_MAX, secrets::generate_secret};
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
-    api::custom_keys::{SecretAccessKey, SetKey},
+    api::{
+        cell::RekeyAccount,
+        custom_keys::{SecretAccessKey, SetKey},
+    },
 };
 use bulkhead_service::Env;
 use serde::Serialize;
@@ -21,9 +24,9 @@ use std::collections::BTreeSet;
 const PASSES_MAX: usize = 5;
 
 const LIMITS: &str = "This cannot undo what a thief has already read or changed. Review the account's users, roles, \
-    policies and replication rules.\nIf a fleet file declares a secret of one of these keys, change it there too, or \
-    the next `apply` sets the old one again.\nThe account key and the KMS keys are unchanged, so a thief who also gets the disks of \
-    the account's current cell can decrypt its objects.\n";
+    policies and replication rules.\nIf a fleet file declares one of the old secrets, \
+    change it there too, because it is now refused.\nThe account key and the KMS keys are unchanged, so a thief who also \
+    gets the disks of the account's current cell can decrypt its objects.\n";
 
 #[derive(Default, Serialize)]
 struct Outcome {
@@ -79,6 +82,7 @@ pub async fn run(api: &Connection, account: &AccountRef, confirmation: TypedConf
 
 impl Rekey<'_> {
     async fn replace_all(&mut self) -> Result<(), CliError> {
+        self.revoke_configured_secrets().await?;
         for pass in 0..PASSES_MAX {
             let replaced_count = self.outcome.keys.len();
             self.replace_keys().await?;
@@ -86,9 +90,19 @@ impl Rekey<'_> {
                 return Ok(());
             }
             // This comes after the keys, with which a thief could start new sessions.
-            self.api.call(rotation::REKEY_ACCOUNT.with_ids(&self.account)).await?;
+            self.api.call_with_body(rotation::REKEY_ACCOUNT.with_ids(&self.account), &RekeyAccount::default()).await?;
         }
         Err(CliError::Failed("someone keeps creating access keys; suspend the account first".into()))
+    }
+
+    /// Keeps a fleet file, or the settings of a standalone server, from setting the present secrets again.
+    async fn revoke_configured_secrets(&self) -> Result<(), CliError> {
+        let declared_ids = self.api.call(accounts::SHOW_WITHDRAWN.with_ids(&self.account)).await?.recorded_keys;
+        let mut keys = self.api.call(accounts::LIST_CUSTOM_KEYS.with_ids(&self.account)).await?;
+        keys.retain(|key| key.user.is_none() || declared_ids.contains(&key.access_key_id.to_string()));
+
+        let request = RekeyAccount { revoked_keys: keys.into_iter().map(|key| key.stored_id).collect() };
+        self.api.call_with_body(rotation::REKEY_ACCOUNT.with_ids(&self.account), &request).await
     }
 
     /// Replaces the keys that this command has neither created nor replaced.

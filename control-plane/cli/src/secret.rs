@@ -85,7 +85,7 @@ async fn wait_for_end(options: &GlobalOptions, started: &Secrets, wait: WaitOpti
             }
             Err(CliError::Unauthorized { .. }) if rejection_count == REJECTIONS_MAX => {
                 return Err(CliError::Failed(
-                    "the rotation has ended this command's access, and continues in the background. Sign in again or get \
+                    "your token is no longer valid, but the rotation continues in the background. Sign in again or get \
                      the new token from a control plane host, and run `bulkhead secret list`"
                         .into(),
                 ));

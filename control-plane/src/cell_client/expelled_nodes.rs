@@ -67,7 +67,7 @@ impl CellAdminClient {
         expires_at: Timestamp,
     ) -> Result<Ticket, TransferFailure> {
         let peer_key = self.expelled_node_public_key(cell, node).await?;
-        self.issue_ticket_with_peer_key(target_access, peer_key, expires_at)
+        self.issue_ticket_with_node_key(target_access, Some(peer_key), expires_at)
             .await?
             .ok_or_else(|| not_upgraded_error(&target_access.cell))
     }

@@ -12,6 +12,7 @@ use bulkhead_transfer::{
     CellClient,
     backup::BackupKey,
     call::TransferFailure,
+    terms::JobTerms,
     ticket::{PUBLIC_KEY_PATH, PublicKey, SealedBackupKey, Ticket, TicketClaims, TicketGrant, TicketKey},
 };
 use futures::{FutureExt as _, future::select_ok};
@@ -30,6 +31,7 @@ pub struct TransferAccess {
     pub grant: TicketGrant,
     /// The other cell of the transfer. Secrets that pass between the two cells are encrypted with their public keys.
     pub peer_cell: Option<CellId>,
+    pub terms: Option<JobTerms>,
 }
 
 #[derive(Clone)]
@@ -59,50 +61,60 @@ impl CellAdminClient {
         access: &TransferAccess,
         expires_at: Timestamp,
     ) -> Result<Option<Ticket>, TransferFailure> {
+        self.issue_ticket_with_node_key(access, None, expires_at).await
+    }
+
+    /// Like [`Self::issue_ticket`]. If `node_key` is given, the peer is a single node with this public key.
+    pub(super) async fn issue_ticket_with_node_key(
+        &self,
+        access: &TransferAccess,
+        node_key: Option<PublicKey>,
+        expires_at: Timestamp,
+    ) -> Result<Option<Ticket>, TransferFailure> {
         let Some((cell_keys, peer_key)) = self.cell_keys_and_peer_key(&access.cell, access.peer_cell.as_ref()).await?
         else {
             return Ok(None);
         };
 
         let chunk_signer = self.chunk_signer(access).await?.filter(|_| cell_keys.can_sign_chunks);
-        let claims =
-            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key, expires_at, chunk_signer };
-        Ok(Some(cell_keys.ticket_key.issue(&claims)))
+        let TransferAccess { account, grant, terms, .. } = access.clone();
+        let terms = terms.map(|terms| cell_keys.ticket_key.seal_terms(&self.env.rng, account, &terms));
+        let peer_key = node_key.or(peer_key);
+        Ok(Some(cell_keys.ticket_key.issue(&TicketClaims {
+            account,
+            grant,
+            peer_key,
+            expires_at,
+            chunk_signer,
+            terms,
+        })))
+    }
+
+    /// Makes a client with the admin token state the terms that a ticket would contain.
+    pub async fn with_terms(&self, client: CellClient, access: &TransferAccess) -> Result<CellClient, TransferFailure> {
+        let Some(terms) = &access.terms else { return Ok(client) };
+        let Some((cell_keys, _)) = self.cell_keys_and_peer_key(&access.cell, None).await? else { return Ok(client) };
+        Ok(client.with_terms(&cell_keys.ticket_key.seal_terms(&self.env.rng, access.account, terms)))
     }
 
     /// Returns the cell that sends the chunks of a transfer between two cells, if the peer can authenticate chunks.
     async fn chunk_signer(&self, access: &TransferAccess) -> Result<Option<CellId>, TransferFailure> {
         let Some(peer) = &access.peer_cell else { return Ok(None) };
         let sender = match access.grant {
-            TicketGrant::Export { .. } | TicketGrant::SendReplicas { .. } | TicketGrant::SendUnsentWrites => {
-                &access.cell
-            }
-            TicketGrant::Import { .. } | TicketGrant::ReceiveReplicas | TicketGrant::ReceiveUnsentWrites => peer,
+            TicketGrant::Export { .. }
+            | TicketGrant::SendReplicas { .. }
+            | TicketGrant::SendUnsentWrites
+            | TicketGrant::SendFromExpelledNode { .. }
+            | TicketGrant::ReadChunksForRepair => &access.cell,
+            TicketGrant::Import { .. }
+            | TicketGrant::ReceiveReplicas
+            | TicketGrant::ReceiveUnsentWrites
+            | TicketGrant::RepairLostChunks => peer,
             _ => return Ok(None),
         };
 
         let peer_keys = self.cached_or_fetched_keys(peer).await.map_err(transient_failure)?;
         Ok(peer_keys.filter(|keys| keys.can_sign_chunks).map(|_| sender.clone()))
-    }
-
-    /// Like [`Self::issue_ticket`], but with an explicit public key for the peer, such as that of a single node.
-    pub(super) async fn issue_ticket_with_peer_key(
-        &self,
-        access: &TransferAccess,
-        peer_key: PublicKey,
-        expires_at: Timestamp,
-    ) -> Result<Option<Ticket>, TransferFailure> {
-        let claims = TicketClaims {
-            account: access.account,
-            grant: access.grant.clone(),
-            peer_key: Some(peer_key),
-            expires_at,
-            chunk_signer: None,
-        };
-        Ok(self
-            .cell_keys_and_peer_key(&access.cell, None)
-            .await?
-            .map(|(cell_keys, _)| cell_keys.ticket_key.issue(&claims)))
     }
 
     pub(super) async fn public_key(&self, cell: &CellId) -> Result<Option<PublicKey>, TransferFailure> {
@@ -269,6 +281,7 @@ mod tests {
         let cell_admin = &fixture.cx.cell_admin;
         let account = AccountId::PROBE;
         let access = TransferAccess {
+            terms: None,
             cell: cell.clone(),
             account,
             grant: TicketGrant::SendReplicas { job_number: 0 },

@@ -74,6 +74,11 @@ impl Dispatcher {
         }
     }
 
+    /// Whether this node may read the data of an account that has these allowed regions.
+    pub fn may_read_data(&self, allowed_regions: &[String]) -> bool {
+        self.control_plane_location.is_in_one_of(allowed_regions)
+    }
+
     /// The number of connected worker processes.
     pub fn worker_count(&self) -> usize {
         self.connections.all().len()

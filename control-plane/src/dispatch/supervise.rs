@@ -12,10 +12,12 @@ use crate::{
     limits::workers::TICKET_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, NodeId, error_text::TransferErrorCode};
+use bulkhead_transfer::terms::JobTerms;
 use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure, response::FailureWithCode, ticket::TicketGrant};
 use bulkhead_worker::{
     execute::{JobStateReporter, TaskKind},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
+    messages::SIGNED_JOB_SUFFIX,
     messages::{CellAccess, JobOrder, JobState},
     task::TaskError,
 };
@@ -277,7 +279,9 @@ impl JobRunner {
             JobLocation::Worker(worker) => {
                 self.increment_job_metric("process");
                 let job_id = env.rng.u64();
-                let kind = self.kind.name.to_owned();
+                let is_signed =
+                    self.accesses.iter().flat_map(|access| &access.terms).any(JobTerms::need_support_from_worker);
+                let kind = format!("{}{}", self.kind.name, if is_signed { SIGNED_JOB_SUFFIX } else { "" });
                 let _assignment = worker.assign(job_id, sender);
                 let sent_at = Some(env.clock.wall_time());
                 worker.send(JobOrder::Start {
@@ -312,13 +316,14 @@ impl JobRunner {
         }
 
         let mut cell_clients = Vec::new();
-        for TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
+        for access @ TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
             // Decide once, from `location`, whether the secrets that one cell sends are encrypted with the public key
             // of the other (its peer). A cell may finish its upgrade during this loop, and the clients of both cells
             // must use the same key.
             let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
             let cell_client = self.dispatcher.cell_admin.transfer_client_for_peer(cell, *account, peer).await;
-            cell_clients.push(cell_client.map_err(transient_failure)?);
+            cell_clients
+                .push(self.dispatcher.cell_admin.with_terms(cell_client.map_err(transient_failure)?, access).await?);
         }
 
         Ok(cell_clients)

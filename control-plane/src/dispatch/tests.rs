@@ -122,6 +122,7 @@ impl TestFleet {
     fn job(&self, cells: &[&str]) -> Job<IdentifyWorker> {
         let account = AccountId::PROBE;
         let access = |cell: &&str| TransferAccess {
+            terms: None,
             cell: cell.parse().expect("a valid name"),
             account,
             grant: TicketGrant::ReadChunksForRepair,

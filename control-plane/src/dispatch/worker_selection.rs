@@ -39,7 +39,11 @@ impl ControlPlaneLocation {
     }
 
     pub(super) fn allows_built_in_worker(&self, topology: &JobTopology) -> bool {
-        self.is_single_machine || topology.allowed_regions.contains(&self.node_region)
+        self.is_in_one_of(&topology.allowed_regions)
+    }
+
+    pub(super) fn is_in_one_of(&self, regions: &[String]) -> bool {
+        self.is_single_machine || regions.contains(&self.node_region)
     }
 
     /// Chooses a worker, preferring the region of the target cell, then that of the source cell. Within a region,

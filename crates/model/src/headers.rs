@@ -9,6 +9,8 @@ pub const ACCOUNT: &str = "x-bulkhead-account";
 pub const SIGNER: &str = "x-bulkhead-signer";
 /// The client's IP address as seen by the router.
 pub const CLIENT_IP: &str = "x-bulkhead-client";
+/// Set by a router if [`CLIENT_IP`] is only the word of a node of another cell. The value is that cell.
+pub const RELAYING_CELL: &str = "x-bulkhead-relaying-cell";
 /// The TLS version of the client's connection, such as `1.3`, or `unknown` if a proxy reports TLS without a version.
 /// Absent if the client uses plain HTTP.
 pub const TLS_VERSION: &str = "x-bulkhead-tls";

@@ -134,7 +134,7 @@ pub enum Restriction {
     /// The cells no longer issue or accept vouchers that are encrypted with the machine token.
     RevokedSharedVoucherKey,
     /// The account secret with this fingerprint no longer protects sessions and share links, because `account rekey`
-    /// has replaced it.
+    /// has replaced it. The fingerprint can also be that of an access key's secret, which then cannot be set again.
     RevokedAccountSecret(String),
 }
 

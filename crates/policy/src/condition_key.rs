@@ -60,6 +60,8 @@ macro_rules! keys {
             EncryptionContext(String),
             /// A claim of an identity provider's token.
             Claim { issuer: String, claim: String },
+            /// Has a value if `aws:SourceIp` is only the word of a node in another cell. No policy can name this key.
+            IsSourceIpUnverified,
         }
 
         /// The condition keys that have fixed names, with their names and value types.

@@ -4,12 +4,13 @@
 //! resource's policy, and by both if the caller belongs to another account.
 
 use crate::{
-    condition_key::ConditionValueSource,
+    condition_key::{ConditionValueSource, Key},
     policy::{Effect, Policy, Statement},
     principal::{Caller, Identity, PrincipalMatch},
     restore_point_tags,
 };
 use bulkhead_model::AccountId;
+use std::borrow::Cow;
 
 /// The properties of a request that policies are evaluated against.
 pub struct AccessRequest<'r> {
@@ -208,6 +209,28 @@ fn make_decision(allow_reason: Option<DecisionReason>, deny_reason: DecisionReas
     Decision { allowed: allow_reason.is_some(), reason: allow_reason.unwrap_or(deny_reason) }
 }
 
+/// Whether the thief of a node in another cell could be the caller, and could get access by stating a false address.
+/// The thief can be anonymous, or have the keys of that cell's accounts. A policy that names one of those accounts has
+/// chosen to trust it.
+fn may_have_forged_source_ip(request: &AccessRequest<'_>, policy: &Policy) -> bool {
+    request.caller.account() != Some(request.resource_owner)
+        && !request.condition_values.get(&Key::IsSourceIpUnverified).is_empty()
+        && policy.statements.iter().any(Statement::has_principals)
+        && !policy.statements.iter().any(|statement| statement.allows_by_name(request.caller))
+}
+
+struct UnknownSourceIp<'v>(&'v dyn ConditionValueSource);
+
+impl ConditionValueSource for UnknownSourceIp<'_> {
+    fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
+        self.0.get(key)
+    }
+
+    fn is_unknown(&self, key: &Key) -> bool {
+        *key == Key::SourceIp || self.0.is_unknown(key)
+    }
+}
+
 /// Finds the applicable statement with this effect whose principal matches the caller most specifically.
 fn find_statement(
     request: &AccessRequest<'_>,
@@ -216,9 +239,12 @@ fn find_statement(
     effect: Effect,
 ) -> Option<(StatementRef, PrincipalMatch)> {
     let AccessRequest { caller, action, resource, condition_values: values, .. } = request;
+    let without_source_ip = UnknownSourceIp(*values);
+    let values = if may_have_forged_source_ip(request, policy) { &without_source_ip } else { *values };
+
     let mut best = None;
     for (index, statement) in policy.statements.iter().enumerate().filter(|(_, statement)| statement.effect == effect) {
-        let principal_match = statement.match_request(caller, action, resource, *values);
+        let principal_match = statement.match_request(caller, action, resource, values);
         if principal_match != PrincipalMatch::NoMatch
             && best.as_ref().is_none_or(|(_, best_match)| principal_match > *best_match)
         {

@@ -364,6 +364,19 @@ impl Statement {
         if applies { principal_match } else { PrincipalMatch::NoMatch }
     }
 
+    /// Whether the statement belongs to the policy of a resource, and not to that of an identity or a session.
+    pub(crate) fn has_principals(&self) -> bool {
+        self.principals.is_some()
+    }
+
+    /// Whether this is an `Allow` statement that lists the caller or its account, and not just everyone.
+    pub(crate) fn allows_by_name(&self, caller: &Caller) -> bool {
+        let mut principals = self.principals.iter().filter(|list| !list.inverted).flat_map(|list| &list.items);
+        self.effect == Effect::Allow
+            && principals
+                .any(|named| *named != Principal::Everyone && named.match_caller(caller) != PrincipalMatch::NoMatch)
+    }
+
     /// The keys that conditions and variables refer to.
     fn condition_keys(&self) -> impl Iterator<Item = &Key> {
         let resources = self.resources.iter().flat_map(|resources| &resources.items).flat_map(Resource::condition_keys);

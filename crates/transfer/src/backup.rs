@@ -4,6 +4,7 @@
 
 use crate::{
     call::{AccountDigests, Blob, ExportedPage, ImportReceipt, default_if_missing},
+    signing::PageSignatures,
     ticket::SealedBackupKey,
 };
 use bulkhead_model::{ClaimId, Timestamp};
@@ -46,11 +47,17 @@ pub struct BackupPage {
     /// All blobs that the page references.
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
-    /// The blobs that other pages may also reference. This must remain the last field, because older builds neither
-    /// send nor read it. If it is absent, the backup is still correct, but takes more space.
+    /// The blobs that other pages may also reference. If they are absent, the backup is still correct, but takes more
+    /// space. Older builds neither send nor read this field and the following ones.
     #[serde(deserialize_with = "default_if_missing")]
     #[serde(rename = "shared")]
     pub shared_blobs: BTreeSet<u128>,
+    /// Present in a signed chain, if the page has rows.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub signatures: Option<PageSignatures>,
+    /// Accompanies `digests` in a signed chain.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub backup_signature: Option<u128>,
 }
 
 /// The buckets and current objects in a page. Stored in backups as JSON: the format is frozen.
@@ -127,11 +134,14 @@ pub struct RestoreObject {
     /// The `next` value of the previous [`RestoreObjectOutcome::Intact`] response, or 0. Only cells interpret it.
     #[serde(rename = "verified")]
     pub verify_cursor: u64,
-    /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost. This must remain the last field,
-    /// because older builds neither send nor read it.
+    /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost. Older builds neither send nor
+    /// read this field and the following one.
     #[serde(deserialize_with = "default_if_missing")]
     #[serde(rename = "secrets")]
     pub sealed_backup_key: Option<SealedBackupKey>,
+    /// Present if the object is from a signed chain.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub signature: Option<u128>,
 }
 
 impl RestoreObject {
@@ -143,7 +153,16 @@ impl RestoreObject {
         inline_body: Option<Bytes>,
         started_at: Timestamp,
     ) -> Self {
-        Self { bucket, key, object, inline_body, started_at, verify_cursor: 0, sealed_backup_key: None }
+        Self {
+            bucket,
+            key,
+            object,
+            inline_body,
+            started_at,
+            verify_cursor: 0,
+            sealed_backup_key: None,
+            signature: None,
+        }
     }
 }
 

@@ -73,7 +73,7 @@ pub enum Call {
         step: u64,
         page: Bytes,
     },
-    /// Returns the [`Chunk`] of a blob that has this index and length.
+    /// Returns the [`Chunk`] of a blob that has this index and length. For a signed backup chain, its signature follows.
     ReadChunk {
         blob: u128,
         index: u32,
@@ -218,6 +218,9 @@ pub enum Call {
     RecordReplicationOutcomes {
         bucket: u64,
         versions: Vec<crate::replication::VersionReplicationOutcome>,
+        /// What the destinations returned when they stored the versions. Older builds neither send nor read this.
+        #[serde(deserialize_with = "default_if_missing")]
+        receipts: std::collections::BTreeSet<u128>,
     },
     /// Transfers the account's undo log.
     Undo(crate::undo::UndoCall),
@@ -315,6 +318,13 @@ pub enum Call {
     },
     #[serde(rename = "Locks")]
     ObjectLock(crate::backup::ObjectLockCall),
+    /// Like `Restore`, for a page of a signed chain. The key is in the job's [terms](crate::terms).
+    RestoreSigned {
+        start_epoch: Epoch,
+        step: u64,
+        page: crate::signing::SignedPage,
+        lost_blobs: Vec<u128>,
+    },
 }
 
 impl Call {
@@ -350,7 +360,7 @@ impl Call {
             Self::AddPermanentFeedConsumer { .. }
             | Self::DeleteCopy { .. }
             | Self::ChangeSource { .. }
-| Self::ExportWithDigests { .. }
+            | Self::ExportWithDigests { .. }
             | Self::GetLag { .. }
             | Self::WriteAndReadCanary(_)
             | Self::Damage(_)
@@ -362,6 +372,7 @@ impl Call {
             | Self::Restore { .. }
             | Self::ExportBackupSealed { .. }
             | Self::RestoreSealed { .. }
+            | Self::RestoreSigned { .. }
             | Self::LegacyRestoreObject { .. }
             | Self::RestoreObject(_)
             | Self::ObjectLock(_)

@@ -6,7 +6,8 @@ use crate::{
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, SHORT_CALL_TIMEOUT},
     response::{self, FailureWithCode},
-    ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket},
+    terms::TERMS_HEADER,
+    ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, SealedTerms, Ticket},
 };
 use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLogStatus, error_text::TransferErrorCode};
 use bulkhead_service::{
@@ -38,6 +39,7 @@ pub struct CellClient {
     ticket: Option<Arc<Mutex<Ticket>>>,
     peer_key: Option<PublicKey>,
     expelled_node: Option<NodeId>,
+    terms_header: Option<HeaderValue>,
 }
 
 impl CellClient {
@@ -54,6 +56,7 @@ impl CellClient {
             ticket: None,
             peer_key: None,
             expelled_node: None,
+            terms_header: None,
         }
     }
 
@@ -87,6 +90,12 @@ impl CellClient {
     #[must_use]
     pub fn with_expelled_node(self, node: NodeId) -> Self {
         Self { expelled_node: Some(node), ..self }
+    }
+
+    /// Makes the cell apply the terms of a job. Applies only to calls with the admin token.
+    #[must_use]
+    pub fn with_terms(self, terms: &SealedTerms) -> Self {
+        Self { terms_header: Some(hex::encode(call::encode(terms)).try_into().expect("hex digits")), ..self }
     }
 
     pub fn expelled_node(&self) -> Option<NodeId> {
@@ -254,6 +263,10 @@ impl CellClient {
 
             if let Some(NodeId(node_id)) = self.expelled_node {
                 request.headers_mut().insert(EXPELLED_NODE_HEADER, node_id.into());
+            }
+
+            if let Some(terms) = &self.terms_header {
+                request.headers_mut().insert(TERMS_HEADER, terms.clone());
             }
 
             let response = self.client.call(request, timeout, MESSAGE_BYTES_MAX).await;

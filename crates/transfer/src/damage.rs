@@ -9,7 +9,7 @@
 //! replace the last intact copy of a chunk, or allow its deletion. The target of a transfer stores the object without
 //! the skipped chunk, so the object is damaged there too and is reported in the same way.
 
-use crate::call::Chunk;
+use crate::{call::Chunk, signing::SignedPage};
 use bulkhead_model::api::control_plane::DamagedObject;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -94,6 +94,8 @@ pub enum DamageCall {
         #[serde(rename = "extracts")]
         extracted_parts: Vec<Chunk>,
     },
+    /// Like [`Self::Write`], for a chunk from a signed backup chain. The page proves that the chunk has this name.
+    WriteFromSignedPage { id: (u128, u32), name: PortableChunkName, chunk: Chunk, page: SignedPage },
 }
 
 /// The result of reading one batch of an account's data to check that it is readable.

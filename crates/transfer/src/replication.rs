@@ -2,7 +2,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{self, Blob, Call, TransferFailure},
+    call::{self, AccountStatus, Blob, Call, ImportReceipt, TransferFailure},
     transfer,
 };
 use bulkhead_model::AccountId;
@@ -80,7 +80,17 @@ pub enum ReplicationOutcome {
     Dropped,
 }
 
-/// Transfers one replica (an encoded object version for a destination bucket), with its chunks. Safe to retry.
+/// The response to [`Call::StoreReplica`] or [`Call::CommitImport`]. Older builds send and read only its first field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithReceipt<T> {
+    pub response: T,
+    /// Proves to the source that the replica is stored. Only the source and the destination can compute it.
+    #[serde(deserialize_with = "call::default_if_missing")]
+    pub receipt: Option<u128>,
+}
+
+/// Transfers one replica (an encoded object version for a destination bucket), with its chunks. Returns the
+/// destination's receipt, if the source has asked for one. Safe to retry.
 ///
 /// # Errors
 /// [`TransferFailure::Permanent`] if the destination rejects it.
@@ -89,12 +99,14 @@ pub async fn deliver_replica(
     target: &CellClient,
     replica: Bytes,
     throttle: &Throttle,
-) -> Result<(), TransferFailure> {
+) -> Result<Option<u128>, TransferFailure> {
     let source = &source.independent_clone();
     let target = target.independent_clone();
     let replica = &replica;
     // The target either imports the replica at once, or replies with the blobs whose chunks it needs first.
-    let import_receipt = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
+    let WithReceipt { response, receipt } = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
+    let ImportReceipt::NeedsChunks { import_id, blobs } = response else { return Ok(receipt) };
+
     let read_chunk = |blob: Blob, (index, len): (u32, u32)| async move {
         match blob.id {
             blob @ Blob::FIRST_FLATTENED_ID.. => {
@@ -104,6 +116,8 @@ pub async fn deliver_replica(
         }
     };
 
-    transfer::complete_import_from(import_receipt, (Some(&source.cell), &target), throttle, read_chunk).await?;
-    Ok(())
+    transfer::send_requested_chunks((import_id, blobs), (Some(&source.cell), &target), throttle, read_chunk).await?;
+    let committed: WithReceipt<AccountStatus> = target.call_current_node(&Call::CommitImport { import_id }).await?;
+    throttle.window.set_cell_busy(committed.response.is_busy);
+    Ok(committed.receipt)
 }

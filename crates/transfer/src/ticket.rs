@@ -12,6 +12,7 @@ use crate::{
     call::{self, Call, TransferFailure},
     damage::DamageCall,
     page_batch::{ExportPages, ImportPages, StagePages},
+    terms::JobTerms,
     undo::UndoCall,
     unsent_writes,
 };
@@ -131,7 +132,9 @@ impl TicketGrant {
             Call::ExportBackupSealed { feed_consumer, .. } => {
                 matches!(self, Self::Backup { feed_consumer: granted_consumer } if granted_consumer == feed_consumer)
             }
-            Call::RestoreSealed { start_epoch, .. } => *self == Self::Restore { start_epoch: *start_epoch },
+            Call::RestoreSealed { start_epoch, .. } | Call::RestoreSigned { start_epoch, .. } => {
+                *self == Self::Restore { start_epoch: *start_epoch }
+            }
             Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
             Call::ObjectLock(call) => self.allows_object_lock_call(call),
             Call::ListReplicationQueues
@@ -200,6 +203,7 @@ impl TicketGrant {
             DamageCall::FindBlobsInPage { .. }
             | DamageCall::FindInlineBodies { .. }
             | DamageCall::Write { .. }
+            | DamageCall::WriteFromSignedPage { .. }
             | DamageCall::ListAncestorChunks { .. }
             | DamageCall::ExtractFromAncestor { .. }
             | DamageCall::Reassemble { .. } => *self == Self::RepairLostChunks,
@@ -226,6 +230,8 @@ pub struct TicketClaims {
     /// can compute.
     #[serde(default, deserialize_with = "call::default_if_missing")]
     pub chunk_signer: Option<CellId>,
+    #[serde(default, deserialize_with = "call::default_if_missing")]
+    pub terms: Option<SealedTerms>,
 }
 
 /// [`TicketClaims`] and their HMAC, in hex.
@@ -258,7 +264,14 @@ impl fmt::Debug for Ticket {
 
 /// A [`BackupKey`] encrypted for one account in one cell. A worker can neither decrypt nor forge it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedBackupKey {
+pub struct SealedBackupKey(Sealed);
+
+/// [`JobTerms`] that are encrypted in the same way.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedTerms(Sealed);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Sealed {
     nonce: [u8; NONCE_LEN],
     bytes: Vec<u8>,
 }
@@ -309,8 +322,8 @@ impl TicketKey {
         hmac::Key::new(HMAC_SHA256, self.derive(token, "tickets").as_ref())
     }
 
-    fn sealing_key(&self, token: &[u8]) -> LessSafeKey {
-        let key = UnboundKey::new(&AES_256_GCM, self.derive(token, "backup keys").as_ref());
+    fn sealing_key(&self, token: &[u8], purpose: &str) -> LessSafeKey {
+        let key = UnboundKey::new(&AES_256_GCM, self.derive(token, purpose).as_ref());
         LessSafeKey::new(key.expect("a key of 32 bytes"))
     }
 
@@ -344,28 +357,43 @@ impl TicketKey {
     /// Encrypts a backup key for an account. The cell's public key is not used, because a worker could then seal a key
     /// of its own choice.
     pub fn seal_backup_key(&self, rng: &Rng, account: AccountId, key: &BackupKey) -> SealedBackupKey {
-        let mut nonce = [0; NONCE_LEN];
-        let mut bytes = key.0.to_vec();
-        rng.fill(&mut nonce);
-        self.sealing_key(&self.admin_token.current_value())
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated_data(account), &mut bytes)
-            .expect("a short message");
-        SealedBackupKey { nonce, bytes }
+        SealedBackupKey(self.seal(rng, "backup keys", account, key.0.to_vec()))
     }
 
     /// Decrypts a sealed backup key.
     ///
     /// # Errors
-    /// Fails if the key was not sealed for this cell and account.
-    pub fn unseal_backup_key(&self, account: AccountId, sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
-        let SealedBackupKey { nonce, bytes } = sealed;
+    /// Fails if the key was not sealed for this cell and account. The same applies to [`Self::unseal_terms`].
+    pub fn unseal_backup_key(&self, account: AccountId, sealed: &SealedBackupKey) -> Result<BackupKey, TicketError> {
+        let bytes = self.unseal("backup keys", account, &sealed.0)?;
+        bytes.try_into().map(BackupKey).map_err(|_| TicketError::NotAuthentic)
+    }
+
+    pub fn seal_terms(&self, rng: &Rng, account: AccountId, terms: &JobTerms) -> SealedTerms {
+        SealedTerms(self.seal(rng, "terms", account, call::encode(terms).into()))
+    }
+
+    pub fn unseal_terms(&self, account: AccountId, sealed: &SealedTerms) -> Result<JobTerms, TicketError> {
+        call::decode(&self.unseal("terms", account, &sealed.0)?).map_err(|_| TicketError::Invalid)
+    }
+
+    fn seal(&self, rng: &Rng, purpose: &str, account: AccountId, mut bytes: Vec<u8>) -> Sealed {
+        let mut nonce = [0; NONCE_LEN];
+        rng.fill(&mut nonce);
+        self.sealing_key(&self.admin_token.current_value(), purpose)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated_data(account), &mut bytes)
+            .expect("a short message");
+        Sealed { nonce, bytes }
+    }
+
+    fn unseal(&self, purpose: &str, account: AccountId, sealed: &Sealed) -> Result<Vec<u8>, TicketError> {
         let unseal = |token: &Vec<u8>| {
-            let nonce = Nonce::assume_unique_for_key(nonce);
-            let mut bytes = bytes.clone();
-            let key = self.sealing_key(token).open_in_place(nonce, associated_data(account), &mut bytes).ok()?;
-            <[u8; 32]>::try_from(&*key).ok()
+            let nonce = Nonce::assume_unique_for_key(sealed.nonce);
+            let mut bytes = sealed.bytes.clone();
+            let key = self.sealing_key(token, purpose);
+            key.open_in_place(nonce, associated_data(account), &mut bytes).ok().map(|plaintext| plaintext.to_vec())
         };
-        self.admin_token.values().iter().find_map(unseal).map(BackupKey).ok_or(TicketError::NotAuthentic)
+        self.admin_token.values().iter().find_map(unseal).ok_or(TicketError::NotAuthentic)
     }
 }
 

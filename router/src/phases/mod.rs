@@ -206,8 +206,9 @@ impl RequestContext {
     }
 
     /// Returns the client's address and TLS version, which are passed to the cell.
-    pub fn client_info(&self) -> ClientInfo {
-        ClientInfo { address: self.client_address.ip(), tls: self.tls_version }
+    pub fn client_info(&self) -> ClientInfo<'_> {
+        let relaying_cell = self.relayed.as_ref().and_then(|relayed| relayed.cell.as_ref());
+        ClientInfo { address: self.client_address.ip(), relaying_cell, tls: self.tls_version }
     }
 
     /// Directs a cell endpoint's request to the routers.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{Router, limits, phases};
 use axum::{body::Body, response::IntoResponse as _};
-use bulkhead_model::{RequestId, routing::AccountRoute};
+use bulkhead_model::{CellId, RequestId, routing::AccountRoute};
 use bulkhead_service::{
     access::{Identity, MachineCaller, Role},
     auth::Token,
@@ -37,6 +37,8 @@ pub(crate) struct RelayedRequest {
     pub request_id: RequestId,
     /// The address of the node.
     pub node_address: IpAddr,
+    /// The node's cell, if its certificate names one.
+    pub cell: Option<CellId>,
     /// The cell and epoch at which the node's own attempts may have executed the request.
     pub maybe_executed_in: Option<AccountRoute>,
     _permit: OwnedSemaphorePermit,
@@ -125,8 +127,12 @@ impl Server {
         }
 
         // A cell that was written off or removed is no longer in the routing table.
-        if let Some(MachineCaller(Identity { role: Role::Node(cell), .. })) = caller.filter(|_| !has_token)
-            && !self.router.routing_table.snapshot().cells.contains_key(&cell)
+        let cell = match caller {
+            Some(MachineCaller(Identity { role: Role::Node(cell), .. })) => Some(cell),
+            _ => None,
+        };
+        if let Some(cell) = cell.as_ref().filter(|_| !has_token)
+            && !self.router.routing_table.snapshot().cells.contains_key(cell)
         {
             return Err(StatusCode::FORBIDDEN);
         }
@@ -150,6 +156,7 @@ impl Server {
         head.extensions.insert(Arc::new(RelayedRequest {
             request_id,
             node_address: node_address.ip(),
+            cell,
             maybe_executed_in,
             _permit: permit,
         }));

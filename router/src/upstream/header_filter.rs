@@ -31,8 +31,10 @@ static SIGNER: HeaderName = HeaderName::from_static(headers::SIGNER);
 
 /// The client's address and TLS version.
 #[derive(Debug, Clone, Copy)]
-pub struct ClientInfo {
+pub struct ClientInfo<'a> {
     pub address: IpAddr,
+    /// The cell whose node has relayed the request, and has stated the address.
+    pub relaying_cell: Option<&'a bulkhead_model::CellId>,
     pub tls: Option<TlsVersion>,
 }
 
@@ -46,10 +48,14 @@ pub fn strip_forbidden_client_headers(header_map: &mut HeaderMap) {
 pub fn add_cell_headers(
     header_map: &mut HeaderMap,
     request_id: RequestId,
-    client: ClientInfo,
+    client: ClientInfo<'_>,
     destination: &Destination,
 ) {
     header_map.insert(&CLIENT_IP, header_value(client.address.to_canonical()));
+    match client.relaying_cell.filter(|cell| **cell != destination.route.cell) {
+        Some(cell) => drop(header_map.insert(headers::RELAYING_CELL, header_value(cell))),
+        None => drop(header_map.remove(headers::RELAYING_CELL)),
+    }
     if let Some(TlsVersion(version)) = client.tls {
         header_map.insert(headers::TLS_VERSION, HeaderValue::from_static(version));
     }
@@ -145,7 +151,8 @@ mod tests {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let route = AccountRoute { cell: "c1".parse().expect("a valid name"), epoch: Epoch(4) };
         let mut headers = header_map_from(&[("x-request-id", "chosen by the client")]);
-        let client = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), tls: Some(TlsVersion("1.3")) };
+        let client =
+            ClientInfo { address: Ipv4Addr::LOCALHOST.into(), relaying_cell: None, tls: Some(TlsVersion("1.3")) };
         add_cell_headers(&mut headers, RequestId(1), client, &Destination { account, signer: None, route });
 
         let expected = header_map_from(&[

@@ -13,10 +13,10 @@ from contextlib import suppress
 from http.client import HTTPException
 
 from support.fleet import DEADLINE_SECONDS, Account, moment, read, wait
-from support.internal_calls import call_as, check_table
+from support.internal_calls import MACHINE_CALL, call_as, check_table
 from support.machines import BLUEPRINT, DIRECTORY, Machine, network, wait_until_settled
 from support.policies import allow, policy
-from support.processes import tls_client
+from support.processes import http_request, tls_client
 from support.tools import REPOSITORY
 from support.traffic import OK, Writer, repeating
 
@@ -133,8 +133,26 @@ def assert_confined(loot, control_host, own, other):
                 assert call_as(tls, *call, token=token) in (401, 403), call
 
     assert call_as(as_node, api, "POST", "/v1/delegations", {"cell": "c1", "accounts": [own.id]}) == 200
+    assert_relay_cannot_forge_address(as_node, control_host, other)
     for file in filter(lambda file: file.is_file() and file.stat().st_size < 20 << 20, loot.rglob("*")):
         assert other.key["access_key_id"].encode() not in file.read_bytes(), file
+
+
+def assert_relay_cannot_forge_address(as_node, control_host, other):
+    """The node of c1 relays an anonymous request, and claims that it comes from the only address that c2's bucket allows."""
+    headers = MACHINE_CALL | {"x-bulkhead-relay-target": "/far/k0", "x-bulkhead-relay-client": "192.0.2.1:1"}
+
+    def relay():
+        return http_request(f"{control_host.address}:9001", "GET", "/relay", as_node, headers=headers | {"x-request-id": os.urandom(16).hex()})[0]
+
+    other.s3.delete_public_access_block(Bucket="far")
+    public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::far/*"}
+    allowed_address = public | {"Condition": {"IpAddress": {"aws:SourceIp": "192.0.2.1"}}}
+    others_denied = public | {"Effect": "Deny", "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.1"}}}
+    for statements, status in (([public], 200), ([allowed_address], 403), ([public], 200), ([public, others_denied], 403)):
+        other.s3.put_bucket_policy(Bucket="far", Policy=policy(*statements))
+        wait(f"the status {status} for {statements}", lambda status=status: relay() == status)
+    other.s3.delete_bucket_policy(Bucket="far")
 
 
 def kill_agent(host):

@@ -113,3 +113,16 @@ def test_rekey_replaces_every_credential_and_no_restore_brings_one_back(fleet, a
     root.assert_holds("kept", bodies)
     assert old_credentials_are_refused()
     assert error(old_clients[2].list_buckets)
+
+
+def test_fleet_file_cannot_bring_back_a_secret_after_a_rekey(fleet, scratch):
+    secret_file, fleet_file = scratch / "secret", scratch / "fleet.toml"
+    secret_file.write_text("the-stolen-secret")
+    fleet_file.write_text('[accounts.team]\nemail = "team@example.org"\nkeys.team-key.secret = { file = "secret" }\n')
+    wait("the newest format", lambda: fleet.run("apply", fleet_file))
+
+    fleet.run("account", "rekey", "team@example.org", "--yes")
+
+    assert "has revoked this secret" in fleet.fails("apply", fleet_file)
+    secret_file.write_text("a-secret-that-is-new")
+    assert "team-key" in fleet.run("apply", fleet_file).stdout

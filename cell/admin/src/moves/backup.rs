@@ -22,7 +22,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl TransferService {
-    fn with_backup_key(&self, key: BackupKey) -> Self {
+    pub(super) fn with_backup_key(&self, key: BackupKey) -> Self {
         Self { transfer_key: TransferKey::from_bytes(key.0), ..self.clone() }
     }
 
@@ -49,21 +49,26 @@ impl TransferService {
 
         let inline_bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.inline_bodies);
         let inline_bodies = inline_bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
-        let signed_page = backup_service.to_signed_page(&next_page);
+        // A backup has signatures of its own, which are added below.
+        let exported = Self { chunk_key: None, ..backup_service }.to_signed_page(&next_page);
         let blobs = next_page.exported_page.blobs;
         let mut shared_blobs = BTreeSet::new();
         for blob in &blobs {
             shared_blobs
                 .extend(keys::sharing::shared_blob(blob.id.into()).get(next_page.view.reader())?.map(|_| blob.id));
         }
-        Ok(BackupPage {
-            exported: signed_page,
+
+        let page = BackupPage {
+            exported,
             digests: next_page.digests,
             inline_bodies,
             blobs,
             catalogue,
             shared_blobs,
-        })
+            signatures: None,
+            backup_signature: None,
+        };
+        Ok(self.sign_backup_page(page, position))
     }
 
     fn build_catalogue(
@@ -163,6 +168,17 @@ impl TransferService {
         lost_blobs: &[u128],
         key: BackupKey,
     ) -> Result<ImportReceipt, TransferError> {
+        let transfer_page = self.decode_backup_page(page, bodies, lost_blobs).await?;
+        self.with_backup_key(key).import_page_by_step(account, epoch_and_step, transfer_page, None).await
+    }
+
+    /// Decodes and validates a page, and removes the rows that refer to `lost_blobs`.
+    pub(super) async fn decode_backup_page(
+        &self,
+        page: &[u8],
+        bodies: Vec<(u128, Bytes)>,
+        lost_blobs: &[u128],
+    ) -> Result<TransferPage, TransferError> {
         let mut transfer_page: TransferPage = format::decode(page)?;
         let lost_blobs: BTreeSet<BlobId> = lost_blobs.iter().map(|id| (*id).into()).collect();
         transfer_page.page.inline_bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
@@ -184,6 +200,6 @@ impl TransferService {
         }
 
         self.validate_backup_page(&transfer_page).await?;
-        self.with_backup_key(key).import_page_by_step(account, epoch_and_step, transfer_page).await
+        Ok(transfer_page)
     }
 }

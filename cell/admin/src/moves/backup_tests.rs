@@ -144,6 +144,7 @@ impl Fixture {
             started_at,
             verify_cursor: 0,
             sealed_backup_key: None,
+            signature: None,
         };
 
         loop {

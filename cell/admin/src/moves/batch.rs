@@ -5,8 +5,7 @@
 //! again, and any blob that is still missing is then requested.
 
 use super::{
-    TransferService, error::TransferError, export::TransferPage, pending_imports::PendingImport,
-    receive::PageImportContext, secrets::MessageKind, translate,
+    TransferService, error::TransferError, pending_imports::PendingImport, receive::PageImportContext, translate,
 };
 use bulkhead_cell_index::{command::Rejection, format, move_state, record::BlobId, view::IndexView};
 use bulkhead_cell_limits::moves::{BATCH_BYTES_MAX, BATCH_DURATION_MAX, STAGED_BLOBS_MAX};
@@ -16,6 +15,7 @@ use bulkhead_transfer::{
     call::{self, ImportReceipt},
     limits::BATCH_PAGES_MAX,
     page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
+    ticket::TicketError,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -75,8 +75,7 @@ impl TransferService {
 
             let format_version = service.node.index.replica().format_version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
-                let transfer_page: TransferPage =
-                    format::decode(service.transfer_key.verify(MessageKind::Page, page)?)?;
+                let (transfer_page, _) = service.open_page(page)?;
                 if transfer_page.page.required_formats().max() > Some(format_version) {
                     break;
                 }
@@ -137,7 +136,11 @@ impl TransferService {
         let mut expected_position = call::decode::<move_state::CopyPosition>(&position)?;
         let mut progress = None;
         for (page_count, page) in (1_usize..).zip(pages) {
-            let transfer_page: TransferPage = format::decode(self.transfer_key.verify(MessageKind::Page, &page)?)?;
+            let (transfer_page, previous_position) = self.open_page(&page)?;
+            if previous_position.is_some_and(|previous_position| previous_position != expected_position) {
+                return Err(TicketError::NotAuthentic.into());
+            }
+
             let import_context = PageImportContext {
                 expected_position: std::mem::replace(&mut expected_position, transfer_page.page.position.clone()),
                 staged_import_id,

@@ -15,7 +15,6 @@ mod backup;
 #[cfg(test)]
 mod backup_tests;
 mod batch;
-mod chunk_key;
 pub mod damage;
 pub mod digests;
 mod discard;
@@ -27,11 +26,13 @@ mod objects;
 pub mod origins;
 mod pending_imports;
 mod read_check;
+mod receipts;
 mod receive;
 pub mod replicas;
 pub mod replication_sources;
 mod restore_object;
 mod secrets;
+mod signed_chains;
 mod spill;
 pub mod standby;
 #[cfg(test)]
@@ -72,6 +73,8 @@ use bulkhead_transfer::{
     call::{self, AccountDigests, AccountStatus, Call, ExportedPage},
     limits::MESSAGE_BYTES_MAX,
     response::{self, FailureWithCode},
+    signing::ChunkKey,
+    terms::JobTerms,
     ticket::TicketError,
 };
 use bytes::Bytes;
@@ -92,7 +95,10 @@ pub struct TransferService {
     machine_token: Token,
     transfer_key: TransferKey,
     /// Set if the caller's ticket requires authenticated chunks.
-    chunk_key: Option<chunk_key::ChunkKey>,
+    chunk_key: Option<ChunkKey>,
+    terms: Option<JobTerms>,
+    /// The receipt for the replica that this call stores.
+    replica_receipt: Option<u128>,
     /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
     /// the admin token.
     ticket_account: Option<AccountId>,
@@ -110,6 +116,7 @@ struct NextPage {
     exported_page: export::ExportedPage,
     /// Whether the page advances the consumer's position. If not, there is nothing to send.
     has_changes: bool,
+    previous_position: CopyPosition,
     digests: Option<AccountDigests>,
     view: IndexView,
 }
@@ -126,6 +133,8 @@ impl TransferService {
             machine_token: machine_token.clone(),
             transfer_key: TransferKey::new(machine_token),
             chunk_key: None,
+            terms: None,
+            replica_receipt: None,
             ticket_account: None,
             shared_secrets_by_peer: Arc::default(),
             exported_blobs: Arc::default(),
@@ -200,11 +209,11 @@ impl TransferService {
             Call::Import { start_epoch, step, page } => {
                 encode_response(self.import(account, (start_epoch, step), &page).await)
             }
-            Call::ReadChunk { blob, index, len } => encode_response(self.send_chunk(blob, index, len).await),
+            Call::ReadChunk { blob, index, len } => self.read_and_send_chunk(blob, index, len).await,
             Call::WriteChunk { import_id, blob_index: blob, index, chunk } => {
                 encode_response(self.write_chunk(account, import_id, (blob, index), chunk).await)
             }
-            Call::CommitImport { import_id } => encode_response(self.commit_import(account, import_id).await),
+            Call::CommitImport { import_id } => encode_response(self.commit_with_receipt(account, import_id).await),
             Call::ExportPages(request) => encode_response(self.export_pages(account, request).await),
             Call::StageBlobs(stage) => encode_response(self.stage_blobs(account, stage).await),
             Call::ImportPages(request) => encode_response(self.import_pages(account, request).await),
@@ -250,6 +259,9 @@ impl TransferService {
             Call::Restore { start_epoch, step, page, bodies, lost_blobs, key } => encode_response(
                 self.restore_page(account, (start_epoch, step), (&page, bodies), &lost_blobs, key).await,
             ),
+            Call::RestoreSigned { start_epoch, step, page, lost_blobs } => {
+                encode_response(self.restore_signed_page(account, (start_epoch, step), page, &lost_blobs).await)
+            }
             Call::ExportBackupSealed { .. } | Call::RestoreSealed { .. } => {
                 encode_response::<()>(Err(TicketError::Invalid.into()))
             }
@@ -272,17 +284,31 @@ impl TransferService {
             Call::ReadFlattened { replica, blob, index } => {
                 encode_response(self.read_flattened_replica_chunk(&replica, (blob, index)).await)
             }
-            Call::RecordReplicationOutcomes { bucket, versions } => {
-                encode_response(self.update_replication_statuses(BucketId(bucket), versions).await)
+            Call::RecordReplicationOutcomes { bucket, versions, receipts } => {
+                encode_response(self.update_replication_statuses(BucketId(bucket), versions, receipts).await)
             }
             Call::Undo(call) => self.handle_undo_call(account, call).await,
         }
     }
 
-    async fn send_chunk(&self, blob: u128, index: u32, len: u32) -> Result<call::Chunk, TransferError> {
-        let chunk = self.read_chunk(blob, index, len).await?;
-        let Some(key) = self.chunk_key else { return Ok(chunk) };
-        Ok(self.node.env.tasks.run_blocking_work(move || key.sign((blob, index), chunk)).await?)
+    async fn read_and_send_chunk(&self, blob: u128, index: u32, len: u32) -> Bytes {
+        match self.read_chunk(blob, index, len).await {
+            Ok(chunk) => self.send_chunk((blob, index), chunk).await,
+            Err(error) => encode_response::<()>(Err(error)),
+        }
+    }
+
+    /// Returns the response to [`Call::ReadChunk`].
+    async fn send_chunk(&self, id: (u128, u32), chunk: call::Chunk) -> Bytes {
+        let Some(key) = self.chunk_key else { return encode_response(Ok(chunk)) };
+        let is_for_backup = self.signed_chain().is_some();
+        let sign = move || match is_for_backup {
+            // A backup keeps the checksum too, so that its worker notices corruption in transit.
+            true => encode_response(Ok((&chunk, key.signature(id, &chunk)))),
+            false => encode_response(Ok(key.sign(id, chunk))),
+        };
+        let response = self.node.env.tasks.run_blocking_work(sign).await;
+        response.unwrap_or_else(|error| encode_response::<()>(Err(error.into())))
     }
 
     async fn await_uploads(&self, account: AccountId, epoch: Epoch) -> Bytes {
@@ -308,12 +334,8 @@ impl TransferService {
         epoch_and_step: (Epoch, u64),
         page: &[u8],
     ) -> Result<call::ImportReceipt, TransferError> {
-        self.import_page_by_step(
-            account,
-            epoch_and_step,
-            format::decode(self.transfer_key.verify(MessageKind::Page, page)?)?,
-        )
-        .await
+        let (transfer_page, previous_position) = self.open_page(page)?;
+        self.import_page_by_step(account, epoch_and_step, transfer_page, previous_position).await
     }
 
     /// Records this node's recent request counts in the index immediately, before the account is fenced for a move.
@@ -470,11 +492,34 @@ impl TransferService {
             self.record_exported_blobs(exported_page.transfer_page.source_ids_by_origin.values().copied());
             self.encrypt_for_transit(&view, account, &mut exported_page.transfer_page.page).await?;
         }
-        Ok(NextPage { exported_page, has_changes, digests, view })
+        Ok(NextPage { exported_page, has_changes, previous_position: start_position, digests, view })
     }
 
-    fn to_signed_page(&self, NextPage { exported_page, has_changes, .. }: &NextPage) -> ExportedPage {
-        let page = has_changes.then(|| self.transfer_key.sign(MessageKind::Page, exported_page.transfer_page.encode()));
+    /// Authenticates and decodes a page from another cell. Also returns the position that it was exported from, if the
+    /// other cell has signed it.
+    fn open_page(&self, page: &[u8]) -> Result<(export::TransferPage, Option<CopyPosition>), TransferError> {
+        if self.chunk_key.is_none() {
+            return Ok((format::decode(self.transfer_key.verify(MessageKind::Page, page)?)?, None));
+        }
+        let (previous_position, rows): (CopyPosition, Bytes) =
+            call::decode(self.transfer_key.verify(MessageKind::PageWithPosition, page)?)?;
+        Ok((format::decode(&rows)?, Some(previous_position)))
+    }
+
+    fn to_signed_page(
+        &self,
+        NextPage { exported_page, has_changes, previous_position, .. }: &NextPage,
+    ) -> ExportedPage {
+        let page = has_changes.then(|| {
+            let rows = exported_page.transfer_page.encode();
+            // Cells that sign their chunks also sign the order of their pages, so that a worker cannot leave one out.
+            match self.chunk_key {
+                Some(_) => {
+                    self.transfer_key.sign(MessageKind::PageWithPosition, call::encode(&(previous_position, rows)))
+                }
+                None => self.transfer_key.sign(MessageKind::Page, rows),
+            }
+        });
         let position = call::encode(&exported_page.transfer_page.page.position);
         ExportedPage { page, position, is_last: exported_page.is_last, is_busy: self.is_busy() }
     }

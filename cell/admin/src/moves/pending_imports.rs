@@ -3,13 +3,16 @@
 //! This state is kept only in memory. After a restart the transfer worker resends the import, and the orphaned chunks
 //! are garbage-collected.
 
-use super::{chunk_key::ChunkKey, error::TransferError, objects::ChunkDecryptor};
+use super::{error::TransferError, objects::ChunkDecryptor};
 use bulkhead_cell_index::{blob_liveness::chunk_count, command::Command, record::BlobId, upload_epochs::BlobLease};
 use bulkhead_cell_limits::moves::{
     PENDING_IMPORT_IDLE_TIMEOUT, PENDING_IMPORTS_MAX, PENDING_IMPORTS_PER_ACCOUNT_MAX, PENDING_PAGES_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{Blob, TransferFailure};
+use bulkhead_transfer::{
+    call::{Blob, TransferFailure},
+    signing::ChunkKey,
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,6 +35,8 @@ pub struct PendingImport {
     /// Authenticates each incoming chunk. It comes from the ticket that started the import, so that another ticket
     /// cannot supply unsigned chunks.
     chunk_key: Option<ChunkKey>,
+    /// The receipt that the worker gets once the command has succeeded.
+    pub replica_receipt: Option<u128>,
     blobs: Vec<ExpectedBlob>,
     total_bytes: u64,
     last_activity_at: Instant,
@@ -77,6 +82,7 @@ impl PendingImport {
             leases,
             decryptor: None,
             chunk_key: None,
+            replica_receipt: None,
             blobs: needed_blobs.iter().map(to_expected_blob).collect(),
             total_bytes,
             last_activity_at: now,
@@ -158,6 +164,10 @@ impl PendingImports {
             let is_flattened = blob >= Blob::FIRST_FLATTENED_ID && import.decryptor.is_some();
             Ok(import.chunk_key.filter(|_| !is_flattened).map(|key| (key, blob)))
         })
+    }
+
+    pub fn replica_receipt(&self, account: AccountId, import_id: u64) -> Result<Option<u128>, TransferError> {
+        self.with_import(account, import_id, |import| Ok(import.replica_receipt))
     }
 
     /// Returns the total length of the blobs of an import.

@@ -33,15 +33,18 @@ pub(super) struct PageImportContext {
 }
 
 impl TransferService {
-    /// Imports a page that is identified only by its step (sequence number), and not by the position that it was
-    /// exported from. Such pages come from backups and older builds.
+    /// Imports a page as the given step (sequence number). `previous_position`, from which the page was exported, is
+    /// unknown for the pages of older builds and unsigned backups.
     pub(super) async fn import_page_by_step(
         &self,
         account: AccountId,
         epoch_and_step: (Epoch, u64),
         transfer_page: TransferPage,
+        previous_position: Option<CopyPosition>,
     ) -> Result<ImportReceipt, TransferError> {
-        match self.import_page(account, epoch_and_step, transfer_page, None).await {
+        let context =
+            previous_position.map(|expected_position| PageImportContext { expected_position, staged_import_id: None });
+        match self.import_page(account, epoch_and_step, transfer_page, context).await {
             Err(TransferError::CopyPositionChanged) => Ok(ImportReceipt::Imported(self.status(account).await?)),
             receipt => receipt,
         }
@@ -179,13 +182,14 @@ impl TransferService {
     pub(super) async fn start_import(
         &self,
         account: AccountId,
-        pending_import: PendingImport,
+        mut pending_import: PendingImport,
         needed_blobs: Vec<(Blob, BlobId)>,
     ) -> Result<ImportReceipt, TransferError> {
         if needed_blobs.is_empty() {
             return Ok(ImportReceipt::Imported(self.finish_import(account, pending_import).await?));
         }
         let import_id = self.node.env.rng.u64();
+        pending_import.replica_receipt = self.replica_receipt;
         self.pending_imports.register(account, import_id, pending_import, self.chunk_key)?;
         Ok(ImportReceipt::NeedsChunks { import_id, blobs: needed_blobs.into_iter().map(|(blob, _)| blob).collect() })
     }
@@ -225,6 +229,9 @@ impl TransferService {
             }
             None => chunk.is_unrecoverable_placeholder() || chunk.is_intact(),
         };
+        if !is_intact && self.signed_chain().is_some() {
+            return Err(super::signed_chains::altered_backup_error());
+        }
         if !is_intact {
             return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }

@@ -2,7 +2,7 @@
 //! permissions.
 
 use super::{
-    TransferService, error::TransferError, objects::IncomingObject, replication_sources, secrets::MessageKind,
+    TransferService, error::TransferError, objects::IncomingObject, receipts, replication_sources, secrets::MessageKind,
 };
 use bulkhead_cell_index::{
     bucket_import,
@@ -26,10 +26,13 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError, fields_added_later};
 use bulkhead_transfer::{
     call::{Chunk, ImportReceipt, TransferFailure},
-    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionReplicationOutcome},
+    replication::{
+        QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionReplicationOutcome, WithReceipt,
+    },
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A version that is being replicated to one destination.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,6 +45,8 @@ struct ReplicatedVersion {
     /// `None` for a delete marker.
     object: Option<OutgoingObject>,
     name: VersionName,
+    /// The secret of the [receipt](receipts), encrypted for transit.
+    receipt_secret: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -62,15 +67,59 @@ impl Record for ReplicatedVersion {
     const TYPE_NAME: &'static str = "a replica";
     const NEWEST_FORMAT: u8 = format::V15;
 
-    fields_added_later! { |replica| replica.destination.min_format(); name: format::V15 }
+    fields_added_later! { |replica| replica.destination.min_format(); name: format::V15, receipt_secret: format::V15 }
 }
 
 /// The bucket whose versions are replicated.
-struct SourceBucket {
-    view: IndexView,
+pub(super) struct SourceBucket {
+    pub view: IndexView,
     name: String,
-    bucket: Bucket,
+    pub bucket: Bucket,
     rule_history: Option<ReplicationHistory>,
+}
+
+/// A version in a queue of a [`SourceBucket`].
+pub(super) struct SourceVersion {
+    key: String,
+    version: Version,
+    /// `None` for a delete marker.
+    object: Option<Object>,
+    attributes_hash: u64,
+    pub destinations: Vec<ReplicationDestination>,
+}
+
+impl SourceBucket {
+    pub(super) fn load(view: IndexView, id: BucketId) -> Result<Option<Self>, StoreError> {
+        let Some(state) = view.bucket_state(id)? else { return Ok(None) };
+        let Some(bucket) = view.bucket(&state.name)?.filter(|bucket| bucket.id == id) else { return Ok(None) };
+
+        let account_restrictions = restrictions::load(view.reader(), state.owner)?;
+        let rules = keys::buckets::replication(id).get(view.reader())?;
+        let rule_history = rules.map(|rules| ReplicationHistory::new(&account_restrictions, &state.name, rules));
+        Ok(Some(Self { view, name: state.name, bucket, rule_history }))
+    }
+
+    pub(super) fn queued_version(&self, position: &[u8]) -> Result<SourceVersion, StoreError> {
+        let (key, id) = queues::parse_version(position)?;
+        let reader = self.view.reader();
+        let stored_version = version_lookup::find_version(reader, self.bucket.id, &key, ClientVersionId::Id(id))?;
+        let name = stored_version.as_ref().map(|stored_version| stored_version.version().name);
+        let object = stored_version.and_then(StoredVersion::into_object);
+
+        let candidate = object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
+            ReplicationCandidate::object(&key, object)
+        });
+        let written_at = bucket_import::replication_time(reader, self.bucket.id, id)?;
+        let destinations = self.rule_history.iter().flat_map(|rules| rules.destinations(candidate, written_at));
+
+        Ok(SourceVersion {
+            destinations: destinations.cloned().collect(),
+            attributes_hash: object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes)),
+            version: Version { id, name: name.unwrap_or_default() },
+            key,
+            object,
+        })
+    }
 }
 
 /// Returns the non-empty replication queues of all accounts that the cell serves.
@@ -184,31 +233,18 @@ impl TransferService {
     ) -> Result<Vec<QueuedVersion>, TransferError> {
         let (queue_positions, view) =
             self.run_linearizable_read(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
-        let bucket_id = BucketId(queue.bucket_id);
-        let state = view.bucket_state(bucket_id)?.filter(|state| state.owner == queue.account);
-        let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
-        let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if !may_send_queued_versions(self.node.index.ownership_gate(), &view, queue)? {
+        let source = SourceBucket::load(view, BucketId(queue.bucket_id))?;
+        let Some(source) = source.filter(|source| source.bucket.owner == queue.account) else { return Ok(Vec::new()) };
+        if !may_send_queued_versions(self.node.index.ownership_gate(), &source.view, queue)? {
             return Ok(Vec::new());
         }
 
-        let account_restrictions = restrictions::load(view.reader(), queue.account)?;
-        let rules = keys::buckets::replication(bucket_id).get(view.reader())?;
-        let rules =
-            rules.map(|current_rules| ReplicationHistory::new(&account_restrictions, &state.name, current_rules));
-        let source = SourceBucket { view, name: state.name, bucket, rule_history: rules };
         let mut queued_versions = Vec::new();
         let mut bytes = 0;
-
         for position in queue_positions {
-            let (key, version) = queues::parse_version(&position)?;
-            let stored_version =
-                version_lookup::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?;
-            let name = stored_version.as_ref().map(|stored_version| stored_version.version().name);
-            let version = Version { id: version, name: name.unwrap_or_default() };
-            let object = stored_version.and_then(StoredVersion::into_object);
-            let attributes_hash = object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes));
-            let replicas = self.build_replicas(&source, (key, version), object).await.map_err(TransferFailure::from);
+            let version = source.queued_version(&position)?;
+            let attributes_hash = version.attributes_hash;
+            let replicas = self.build_replicas(&source, &position, version).await.map_err(TransferFailure::from);
             bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
             queued_versions.push(QueuedVersion { position, attributes_hash, replicas });
             if bytes >= QUEUED_BYTES_PER_CALL {
@@ -222,20 +258,11 @@ impl TransferService {
     /// Builds the signed replica of a version for each of its destinations.
     async fn build_replicas(
         &self,
-        SourceBucket { view, name, bucket, rule_history }: &SourceBucket,
-        (key, version): (String, Version),
-        object: Option<Object>,
+        source: &SourceBucket,
+        position: &[u8],
+        SourceVersion { key, version, object, attributes_hash, destinations }: SourceVersion,
     ) -> Result<Vec<(String, Bytes)>, TransferError> {
-        let replication_candidate =
-            object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
-                ReplicationCandidate::object(&key, object)
-            });
-        let written_at = bucket_import::replication_time(view.reader(), bucket.id, version.id)?;
-        let destinations = rule_history
-            .as_ref()
-            .map(|rules| rules.destinations(replication_candidate, written_at))
-            .unwrap_or_default();
-
+        let SourceBucket { view, name, bucket, rule_history } = source;
         let Some(rules) = rule_history.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
         let role = ReplicationRole::assume(&self.node, view, (name, bucket), &rules.current_config.role_arn)?;
         let mut outgoing_object = None;
@@ -249,7 +276,9 @@ impl TransferService {
             outgoing_object = Some(self.prepare_outgoing(view, object, wrapped_secret)?);
         }
 
+        let receipt_key = self.receipt_key(source)?;
         let build_replica = |destination: &ReplicationDestination| {
+            let secret = receipt_key.as_ref().map(|key| key.secret(position, attributes_hash, &destination.bucket));
             let replica = ReplicatedVersion {
                 role: role.clone(),
                 destination: destination.clone(),
@@ -257,11 +286,12 @@ impl TransferService {
                 version: version.id,
                 object: outgoing_object.clone(),
                 name: version.name,
+                receipt_secret: secret.map(|secret| self.transfer_key.wrap_secret(&self.node.env.rng, &secret)),
             };
             (destination.bucket.clone(), self.transfer_key.sign(MessageKind::Replica, format::encode(&replica)))
         };
 
-        Ok(destinations.into_iter().map(build_replica).collect())
+        Ok(destinations.iter().map(build_replica).collect())
     }
 
     /// Prepares an object for transfer. An object with a manifest shares blobs with other objects, so it is flattened
@@ -304,9 +334,22 @@ impl TransferService {
         &self,
         account: AccountId,
         replica: &[u8],
+    ) -> Result<WithReceipt<ImportReceipt>, TransferError> {
+        let replica: ReplicatedVersion = format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
+        let secret = replica.receipt_secret.as_ref().map(|secret| self.transfer_key.unwrap_secret(secret));
+        let replica_receipt = secret.transpose()?.as_ref().map(receipts::receipt_from);
+
+        let response = Self { replica_receipt, ..self.clone() }.import_replica(account, replica).await?;
+        let receipt = replica_receipt.filter(|_| matches!(response, ImportReceipt::Imported(_)));
+        Ok(WithReceipt { response, receipt })
+    }
+
+    async fn import_replica(
+        &self,
+        account: AccountId,
+        replica: ReplicatedVersion,
     ) -> Result<ImportReceipt, TransferError> {
-        let ReplicatedVersion { role, destination, key, version: id, object: outgoing, name } =
-            format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
+        let ReplicatedVersion { role, destination, key, version: id, object: outgoing, name, .. } = replica;
         let version = Version { id, name };
         let view = self.view_if_account_is_served(account).await?;
         let role_caller = role.to_caller(&self.node, account)?;
@@ -376,7 +419,9 @@ impl TransferService {
         &self,
         bucket: BucketId,
         versions: Vec<VersionReplicationOutcome>,
+        receipts: BTreeSet<u128>,
     ) -> Result<(), TransferError> {
+        let versions = self.proven_outcomes(bucket, versions, receipts).await?;
         let to_status_update = |VersionReplicationOutcome { position, attributes_hash, outcome }| {
             let status = match outcome {
                 ReplicationOutcome::Completed => Some(ReplicationStatus::Completed),

@@ -147,6 +147,7 @@ impl TransferService {
             started_at,
             verify_cursor,
             sealed_backup_key,
+            signature: _,
         } = request;
         let decode_error = || TransferFailure::Permanent("cannot decode an object's metadata in the backup".into());
         let object: Object = format::decode(&hex::decode(&catalogue_object.record).map_err(|_| decode_error())?)?;

@@ -40,6 +40,7 @@ pub enum MessageKind {
     UndoPage = 2,
     Replica = 3,
     UnsentWrite = 4,
+    PageWithPosition = 5,
 }
 
 impl TransferKey {

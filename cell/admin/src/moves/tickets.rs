@@ -4,7 +4,7 @@
 //! Most calls can access only the account in their URL path. The calls whose body contains the id of a blob, a bucket
 //! or an account need an additional ownership check, which is also done here.
 
-use super::{TransferService, chunk_key::ChunkKey, error::TransferError, export::TransferPage, secrets::TransferKey};
+use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
 use axum::{
     extract::{Path, Request, State},
     middleware::Next,
@@ -25,10 +25,13 @@ use bulkhead_service::{
 };
 use bulkhead_transfer::{
     backup::ObjectLockCall,
-    call::{Call, TransferFailure},
+    call::{self, Call, TransferFailure},
     copy_deletion::RESTORE_FEED_CONSUMER,
+    signing::{ChainKey, ChunkKey},
+    terms::TERMS_HEADER,
     ticket::{
-        EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey,
+        EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, SealedBackupKey, SealedTerms, Ticket, TicketClaims,
+        TicketError, TicketGrant, TicketKey,
     },
 };
 use http::{HeaderMap, StatusCode};
@@ -55,6 +58,7 @@ pub(super) struct Caller {
     grant: Option<TicketGrant>,
     peer_key: Option<PublicKey>,
     chunk_signer: Option<CellId>,
+    terms: Option<SealedTerms>,
 }
 
 impl Caller {
@@ -71,25 +75,34 @@ pub async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (grant, peer_key, chunk_signer) = if admin_token.is_presented_in(request.headers()) {
-        match request.headers().get(PEER_KEY_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
-            Ok(peer_key) => (grant_for_expelled_node(request.headers()), peer_key.map(PublicKey), None),
-            Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_KEY_HEADER}: {error}")).into_response(),
-        }
+    let headers = request.headers();
+    let caller = if admin_token.is_presented_in(headers) {
+        let (Some(peer_key), Some(terms)) =
+            (decode_header(headers, PEER_KEY_HEADER), decode_header(headers, TERMS_HEADER))
+        else {
+            return (StatusCode::BAD_REQUEST, format!("{PEER_KEY_HEADER} or {TERMS_HEADER} is malformed"))
+                .into_response();
+        };
+        Caller { ticket_key, grant: grant_for_expelled_node(headers), peer_key, chunk_signer: None, terms }
     } else {
-        match Ticket::from_headers(request.headers())
-            .map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time()))
-        {
-            Some(Ok(TicketClaims { grant, peer_key, chunk_signer, .. })) => {
-                (Some(grant), Some(peer_key.unwrap_or(PublicKey::THROWAWAY)), chunk_signer)
+        match Ticket::from_headers(headers).map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time())) {
+            Some(Ok(TicketClaims { grant, peer_key, chunk_signer, terms, .. })) => {
+                let peer_key = Some(peer_key.unwrap_or(PublicKey::THROWAWAY));
+                Caller { ticket_key, grant: Some(grant), peer_key, chunk_signer, terms }
             }
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),
         }
     };
 
-    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key, chunk_signer });
+    request.extensions_mut().insert(caller);
     next.run(request).await
+}
+
+/// Decodes an optional header that holds a message in hex. Returns `None` if it is malformed.
+fn decode_header<T: serde::de::DeserializeOwned>(headers: &HeaderMap, name: &str) -> Option<Option<T>> {
+    let Some(value) = headers.get(name) else { return Some(None) };
+    call::decode(&hex::decode(value).ok()?).ok().map(Some)
 }
 
 fn grant_for_expelled_node(headers: &HeaderMap) -> Option<TicketGrant> {
@@ -158,28 +171,30 @@ impl TransferService {
             self.chunk_key = caller.chunk_signer.as_ref().map(|sender| ChunkKey::new(&secret, sender));
         }
 
+        self.terms = caller.terms.map(|terms| caller.ticket_key.unseal_terms(account, &terms)).transpose()?;
+        self.authenticate_backup_call(&call)?;
+        let signed_chain_key = self.signed_chain().map(|(secrets_key, _)| secrets_key.clone());
+        if let Some(secrets_key) = &signed_chain_key {
+            self.chunk_key = Some(ChainKey::new(secrets_key).chunk_key());
+        }
+
+        // Prefer the key in the terms, because a worker may also hold the sealed keys of other chains.
+        let backup_key = |sealed: &SealedBackupKey| {
+            signed_chain_key.clone().map_or_else(|| caller.ticket_key.unseal_backup_key(account, sealed), Ok)
+        };
         if let Call::RestoreObject(request) | Call::ObjectLock(ObjectLockCall::Restore(request)) = &call
-            && let Some(sealed_backup_key) = request.sealed_backup_key.clone()
+            && let Some(sealed_backup_key) = &request.sealed_backup_key
         {
-            self.transfer_key =
-                TransferKey::from_bytes(caller.ticket_key.unseal_backup_key(account, sealed_backup_key)?.0);
+            self.transfer_key = TransferKey::from_bytes(backup_key(sealed_backup_key)?.0);
         }
 
         Ok(match call {
-            Call::ExportBackupSealed { feed_consumer, position, committed_position, key } => Call::ExportBackup {
-                feed_consumer,
-                position,
-                committed_position,
-                key: caller.ticket_key.unseal_backup_key(account, key)?,
-            },
-            Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key } => Call::Restore {
-                start_epoch,
-                step,
-                page,
-                bodies,
-                lost_blobs,
-                key: caller.ticket_key.unseal_backup_key(account, key)?,
-            },
+            Call::ExportBackupSealed { feed_consumer, position, committed_position, key } => {
+                Call::ExportBackup { feed_consumer, position, committed_position, key: backup_key(&key)? }
+            }
+            Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key } => {
+                Call::Restore { start_epoch, step, page, bodies, lost_blobs, key: backup_key(&key)? }
+            }
             call => call,
         })
     }

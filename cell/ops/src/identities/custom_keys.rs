@@ -7,9 +7,10 @@
 use super::{IdentityEdit, IdentityError, policies::check_identity_policy};
 use crate::{Caller, NodeContext, OpError, control_plane_client::ClaimError};
 use bulkhead_cell_index::{
-    cell_key::CellKey,
+    cell_key::{CellKey, revocation_of_key_secret},
     format::V15,
     identity::{AccountConfigChange, CustomKeyDetails, IdentityKind, UserAccessKey},
+    restrictions::load_restriction_state,
     view::IndexView,
 };
 use bulkhead_cell_limits::{CUSTOM_KEYS_PER_ACCOUNT_MAX, CUSTOM_KEYS_PER_USER_MAX};
@@ -151,6 +152,13 @@ impl IdentityEdit<'_> {
         self.reject_if_key_policy("create or change access keys")?;
         request.validate().map_err(invalid)?;
         request.policy.as_deref().map_or(Ok(()), |policy| check_identity_policy(policy, self.data_format))?;
+
+        if let Some(SecretAccessKey(secret)) = &request.secret_access_key {
+            let revocation = revocation_of_key_secret(self.account, secret);
+            if load_restriction_state(self.view.reader(), self.account, &revocation)?.is_some() {
+                return Err(invalid("A rekey of the account has revoked this secret. Choose a new one.".into()));
+            }
+        }
 
         // Derive the stored id from the request id, so that every retry creates the same key.
         let number = u64::try_from(self.request_id >> 64).unwrap_or_default();

@@ -187,6 +187,7 @@ impl EventStreamClient {
             post_signature_algorithm: None,
             web_identity,
             region,
+            is_source_ip_unverified: crate::condition_values::is_source_ip_unverified(&self.head, node),
         });
 
         Ok(AuthorizationContext {

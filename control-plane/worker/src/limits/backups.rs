@@ -62,3 +62,7 @@ pub const AUDIT_FILE_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(AUDIT_FILE_BYTES_MAX <= READ_BYTES_MAX);
 /// The number of those files in each folder. It determines their paths, so it must never change.
 pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;
+
+/// How many chunks of a signed chain the control plane authenticates before it removes older chains. If a worker has
+/// altered 1% of the chunks, the chance that all of these are intact is below 1 in 20,000.
+pub const AUTHENTICATED_CHUNKS_MAX: usize = 1_000;

@@ -254,7 +254,9 @@ impl Replicator {
 
         let consecutive_failures = Mutex::new(std::mem::take(&mut pass.consecutive_failures));
         let version_count = versions.len();
-        let replicate_version = |version| self.replicate(queue, version, &pages, &consecutive_failures).boxed();
+        let receipts = Mutex::default();
+        let replicate_version =
+            |version| self.replicate(queue, version, &pages, &consecutive_failures, &receipts).boxed();
         let results: Vec<_> =
             stream::iter(versions).map(replicate_version).buffer_unordered(CONCURRENT_VERSIONS).collect().await;
         let outcomes = self.count_results(queue, results);
@@ -262,9 +264,9 @@ impl Replicator {
         pass.consecutive_failures = consecutive_failures.into_inner();
         pass.has_remaining_versions = pass.has_remaining_versions || outcomes.len() < version_count;
         if !outcomes.is_empty() {
-            account_cell_client
-                .call::<()>(&Call::RecordReplicationOutcomes { bucket: queue.bucket_id, versions: outcomes })
-                .await?;
+            let receipts = receipts.into_inner();
+            let call = Call::RecordReplicationOutcomes { bucket: queue.bucket_id, versions: outcomes, receipts };
+            account_cell_client.call::<()>(&call).await?;
         }
         Ok(true)
     }
@@ -320,6 +322,7 @@ impl Replicator {
         version: QueuedVersion,
         pages: &PagesBySource,
         consecutive_failures: &Mutex<BTreeMap<String, usize>>,
+        receipts: &Mutex<BTreeSet<u128>>,
     ) -> (VersionReplicationOutcome, Option<TransferFailure>) {
         let outcome = if version.replicas.as_ref().is_ok_and(Vec::is_empty) {
             ReplicationOutcome::Dropped
@@ -353,7 +356,10 @@ impl Replicator {
             let result = delivery.await;
             self.stalls.lock().record(queue, Step::Deliver(bucket.clone()), result.as_ref().err());
             match result {
-                Ok(()) => drop(consecutive_failures.lock().remove(&bucket)),
+                Ok(receipt) => {
+                    consecutive_failures.lock().remove(&bucket);
+                    receipts.lock().extend(receipt);
+                }
                 Err(TransferFailure::Permanent(reason)) => {
                     failure = Some(TransferFailure::Permanent(format!("bucket {bucket}: {reason}")))
                 }

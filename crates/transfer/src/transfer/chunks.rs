@@ -42,7 +42,7 @@ pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, Transf
 }
 
 /// Reads each chunk in order, once the window has capacity for it, and writes it to the target.
-pub(super) async fn send_requested_chunks<F: Future<Output = Result<Chunk, TransferFailure>>>(
+pub(crate) async fn send_requested_chunks<F: Future<Output = Result<Chunk, TransferFailure>>>(
     (import_id, blobs): (u64, Vec<Blob>),
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,

@@ -17,7 +17,7 @@ mod chunks;
 mod pass;
 
 pub use chunks::complete_import;
-pub(crate) use chunks::complete_import_from;
+pub(crate) use chunks::{complete_import_from, send_requested_chunks};
 
 use crate::{
     AccountPresence, CellClient, Throttle,

@@ -359,6 +359,11 @@ def recover_directory(site):
 def make_mistakes(site):
     """Keeps the backups on the servers themselves, and configures one server differently."""
     site.admin.run("install -d -o bulkhead /var/backups/bulkhead/accounts")
+
+    def router_starts():
+        return site.spare.file("/var/lib/bulkhead/host/router.log").read_text().count('"listening"')
+
+    starts_before = router_starts()
     site.spare.write("/etc/bulkhead/host.d/router.toml", "connections_per_source_max = 500\n")
     key_file = "/var/lib/bulkhead/host/fleet.d/backup.key"
     print(site.admin.call(f"bulkhead backup target /var/backups/bulkhead/accounts --key-file {key_file}"))
@@ -368,6 +373,10 @@ def make_mistakes(site):
 
     until("health reports both mistakes", lambda: kinds() >= {"backup-target-on-fleet-host", "hosts-differ"})
     print(site.admin.call("bulkhead health").stdout)
+
+    # The new file makes the server restart its processes. The router is among them, and its log shows when.
+    until("the server has restarted its router", lambda: router_starts() > starts_before)
+    until("the server is back in service", lambda: {host["state"] for host in site.json("host list") or []} == {"serving"})
     site.finish_step("health reported two mistakes")
 
 

@@ -119,6 +119,7 @@ fn carries_data(call: &Call) -> bool {
             | Call::ExportBackupSealed { .. }
             | Call::Restore { .. }
             | Call::RestoreSealed { .. }
+            | Call::RestoreSigned { .. }
             | Call::RestoreObject(_)
             | Call::ObjectLock(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
             | Call::ReadQueue { .. }
@@ -128,5 +129,6 @@ fn carries_data(call: &Call) -> bool {
                 unsent_writes::UnsentWriteCall::Read { .. } | unsent_writes::UnsentWriteCall::Store { .. }
             )
             | Call::Damage(DamageCall::Read(_) | DamageCall::Write { .. } | DamageCall::FindBlobsInPage { .. })
+            | Call::Damage(DamageCall::WriteFromSignedPage { .. })
     )
 }

@@ -14,6 +14,7 @@ use bulkhead_raft_store::StateReader as _;
 use bulkhead_transfer::{
     call::Chunk,
     damage::{DamageCall, PortableChunkName},
+    signing::{self, SignedPage},
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -47,7 +48,7 @@ impl TransferService {
 
     pub(super) async fn handle_damage_call(&self, account: AccountId, call: DamageCall) -> Bytes {
         match call {
-            DamageCall::Read(name) => encode_response(self.read_chunk_by_name(account, name).await),
+            DamageCall::Read(name) => encode_response(self.read_chunk_for_repair(account, name).await),
             DamageCall::HasChunk(name) => {
                 encode_response(self.read_chunk_by_name(account, name).await.map(|chunk| chunk.is_some()))
             }
@@ -63,7 +64,14 @@ impl TransferService {
             DamageCall::FindBlobsInPage { page, names } => encode_response(find_source_blob_ids(&page, &names)),
             DamageCall::FindInlineBodies { page, names } => encode_response(find_inline_body_ids(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {
-                encode_response(self.restore_lost_chunk(account, ChunkId { blob, index }, name, chunk).await)
+                let is_authentic =
+                    self.chunk_key.map_or_else(|| chunk.is_intact(), |key| key.is_authentic(signed_id(&name), &chunk));
+                let bytes = is_authentic.then_some(chunk.bytes);
+                encode_response(self.restore_lost_chunk(account, ChunkId { blob, index }, name, bytes).await)
+            }
+            DamageCall::WriteFromSignedPage { id: (blob, index), name, chunk, page } => {
+                let bytes = self.is_chunk_of_page(&page, &name, &chunk).then_some(chunk.bytes);
+                encode_response(self.restore_lost_chunk(account, ChunkId { blob, index }, name, bytes).await)
             }
             DamageCall::ReportRepairResults { repaired, unrecoverable } => {
                 let chunks = &self.node.chunks;
@@ -73,6 +81,28 @@ impl TransferService {
                 encode_response(Ok(()))
             }
         }
+    }
+
+    async fn read_chunk_for_repair(
+        &self,
+        account: AccountId,
+        name: PortableChunkName,
+    ) -> Result<Option<Chunk>, TransferError> {
+        let id = signed_id(&name);
+        let chunk = self.read_chunk_by_name(account, name).await?;
+        let Some(key) = self.chunk_key else { return Ok(chunk) };
+        Ok(chunk.map(|chunk| key.sign(id, chunk)))
+    }
+
+    /// Whether an authentic page of a backup shows that `chunk` has this name.
+    fn is_chunk_of_page(&self, page: &SignedPage, name: &PortableChunkName, chunk: &Chunk) -> bool {
+        let names = std::slice::from_ref(name);
+        let only_id = |ids: Result<Vec<Option<u128>>, TransferError>| ids.ok()?.pop()?;
+
+        let body_id = only_id(find_inline_body_ids(&page.rows, names));
+        let signed_blob = only_id(find_source_blob_ids(&page.rows, names)).zip(self.chunk_key);
+        page.inline_bodies.iter().any(|(id, body)| Some(*id) == body_id && *body == chunk.bytes)
+            || signed_blob.is_some_and(|(blob, key)| key.is_authentic((blob, name.index), chunk))
     }
 
     async fn read_chunk_by_name(
@@ -110,23 +140,29 @@ impl TransferService {
         Ok(None)
     }
 
+    /// `bytes` is `None` if the chunk that was received is not authentic.
     async fn restore_lost_chunk(
         &self,
         account: AccountId,
         id: ChunkId,
         name: PortableChunkName,
-        chunk: Chunk,
+        bytes: Option<Bytes>,
     ) -> Result<(), TransferError> {
-        if !chunk.is_intact() || chunk.bytes.len() != name.len as usize {
-            return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
-        }
+        let bytes = bytes.filter(|bytes| bytes.len() == name.len as usize);
+        let bytes = bytes.ok_or(TransferError::InvalidChunk("a chunk was corrupted in transit"))?;
+
         let (owner, _) =
             self.run_linearizable_read(move |view| Ok(chunk_names::find_owner(view.reader(), id)?)).await?;
         if owner.is_none_or(|owner| owner.account != account || owner.chunk_name != Some(name)) {
             return Err(TransferError::InvalidChunk("the object that the chunk belongs to was deleted or replaced"));
         }
-        Ok(self.node.chunks.restore_lost_chunk(id, account, chunk.bytes, self.node.chunk_deadline()).await?)
+        Ok(self.node.chunks.restore_lost_chunk(id, account, bytes, self.node.chunk_deadline()).await?)
     }
+}
+
+/// Returns the id under which a chunk is signed when it is sent by its name.
+fn signed_id(name: &PortableChunkName) -> (u128, u32) {
+    (signing::digest(name), name.index)
 }
 
 fn find_inline_body_ids(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {

@@ -3,6 +3,7 @@
 
 mod batches;
 mod discards;
+mod dishonest_workers;
 mod import_series;
 mod objects;
 mod pages;

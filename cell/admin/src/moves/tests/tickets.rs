@@ -42,14 +42,14 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 
-const COPY_START_EPOCH: Epoch = Epoch(1);
-const IMPORT_GRANT: TicketGrant = TicketGrant::Import { start_epoch: COPY_START_EPOCH };
+pub(super) const COPY_START_EPOCH: Epoch = Epoch(1);
+pub(super) const IMPORT_GRANT: TicketGrant = TicketGrant::Import { start_epoch: COPY_START_EPOCH };
 
-fn export_grant() -> TicketGrant {
+pub(super) fn export_grant() -> TicketGrant {
     TicketGrant::Export { feed_consumer: FEED_CONSUMER.into() }
 }
 
-fn cell_id() -> CellId {
+pub(super) fn cell_id() -> CellId {
     "c1".parse().expect("the cell id is valid")
 }
 
@@ -57,17 +57,18 @@ fn admin_token() -> Token {
     Token::new(&"admin".repeat(8)).expect("long enough")
 }
 
-fn ticket_key() -> TicketKey {
+pub(super) fn ticket_key() -> TicketKey {
     TicketKey::new(&cell_id(), &admin_token())
 }
 
-fn ticket_claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
+pub(super) fn ticket_claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
     TicketClaims {
         account: account(account_number),
         grant,
         peer_key: None,
         expires_at: Timestamp(u64::MAX),
         chunk_signer: None,
+        terms: None,
     }
 }
 
@@ -82,11 +83,16 @@ impl TestCell {
             .address]
     }
 
-    async fn public_key(&self) -> PublicKey {
+    pub(super) async fn public_key(&self) -> PublicKey {
         self.transfer_service.public_key().await.expect("the cell has the newest storage format")
     }
 
-    async fn worker_client(&self, account_number: u64, grant: TicketGrant, peer_key: Option<PublicKey>) -> CellClient {
+    pub(super) async fn worker_client(
+        &self,
+        account_number: u64,
+        grant: TicketGrant,
+        peer_key: Option<PublicKey>,
+    ) -> CellClient {
         self.public_key().await;
         let ticket = ticket_key().issue(&TicketClaims { peer_key, ..ticket_claims(account_number, grant) });
         CellClient::with_ticket(
@@ -114,7 +120,7 @@ impl TestCell {
         result.is_ok()
     }
 
-    async fn large_object(&self) -> (BucketId, Object, BlobId) {
+    pub(super) async fn large_object(&self) -> (BucketId, Object, BlobId) {
         let view = self.transfer_service.view_if_account_is_served(account(1)).await.expect("served");
         let bucket = view.bucket(BUCKET).expect("readable").expect("created").id;
         let object: Object = view.object(bucket, "large").expect("readable").expect("stored");
@@ -123,7 +129,7 @@ impl TestCell {
     }
 }
 
-async fn assert_rejected(client: &CellClient, call: &Call, expected_error: impl ToString) {
+pub(super) async fn assert_rejected(client: &CellClient, call: &Call, expected_error: impl ToString) {
     let response = client.call::<()>(call).await;
     assert!(
         matches!(&response, Err(TransferFailure::Transient(text)) if text.contains(&expected_error.to_string())),
@@ -131,7 +137,7 @@ async fn assert_rejected(client: &CellClient, call: &Call, expected_error: impl 
     );
 }
 
-async fn first_page(source: &CellClient) -> Bytes {
+pub(super) async fn first_page(source: &CellClient) -> Bytes {
     let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: Bytes::new() };
     source.call::<ExportedPage>(&export).await.expect("granted").page.expect("a first page")
 }
@@ -284,7 +290,7 @@ async fn ticket_cannot_access_replicas_of_another_account() {
             queue: ReplicationQueue { account: account(1), bucket_id: bucket, is_failed_queue: false },
             after: Bytes::new(),
         },
-        Call::RecordReplicationOutcomes { bucket, versions: Vec::new() },
+        Call::RecordReplicationOutcomes { bucket, versions: Vec::new(), receipts: [].into() },
         Call::ReadFlattened { replica, blob: 0, index: 0 },
     ] {
         assert_rejected(&other_account_client, &call, TicketError::NotOwned).await;
@@ -295,7 +301,7 @@ async fn ticket_cannot_access_replicas_of_another_account() {
 async fn new_replication_job_revokes_earlier_tickets_of_account() {
     let cell = TestCell::start_source().await;
     let (BucketId(bucket), _, blob) = cell.large_object().await;
-    let record_outcomes_call = Call::RecordReplicationOutcomes { bucket, versions: Vec::new() };
+    let record_outcomes_call = Call::RecordReplicationOutcomes { bucket, versions: Vec::new(), receipts: [].into() };
     let start_job = async || {
         cell.worker_client(
             1,

@@ -45,7 +45,7 @@ impl TransferService {
             // declare it lost.
             Call::ReadChunk { blob, index, len } => {
                 let bytes = self.node.chunks.get(ChunkId { blob, index }, 0..len, self.node.chunk_deadline()).await?;
-                encode_response(Ok(Chunk::new(bytes)))
+                self.send_chunk((blob, index), Chunk::new(bytes)).await
             }
             _ => return Err(TicketError::NotGranted.into()),
         })

@@ -74,8 +74,11 @@ impl TransferService {
         // Rebuild the version's bucket and key from the index instead of trusting `descriptor`, which identifies the
         // version. The descriptor comes from a transfer worker, which must not be able to choose the bucket and key to
         // which the version is later restored.
-        let unsent_version =
-            search::to_unsent_version(state.name, &key, &object, unsent_version.metadata.failed_over_at)?;
+        let failed_over_at = match self.terms {
+            Some(bulkhead_transfer::terms::JobTerms::UnsentWrites { failed_over_at }) => failed_over_at,
+            _ => unsent_version.metadata.failed_over_at,
+        };
+        let unsent_version = search::to_unsent_version(state.name, &key, &object, failed_over_at)?;
         let mut account_key = None;
         let mut secret = None;
 

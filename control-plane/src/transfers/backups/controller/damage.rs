@@ -12,6 +12,7 @@ use crate::{
         CELL_CALL_TIMEOUT,
         lost_chunks::{INTACT_COPY_SEARCH_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX, LOST_CHUNKS_POLL_INTERVAL},
     },
+    transfers::moves::plan::jobs::create_job_between_cells,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, CellId, error_text::TransferErrorCode};
@@ -21,6 +22,7 @@ use bulkhead_transfer::{
     CellClient,
     call::Call,
     damage::{DamageCall, LostChunk},
+    terms::{ChainPurpose, JobTerms},
     ticket::TicketGrant,
 };
 use bulkhead_worker::backups::{
@@ -221,19 +223,30 @@ impl Repair<'_> {
         &mut self,
         cell: Option<&CellClient>,
         chain: Option<ChainHandle>,
+        terms: Option<JobTerms>,
     ) -> Result<MissingFiles, BackupError> {
         if !self.has_searchable_chunks() {
             return Ok(MissingFiles::new());
         }
 
-        let source = cell.map(|source| cell_access(source, TicketGrant::ReadChunksForRepair));
-        let accesses =
-            source.into_iter().chain([cell_access(self.cell_client, TicketGrant::RepairLostChunks)]).collect();
-        let job = self.cx.transfer_dispatcher.create_job(
-            self.cell_client.account,
-            accesses,
-            RepairChunks { lost_chunks: self.lost_chunks.clone(), chain },
-        );
+        let account = self.cell_client.account;
+        let task = RepairChunks { lost_chunks: self.lost_chunks.clone(), chain };
+        let job = match cell {
+            Some(source) => {
+                let target = (&self.cell_client.cell, TicketGrant::RepairLostChunks);
+                create_job_between_cells(
+                    self.cx,
+                    account,
+                    [(&source.cell, TicketGrant::ReadChunksForRepair), target],
+                    None,
+                    task,
+                )
+            }
+            None => {
+                let access = cell_access(self.cell_client, TicketGrant::RepairLostChunks, terms);
+                self.cx.transfer_dispatcher.create_job(account, vec![access], task)
+            }
+        };
 
         let report = job.run_to_completion().await.map_err(to_unavailable_error)?;
         self.repaired_ids
@@ -245,7 +258,7 @@ impl Repair<'_> {
     /// chunks that were not found, because once they are declared unrecoverable, the account's copy in `source` may be
     /// deleted.
     async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
-        self.search(Some(source), None).await?;
+        self.search(Some(source), None, None).await?;
         for chunk in &self.lost_chunks {
             let Some(name) = chunk.portable_name.clone() else { continue };
             let is_intact = match source.call_with_error_code::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await {
@@ -275,7 +288,11 @@ impl Repair<'_> {
         let mut search_result = Ok(());
         for (name, _) in repository.list_chains(account).await?.into_iter().rev() {
             let chain = repository.chain_handle(&Chain::load(repository, account, name).await?);
-            let chain_search = async { repository.confirm_missing_files(&self.search(None, Some(chain)).await?).await };
+            let chain_search = async {
+                repository.require_key_of(&format!("{account}/{}", chain.name))?;
+                let terms = repository.job_terms(&chain, ChainPurpose::Read)?;
+                repository.confirm_missing_files(&self.search(None, Some(chain), terms).await?).await
+            };
             search_result = search_result.and(chain_search.await);
             if !self.has_searchable_chunks() {
                 return Ok(());

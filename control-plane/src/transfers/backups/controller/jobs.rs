@@ -6,7 +6,12 @@ use crate::{
     dispatch::{Job, JobUpdate},
 };
 use bulkhead_api::BackupPoint;
-use bulkhead_transfer::{CellClient, backup, call::TransferFailure, ticket::TicketGrant};
+use bulkhead_transfer::{
+    CellClient, backup,
+    call::TransferFailure,
+    terms::{ChainPurpose, JobTerms},
+    ticket::TicketGrant,
+};
 use bulkhead_worker::{
     backups::{
         repository::{
@@ -22,8 +27,8 @@ pub(super) fn to_unavailable_error(failure: TransferFailure) -> BackupError {
     BackupError::Unavailable(failure.to_string())
 }
 
-pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant) -> TransferAccess {
-    TransferAccess { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer_cell: None }
+pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant, terms: Option<JobTerms>) -> TransferAccess {
+    TransferAccess { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer_cell: None, terms }
 }
 
 /// Creates a job whose task needs the key that encrypts the secrets in a backup chain. The cell normally seals
@@ -54,9 +59,11 @@ pub(super) async fn write_backup(
     source: &BackupSource,
     account: AccountInfo,
 ) -> Result<BackupPoint, BackupError> {
+    let account_digest = account.digest(&source.cell_client.cell);
     let access = cell_access(
         &source.cell_client,
         TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) },
+        repository.job_terms(&chain, ChainPurpose::Write { account_digest })?,
     );
     let mut job = create_job_with_secrets_key(cx, (repository, chain), access, |chain, secrets_key| WriteBackup {
         chain,
@@ -84,9 +91,10 @@ pub(super) async fn verify_chain<T: Task<Report = Report<()>>>(
     cell_client: &CellClient,
     build_task: impl FnOnce(ChainHandle) -> T,
 ) -> Result<(), BackupError> {
-    // The task makes no calls to a cell. `access` is passed only so that the job runs in the account's region.
-    let access =
-        cell_access(cell_client, TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
+    // The task makes no calls to a cell. `access` is passed only so that the job runs in the account's region,
+    // on a worker that can read the chain.
+    let grant = TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) };
+    let access = cell_access(cell_client, grant, repository.job_terms(&chain, ChainPurpose::Read)?);
     let report = cx
         .transfer_dispatcher
         .create_job(cell_client.account, vec![access], build_task(chain))

@@ -44,6 +44,7 @@ use bulkhead_transfer::{
     call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceCommandParams, TransferFailure},
     damage::DamageCall,
     kept_copy, standby,
+    terms::ChainPurpose,
     ticket::TicketGrant,
 };
 use bulkhead_worker::{
@@ -345,14 +346,18 @@ impl RestoreAttempt<'_> {
         preserves_object_locks: bool,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
+        let ObjectSelection { bucket, prefix, is_single_key, started_at, .. } = task.selection.clone();
+        let purpose = ChainPurpose::RestoreObjects { bucket, prefix, is_single_key, started_at };
+        let terms = self.repository.job_terms(&task.chain, purpose)?;
+
         let bucket = task.selection.destination_bucket.clone();
         if preserves_object_locks {
-            let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket });
+            let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket }, terms);
             let job =
                 self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
             self.track_job(job, outcome).await.map(drop)
         } else {
-            let access = cell_access(cell_client, TicketGrant::RestoreObjects { bucket });
+            let access = cell_access(cell_client, TicketGrant::RestoreObjects { bucket }, terms);
             let job = self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], task);
             self.track_job(job, outcome).await.map(drop)
         }
@@ -380,7 +385,8 @@ impl RestoreAttempt<'_> {
             };
 
             let chain = self.repository.chain_handle(chain);
-            let access = cell_access(cell_client, TicketGrant::Restore { start_epoch: copy_epoch });
+            let terms = self.repository.job_terms(&chain, ChainPurpose::Read)?;
+            let access = cell_access(cell_client, TicketGrant::Restore { start_epoch: copy_epoch }, terms);
             let job = jobs::create_job_with_secrets_key(self.cx, (self.repository, chain), access, task).await?;
             blobs_to_skip = self.track_job(job, outcome).await?;
             if blobs_to_skip.is_none() {
@@ -467,6 +473,11 @@ async fn compare_with_backup(
     let status = cell_client.status().await?;
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
+
+    // With --skip-damaged the digests may differ, so they would not show that a worker has stopped early.
+    if !chain.ends_at(&status.position) {
+        return Err(BackupError::Unavailable("the worker has not restored all pages of the backup".into()));
+    }
 
     let view = cx.directory.linearizable_view().await?;
     let mut conflicting_buckets = Vec::new();

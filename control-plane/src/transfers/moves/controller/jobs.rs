@@ -40,7 +40,7 @@ pub fn create_export_job<T: Task>(
         (from, TicketGrant::Export { feed_consumer: call::feed_consumer_name(to) }),
         (to, TicketGrant::Import { start_epoch: copy_epoch }),
     ];
-    create_job_between_cells(cx, account, grants, task)
+    create_job_between_cells(cx, account, grants, None, task)
 }
 
 /// Waits for a job's next report, without distinguishing progress from the final report. Use it for jobs whose reports

@@ -11,6 +11,7 @@ use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
     cell_client::CellError,
     context::{Context, task_pool::TaskPool},
+    delegations::read::uses_signed_vouchers,
     directory::{DirectoryError, change_tracking::ChangeTracker, keys, read, rules::cell},
     dispatch::JobUpdate,
 };
@@ -164,7 +165,9 @@ async fn run_account_job(
             // destinations from its outdated directory.
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
 
-            let source = ReplicationSource { cell, account, job_number };
+            let requires_receipts =
+                uses_signed_vouchers(&cx.directory.local_view()).map_err(|error| transient_failure(error.into()))?;
+            let source = ReplicationSource { cell, account, job_number, requires_receipts };
             let destinations = plan::locate_destinations(cx, account, &buckets).map_err(transient_failure)?;
             let resend_requests = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
             tokio::select! {

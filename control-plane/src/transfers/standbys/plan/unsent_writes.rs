@@ -3,6 +3,7 @@
 use crate::{context::Context, limits::standbys::UNSENT_PAGE_COPY_ATTEMPTS, transfers::moves::plan::jobs};
 use bulkhead_transfer::{
     response::FailureWithCode,
+    terms::JobTerms,
     ticket::TicketGrant,
     unsent_writes::{CopyFailures, UnsentCandidate, UnsentWriteSearch},
 };
@@ -45,11 +46,14 @@ async fn copy_page(
             .map_or(TicketGrant::SendUnsentWrites, |node| TicketGrant::SendFromExpelledNode { node });
         let grants =
             [(&search.deposed_cell.cell, deposed_cell_grant), (serving_cell, TicketGrant::ReceiveUnsentWrites)];
-        missing_writes =
-            match jobs::create_job_between_cells(cx, account, grants, task.clone()).run_with_error_code().await? {
-                UnsentWritesReport::Complete => search.find_missing_on_all_nodes(missing_writes).await?,
-                UnsentWritesReport::Incomplete(failures) => return Ok(Some(failures)),
-            };
+        let terms = JobTerms::UnsentWrites { failed_over_at: search.failed_over_at };
+        missing_writes = match jobs::create_job_between_cells(cx, account, grants, Some(terms), task.clone())
+            .run_with_error_code()
+            .await?
+        {
+            UnsentWritesReport::Complete => search.find_missing_on_all_nodes(missing_writes).await?,
+            UnsentWritesReport::Incomplete(failures) => return Ok(Some(failures)),
+        };
     }
 
     Ok(missing_writes.first().map(|UnsentCandidate { name, .. }| CopyFailures {

@@ -1,7 +1,7 @@
 //! The control plane's part of a backup. It chooses the chain (a full backup and its incremental backups), makes the
 //! cell retain the change feed for that chain, and confirms the result of the [writer](super::writer).
 
-use super::{BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, days};
+use super::{BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, days, signatures::SIGNED_MARKER};
 use crate::limits::workers::CLOCK_AHEAD_MAX;
 use bulkhead_api::{BackupPoint, BackupProgress};
 use bulkhead_model::Timestamp;
@@ -20,6 +20,10 @@ pub struct BackupSource {
     pub due_at: Timestamp,
     /// The chain of the last backup that the directory has recorded.
     pub last_recorded_chain: Option<String>,
+    /// Whether a new chain is signed. That requires a finished upgrade.
+    pub can_sign: bool,
+    /// See [`AccountInfo::read_at`](super::writer::AccountInfo::read_at).
+    pub read_at: Timestamp,
     pub progress: Arc<Mutex<BackupProgress>>,
 }
 
@@ -56,7 +60,7 @@ pub async fn back_up(
 
         let can_extend = is_same_cell && has_current_key && !must_end_chain && !history.is_purged(&chain);
         if chain.index_file_error.is_some() || can_extend {
-            match append_backup(repository, chain, write_backup).await {
+            match append_backup(repository, chain, source, write_backup).await {
                 // Fall back to a full backup if the chain is damaged, or if the cell's change feed no longer has the
                 // changes that the chain needs.
                 Err(error @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
@@ -75,8 +79,12 @@ pub async fn back_up(
     let latest_chain_or_purge_at = newest_chain.map(|(_, started_at)| started_at).max(history.last_purged_at());
     let started_at =
         repository.env.clock.wall_time().0.max(latest_chain_or_purge_at.map_or(0, |at| at.0.saturating_add(1)));
-    let name =
-        format!("{started_at:013}-{:08x}{}", repository.env.rng.u64() >> 32, repository.keys.chain_name_suffix());
+    let marker = if source.can_sign { SIGNED_MARKER } else { "" };
+    let name = format!(
+        "{started_at:013}-{:08x}{marker}{}",
+        repository.env.rng.u64() >> 32,
+        repository.keys.chain_name_suffix()
+    );
 
     // Record the chain's start before asking the cell to retain its change feed. That request fails once the account is
     // purged, so if it succeeds, the account's folder in the backup target was created before any purge. A purge is
@@ -87,7 +95,7 @@ pub async fn back_up(
         .call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: backup::feed_consumer_name(&name) })
         .await?;
     FailPoint::BackupStep.hit();
-    append_backup(repository, Chain::new(repository, account, name), write_backup).await
+    append_backup(repository, Chain::new(repository, account, name), source, write_backup).await
 }
 
 /// Has a worker append a backup to the chain, and verifies the result. Succeeds only if the backup that the worker
@@ -95,6 +103,7 @@ pub async fn back_up(
 async fn append_backup(
     repository: &BackupRepository,
     chain: Chain,
+    source: &BackupSource,
     write_backup: WriteBackupFn<'_>,
 ) -> Result<BackupPoint, BackupError> {
     chain.check_usable()?;
@@ -108,7 +117,10 @@ async fn append_backup(
     }
 
     let stored_chain = Chain::load(repository, handle.account, handle.name).await?;
+    let summary = stored_chain.index_file_summaries.get(backup_point.last_index_number as usize);
+    let signature = summary.and_then(|(summary, _)| summary.backup_point.as_ref()?.signature.as_ref());
     if backup_point.last_index_number as usize >= handle.index_file_count
+        && signature.is_none_or(|signature| signature.read_at == source.read_at)
         && stored_chain.backup_points().contains(&backup_point)
     {
         return Ok(backup_point);

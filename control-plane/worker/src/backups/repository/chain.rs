@@ -7,13 +7,15 @@
 use super::{
     BackupError, BackupRepository,
     cipher::{ENCRYPTION_OVERHEAD_BYTES, RecordCipher},
+    signatures::{self, BackupSignature},
 };
 use crate::limits::backups::{CONCURRENT_INDEX_FILE_READS, MISSING_FILES_REPORTED_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_transfer::{
     backup::Catalogue,
-    call::{AccountDigests, Blob},
+    call::{AccountDigests, Blob, Chunk},
+    signing::{PageSignatures, SignedPage},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -97,6 +99,8 @@ pub struct BackupPointRecord {
     pub bytes: u64,
     #[serde(rename = "proof")]
     pub digests: AccountDigests,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<BackupSignature>,
 }
 
 /// The header of a stored page. It is followed by the bodies of inline objects, and then by the rows that the cell
@@ -109,6 +113,8 @@ pub struct PageHeader {
     /// For each inline body, the blob id under which it was encrypted, and its size.
     #[serde(rename = "bodies")]
     pub inline_body_sizes: Vec<(u128, usize)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signatures: Option<PageSignatures>,
 }
 
 pub struct MetadataPage {
@@ -123,6 +129,13 @@ impl MetadataPage {
         self.inline_bodies.iter().for_each(|(_, body)| bytes.extend_from_slice(body));
         bytes.extend_from_slice(&self.rows);
         bytes
+    }
+
+    /// Returns the page in the form in which a cell authenticates it, or `None` if it has no signatures.
+    pub fn to_signed(&self) -> Option<SignedPage> {
+        let PageHeader { catalogue, blobs, signatures, .. } = &self.header;
+        let blobs: Vec<_> = blobs.iter().map(|(blob, _)| *blob).collect();
+        Some(SignedPage::new(self.rows.clone(), self.inline_bodies.clone(), catalogue, &blobs, signatures.as_ref()?))
     }
 
     fn decode(mut bytes: Bytes) -> Option<Self> {
@@ -186,10 +199,14 @@ impl Chain {
     ///
     /// # Errors
     /// Fails if the backup target cannot be read. A damaged index file is not an error: it ends the list of summaries
-    /// and is recorded in `index_file_error`.
+    /// and is recorded in `index_file_error`. The same applies to an invalid signature and to a missing key.
     pub async fn load(repository: &BackupRepository, account: AccountId, name: String) -> Result<Self, BackupError> {
         let mut chain = Self::new(repository, account, name);
-        repository.require_key_of(&chain.path)?;
+        if let Err(error) = repository.require_key_of(&chain.path) {
+            chain.index_file_error = Some(error);
+            return Ok(chain);
+        }
+
         let names = repository.store.list(&format!("{}/", chain.path)).await?;
         let last_index_number = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
         let mut pending_summaries =
@@ -235,7 +252,9 @@ impl Chain {
         let len =
             decode_length(&read_range(repository, &file, 0..4).await?).ok_or_else(|| damaged_error(&file))? as u64;
         let plaintext = self.read_record(repository, &file, 4..4 + len, &format!("index {number}")).await?;
-        Ok((serde_json::from_slice(&plaintext).map_err(|_| damaged_error(&file))?, 4 + len))
+        let summary = serde_json::from_slice(&plaintext).map_err(|_| damaged_error(&file))?;
+        self.authenticate_summary(repository, &file, &summary)?;
+        Ok((summary, 4 + len))
     }
 
     async fn read_record(
@@ -296,6 +315,7 @@ impl Chain {
     ) -> Result<MetadataPage, BackupError> {
         let file = self.index_file_path(index_number);
         MetadataPage::decode(self.read_record(repository, &file, range, &format!("page {page_number}")).await?)
+            .filter(|page| page.header.signatures.is_some() == signatures::is_signed(&self.name))
             .ok_or_else(|| damaged_error(&file))
     }
 
@@ -309,28 +329,38 @@ impl Chain {
     }
 
     /// Reads the chunk with the given index and length from a blob that starts at `blob_offset`. `pack_files` must list
-    /// all pack files of the chain. Returns empty bytes if the backup skipped the chunk.
+    /// all pack files of the chain. The chunk is empty if the backup skipped it. In a signed chain, its
+    /// signature takes the place of its checksum.
     pub(super) async fn read_chunk(
         &self,
         repository: &BackupRepository,
         pack_files: &[&PackFile],
         (blob, blob_offset): (Blob, u64),
         (index, len): (u32, u32),
-    ) -> Result<Bytes, BackupError> {
-        let offset = blob_offset + u64::from(index) * (u64::from(blob.chunk_bytes) + ENCRYPTION_OVERHEAD_BYTES);
+    ) -> Result<Chunk, BackupError> {
+        let signature_len = if signatures::is_signed(&self.name) { size_of::<u64>() } else { 0 };
+        let overhead = ENCRYPTION_OVERHEAD_BYTES + signature_len as u64;
+        let offset = blob_offset + u64::from(index) * (u64::from(blob.chunk_bytes) + overhead);
         let pack = pack_files
             .get(pack_files.partition_point(|pack| pack.offset + pack.len <= offset))
             .ok_or_else(|| damaged_error(&self.path))?;
         let start = offset.saturating_sub(pack.offset);
         let file = self.pack_file_path(&pack.name);
-        let ciphertext =
-            read_range(repository, &file, start..start + u64::from(len) + ENCRYPTION_OVERHEAD_BYTES).await?;
-        let decrypt_skipped_chunk =
-            || self.cipher.decrypt(&super::repair::skipped_chunk_label(offset), &ciphertext).map(|_| Bytes::new());
-        self.cipher
-            .decrypt(&format!("chunk {offset}"), &ciphertext)
-            .or_else(decrypt_skipped_chunk)
-            .ok_or_else(|| damaged_error(&file))
+        let ciphertext = read_range(repository, &file, start..start + u64::from(len) + overhead).await?;
+
+        let decrypt = |label: &str| self.cipher.decrypt(label, &ciphertext);
+        let (record, kept_len) = match decrypt(&format!("chunk {offset}")) {
+            Some(record) => (Some(record), len as usize),
+            None => (decrypt(&super::repair::skipped_chunk_label(offset)), 0),
+        };
+        let record = record.filter(|record| record.len() == len as usize + signature_len);
+        let record = record.ok_or_else(|| damaged_error(&file))?;
+
+        let bytes = record.slice(..kept_len);
+        Ok(match record[len as usize..].try_into() {
+            Ok(signature) => Chunk { bytes, checksum: u64::from_be_bytes(signature) },
+            Err(_) => Chunk::new(bytes),
+        })
     }
 }
 

@@ -24,6 +24,7 @@ mod prune;
 pub mod reader;
 pub mod repair;
 mod restrictions;
+mod signatures;
 mod store;
 mod target_check;
 #[cfg(test)]
@@ -204,14 +205,15 @@ impl BackupRepository {
     }
 
     /// Fails if a chain was written after a rotation whose key is missing from the key file.
-    fn require_key_of(&self, chain_path: &str) -> Result<(), BackupError> {
+    pub fn require_key_of(&self, chain_path: &str) -> Result<(), BackupError> {
         if self.keys.has_key_of(chain_path) {
             return Ok(());
         }
-        Err(BackupError::Unavailable(format!(
-            "{chain_path} needs a newer backup key than those in {}; use the newest recovery file",
+        let reason = format!(
+            "encrypted with a newer backup key than those in {}; use the newest recovery file",
             self.target.key_file
-        )))
+        );
+        Err(BackupError::Damaged { file: chain_path.to_owned(), reason })
     }
 
     /// Fails if the target would let one writer overwrite the files of another.

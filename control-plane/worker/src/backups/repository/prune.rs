@@ -6,7 +6,8 @@ use bulkhead_model::AccountId;
 
 impl BackupRepository {
     /// Removes the chains before `current_chain` whose backups have all expired. A chain's retention period begins when
-    /// the next chain starts. `verify` runs [`Chain::verify`] on a worker.
+    /// the next chain starts. `verify` runs [`Chain::verify`] on a worker. If `may_read_data` says that the
+    /// account's data may be in this machine's region, this machine also checks the chain's signatures.
     ///
     /// # Errors
     /// Returns [`BackupError::Damaged`] if `current_chain` cannot be restored. In that case, it is marked as damaged
@@ -15,6 +16,7 @@ impl BackupRepository {
         &self,
         account: AccountId,
         current_chain: &str,
+        may_read_data: bool,
         verify: impl FnOnce(ChainHandle) -> F,
     ) -> Result<(), BackupError> {
         let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
@@ -30,12 +32,13 @@ impl BackupRepository {
         }
 
         let chain = Chain::load(self, account, current_chain.to_owned()).await?;
-        let verify_result = match chain.check_complete(self).await {
-            Ok(()) => verify(self.chain_handle(&chain)).await,
-            error => error,
+        let verification = async {
+            chain.check_complete(self).await?;
+            verify(self.chain_handle(&chain)).await?;
+            if may_read_data { chain.authenticate_contents(self).await } else { Ok(()) }
         };
 
-        match verify_result {
+        match verification.await {
             Ok(()) => self.add_marker(account, current_chain, ChainMarker::Verified).await?,
             Err(damage @ BackupError::Damaged { .. }) => {
                 self.add_marker(account, current_chain, ChainMarker::Damaged).await?;

@@ -105,14 +105,14 @@ impl<'r> BackupReader<'r> {
         self.has_found_damage.load(Ordering::Relaxed)
     }
 
-    async fn read_chunk(&self, blob_and_offset: (Blob, u64), chunk: (u32, u32)) -> Result<Bytes, BackupError> {
-        let bytes = self.chain.read_chunk(self.repository, &self.pack_files, blob_and_offset, chunk).await;
-        self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
-        if self.requires_all_chunks && bytes.as_ref().is_ok_and(Bytes::is_empty) {
+    async fn read_chunk(&self, blob_and_offset: (Blob, u64), chunk: (u32, u32)) -> Result<Chunk, BackupError> {
+        let chunk = self.chain.read_chunk(self.repository, &self.pack_files, blob_and_offset, chunk).await;
+        self.has_found_damage.fetch_or(matches!(chunk, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
+        if self.requires_all_chunks && chunk.as_ref().is_ok_and(Chunk::is_unrecoverable_placeholder) {
             let reason = "not in the backup, because it was damaged when the backup was made".into();
             return Err(BackupError::Damaged { file: "the object".into(), reason });
         }
-        bytes
+        chunk
     }
 
     /// Makes a call to the cell, and then sends the page's chunks that the cell requests in its response.
@@ -136,9 +136,8 @@ impl<'r> BackupReader<'r> {
             async move {
                 let blob_and_offset = blob_and_offset
                     .ok_or_else(|| TransferFailure::Permanent("a blob is missing from a page of the backup".into()))?;
-                let bytes = self.read_chunk(blob_and_offset, chunk).await;
-                bytes
-                    .map(Chunk::new)
+                self.read_chunk(blob_and_offset, chunk)
+                    .await
                     .map_err(|error| TransferFailure::Transient(read_error.lock().insert(error).to_string()))
             }
             .boxed()
@@ -166,23 +165,17 @@ impl<'r> BackupReader<'r> {
             let page = self.chain.read_page(self.repository, page_number, location).await?;
             let skipped_blobs =
                 blobs_to_skip.take_if(|damaged| damaged.page_number == page_number).map(|damaged| damaged.blobs);
-            let call = {
-                let bodies = page.inline_bodies.clone();
-                let lost_blobs = skipped_blobs.clone().unwrap_or_default();
-                let page_number = page_number as u64;
-                let page = page.rows.clone();
-                match secrets_key.clone() {
-                    SecretsKey::Sealed(key) => Call::RestoreSealed {
-                        start_epoch: copy_epoch,
-                        step: page_number,
-                        page,
-                        bodies,
-                        lost_blobs,
-                        key,
-                    },
-                    SecretsKey::Plain(key) => {
-                        Call::Restore { start_epoch: copy_epoch, step: page_number, page, bodies, lost_blobs, key }
-                    }
+            let start_epoch = copy_epoch;
+            let step = page_number as u64;
+            let lost_blobs = skipped_blobs.clone().unwrap_or_default();
+            let bodies = page.inline_bodies.clone();
+            let call = match (page.to_signed(), secrets_key.clone()) {
+                (Some(page), _) => Call::RestoreSigned { start_epoch, step, page, lost_blobs },
+                (None, SecretsKey::Sealed(key)) => {
+                    Call::RestoreSealed { start_epoch, step, page: page.rows.clone(), bodies, lost_blobs, key }
+                }
+                (None, SecretsKey::Plain(key)) => {
+                    Call::Restore { start_epoch, step, page: page.rows.clone(), bodies, lost_blobs, key }
                 }
             };
 
@@ -254,10 +247,13 @@ impl<'r> BackupReader<'r> {
         let mut seen_keys = HashSet::new();
         for (page_index, location) in self.chain.page_locations().into_iter().enumerate().rev() {
             let page = self.chain.read_page(self.repository, page_index + 1, location).await?;
-            let Some(bucket) = page.header.catalogue.buckets.iter().find(|bucket| bucket.name == selection.bucket)
-            else {
+            let buckets = &page.header.catalogue.buckets;
+            let Some(bucket_index) = buckets.iter().position(|bucket| bucket.name == selection.bucket) else {
                 continue;
             };
+            let bucket = &buckets[bucket_index];
+            let signatures =
+                page.header.signatures.as_ref().and_then(|signatures| signatures.objects.get(bucket_index));
 
             if *newest_bucket_claim.get_or_insert(bucket.claim) != bucket.claim {
                 continue;
@@ -268,17 +264,22 @@ impl<'r> BackupReader<'r> {
             };
             let mut is_first_occurrence =
                 |key: &str| seen_keys.insert(Sha256::digest(key).first_chunk::<16>().copied());
-            let objects = bucket.objects.iter().filter(|(key, _)| is_selected(key) && is_first_occurrence(key));
+            let objects =
+                bucket.objects.iter().enumerate().filter(|(_, (key, _))| is_selected(key) && is_first_occurrence(key));
             let bodies: BTreeMap<_, _> = page.inline_bodies.iter().cloned().collect();
 
             // If objects share a blob, the later ones wait until the first has been restored, so that the cell receives
             // the blob only once.
             let mut restores = Vec::new();
             let mut first_restore_by_blob = BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new();
-            for (key, object) in objects.filter_map(|(key, object)| Some((key, object.as_ref()?))) {
+            for (index, key, object) in
+                objects.filter_map(|(index, (key, object))| Some((index, key, object.as_ref()?)))
+            {
+                let signature = signatures.and_then(|signatures| signatures.get(index)).copied();
                 let dependencies: Vec<_> =
                     object.blobs.iter().filter_map(|blob| first_restore_by_blob.get(&blob.id).cloned()).collect();
-                let restore = self.restore_object(&page, &bodies, selection, restores_object_locks, (key, object));
+                let restore =
+                    self.restore_object(&page, &bodies, selection, restores_object_locks, (key, object), signature);
                 let restore = join_all(dependencies).then(move |_| restore).boxed().shared();
                 for blob in &object.blobs {
                     first_restore_by_blob.entry(&blob.id).or_insert_with(|| restore.clone());
@@ -329,6 +330,7 @@ impl<'r> BackupReader<'r> {
         selection: &ObjectSelection,
         restores_object_locks: bool,
         (key, object): (&str, &CatalogueObject),
+        signature: Option<u128>,
     ) -> Result<Result<u64, String>, BackupError> {
         let body =
             object.inline_blob_id.as_deref().and_then(parse_blob_id).and_then(|blob_id| bodies.get(&blob_id).cloned());
@@ -344,6 +346,7 @@ impl<'r> BackupReader<'r> {
             started_at,
             verify_cursor: 0,
             sealed_backup_key: secrets_key,
+            signature,
         };
         let cell_client = self.cell_client.independent_clone();
 

@@ -6,6 +6,7 @@ use bulkhead_transfer::{
     CellClient,
     call::{Blob, Call, Chunk},
     damage::{DamageCall, LostChunk, PortableChunkName},
+    signing::SignedPage,
 };
 
 /// The id of a lost chunk of a deduplication pack, and the chunks that held the same bytes in an *ancestor*: an earlier
@@ -34,7 +35,7 @@ impl Repair {
     pub async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
         for name in self.portable_names() {
             if let Some(chunk) = source.call(&Call::Damage(DamageCall::Read(name.clone()))).await? {
-                self.store_repaired_chunk(&name, chunk, &format!("cell {}", source.cell)).await?;
+                self.store_repaired_chunk(&name, chunk, None, &format!("cell {}", source.cell)).await?;
             }
         }
         Ok(())
@@ -80,7 +81,13 @@ impl Repair {
         let ids: Vec<Option<u128>> = self.cell_client.call(&Call::Damage(find_call)).await?;
         for (name, id) in names.iter().zip(ids) {
             if let Some((_, body)) = page.inline_bodies.iter().find(|(blob_id, _)| Some(*blob_id) == id) {
-                self.store_repaired_chunk(name, Chunk::new(body.clone()), &format!("backup {}", chain.name)).await?;
+                self.store_repaired_chunk(
+                    name,
+                    Chunk::new(body.clone()),
+                    page.to_signed(),
+                    &format!("backup {}", chain.name),
+                )
+                .await?;
             }
         }
 
@@ -98,7 +105,7 @@ impl Repair {
         let names = self.portable_names();
         for (name, stored_blob) in names.iter().zip(self.find_blobs(page, names.clone()).await?) {
             if let Some(chunk) = read_intact_chunk(repository, chain, stored_blob, name).await? {
-                self.store_repaired_chunk(name, chunk, &format!("backup {}", chain.name)).await?;
+                self.store_repaired_chunk(name, chunk, page.to_signed(), &format!("backup {}", chain.name)).await?;
             }
         }
 
@@ -150,6 +157,8 @@ impl Repair {
             let mut extracted_parts = Vec::new();
             for name in names {
                 let Some(chunk) = read_intact_chunk(repository, chain, stored_blob, name).await? else { break };
+                // The cell authenticates this chunk by decrypting it, so it needs a checksum instead of a signature.
+                let chunk = Chunk::new(chunk.bytes);
                 extracted_parts.push(
                     self.cell_client
                         .call(&Call::Damage(DamageCall::ExtractFromAncestor { id, name: name.clone(), chunk }))
@@ -170,6 +179,7 @@ impl Repair {
         &mut self,
         name: &PortableChunkName,
         chunk: Chunk,
+        signed_page: Option<SignedPage>,
         source: &str,
     ) -> Result<(), BackupError> {
         let Some(lost_index) = self.lost_chunks.iter().position(|chunk| chunk.portable_name.as_ref() == Some(name))
@@ -177,7 +187,12 @@ impl Repair {
             return Ok(());
         };
         let id = self.lost_chunks[lost_index].id;
-        self.cell_client.call::<()>(&Call::Damage(DamageCall::Write { id, name: name.clone(), chunk })).await?;
+        let name = name.clone();
+        let call = match signed_page {
+            Some(page) => DamageCall::WriteFromSignedPage { id, name, chunk, page },
+            None => DamageCall::Write { id, name, chunk },
+        };
+        self.cell_client.call::<()>(&Call::Damage(call)).await?;
         self.record_repaired(lost_index, source);
         Ok(())
     }
@@ -200,7 +215,7 @@ async fn read_intact_chunk(
     let pack_files: Vec<_> = chain.pack_files().collect();
     match chain.read_chunk(repository, &pack_files, stored_blob, (name.index, name.len)).await {
         Err(BackupError::Damaged { .. }) => Ok(None),
-        bytes => Ok(Some(Chunk::new(bytes?)).filter(|chunk| !chunk.is_unrecoverable_placeholder())),
+        chunk => Ok(Some(chunk?).filter(|chunk| !chunk.is_unrecoverable_placeholder())),
     }
 }
 

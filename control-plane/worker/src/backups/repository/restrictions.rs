@@ -19,6 +19,7 @@ impl BackupRepository {
         }
 
         let chain_path = format!("{account}/{chain}");
+        self.require_key_of(&chain_path)?;
         let last_number = self.last_restrictions_number(&chain_path).await?;
         let saved_restrictions = match last_number {
             Some(number) => self.read_restrictions(&chain_path, number).await?.unwrap_or_default(),
@@ -50,6 +51,11 @@ impl BackupRepository {
                 Some(restrictions) => return Ok(restrictions),
                 None if skips_damaged_files => {}
                 None => {
+                    if let Err(error) = self.require_key_of(&chain_path) {
+                        return Err(BackupError::Refused(format!(
+                            "{error}. With --skip-damaged, access that was revoked since the rotation could return"
+                        )));
+                    }
                     return Err(BackupError::Refused(format!(
                         "{} is damaged, so revoked access could return; take another backup, or use --skip-damaged",
                         file_name(&chain_path, number)
@@ -68,7 +74,6 @@ impl BackupRepository {
 
     /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
     async fn read_restrictions(&self, chain_path: &str, number: u32) -> Result<Option<Restrictions>, BackupError> {
-        self.require_key_of(chain_path)?;
         let file = file_name(chain_path, number);
         let ciphertext = self.store.read_range(&file, None).await?;
         let plaintext =

@@ -8,18 +8,20 @@
 use super::{
     BackupError, BackupRepository, ChainHandle, HistoryEvent, SecretsKey,
     chain::{self, BackupPointRecord, Chain, IndexFileSummary, MetadataPage, PackFile, PageHeader},
+    signatures::{self, BackupSignature},
 };
 use crate::limits::backups::{
     DEDUP_BLOB_BYTES_MIN, DEDUP_BLOBS_MAX, INDEX_FILE_BYTES, INDEX_FILE_INTERVAL, PACK_FILE_BYTES, PAGE_ATTEMPTS,
     SKIPPED_CHUNKS_MAX,
 };
 use bulkhead_api::BackupPoint;
-use bulkhead_model::{Epoch, Timestamp};
+use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient, Throttle,
     backup::{self, BackupPage},
-    call::{Blob, Call, TransferFailure},
+    call::{Blob, Call, Chunk, TransferFailure},
+    signing,
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -39,6 +41,13 @@ pub struct AccountInfo {
     /// When the control plane read the record. The backup is not dated earlier, even if the worker's clock is behind.
     #[serde(rename = "at")]
     pub read_at: Timestamp,
+}
+
+impl AccountInfo {
+    /// Returns the value that stands for this record in the signature of a backup from `cell`.
+    pub fn digest(&self, cell: &CellId) -> u128 {
+        signing::digest(&(cell, &self.name, self.epoch, &self.regions, self.read_at))
+    }
 }
 
 /// The cell and account that a backup reads from.
@@ -104,6 +113,26 @@ async fn check_skipped_chunks(chain: &Chain, cell_client: &CellClient) -> Result
     }
 
     Ok(())
+}
+
+/// Reads a chunk from the cell, with its signature if the chain is signed.
+async fn read_chunk(
+    cell_client: &CellClient,
+    blob: u128,
+    (index, len): (u32, u32),
+    is_signed: bool,
+) -> Result<(Chunk, Option<u64>), TransferFailure> {
+    let cell_client = cell_client.independent_clone();
+    let call = Call::ReadChunk { blob, index, len };
+    let (chunk, signature): (Chunk, _) = match is_signed {
+        true => cell_client.call(&call).await.map(|(chunk, signature)| (chunk, Some(signature)))?,
+        false => (cell_client.call(&call).await?, None),
+    };
+
+    if chunk.is_intact() || chunk.is_unrecoverable_placeholder() {
+        return Ok((chunk, signature));
+    }
+    Err(TransferFailure::Transient("a chunk was corrupted in transit".into()))
 }
 
 struct Writer<'w> {
@@ -193,6 +222,8 @@ impl<'w> Writer<'w> {
             let pack_count_before = self.summary.pack_files.len();
             let mut page = self.next_page().await?;
             let digests = page.digests.take();
+            let signature =
+                page.backup_signature.map(|mac| BackupSignature { read_at: self.source.account.read_at, mac });
             let is_last = page.exported.is_last;
             let is_busy = page.exported.is_busy;
 
@@ -212,6 +243,7 @@ impl<'w> Writer<'w> {
                     objects: status.objects,
                     bytes: status.bytes,
                     digests,
+                    signature,
                 }))
                 .await?;
 
@@ -255,7 +287,7 @@ impl<'w> Writer<'w> {
     /// has since been deleted.
     async fn store_page(
         &mut self,
-        BackupPage { exported, inline_bodies, blobs, catalogue, shared_blobs: shared_blob_ids, .. }: BackupPage,
+        BackupPage { exported, inline_bodies, blobs, catalogue, shared_blobs: shared_blob_ids, signatures, .. }: BackupPage,
     ) -> Result<Result<(), TransferFailure>, BackupError> {
         let Some(rows) = exported.page else { return Ok(Ok(())) };
         let source = self.source;
@@ -264,17 +296,16 @@ impl<'w> Writer<'w> {
             blobs.iter().filter_map(|blob| Some((blob.id, *self.blob_offsets.get(&blob.id)?))).collect();
         let new_blobs: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
         let chunks = new_blobs.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
+        let is_signed = signatures::is_signed(&self.chain.name);
         let read = |(blob, chunk): (Blob, (u32, u32))| {
-            async move { (blob, chunk, source.cell_client.independent_clone().read_chunk(blob.id, chunk).await) }
-                .boxed()
+            async move { (blob, chunk, read_chunk(source.cell_client, blob.id, chunk, is_signed).await) }.boxed()
         };
         let mut chunks = stream::iter(chunks).map(read).buffered(Blob::chunk_concurrency(&new_blobs)).boxed();
         let mut total_bytes = 0;
 
         while let Some((blob, (index, len), chunk)) = chunks.next().await {
-            let chunk = match chunk {
-                Ok(chunk) if chunk.is_intact() || chunk.is_unrecoverable_placeholder() => chunk,
-                Ok(_) => return Ok(Err(TransferFailure::Transient("a chunk was corrupted in transit".into()))),
+            let (chunk, signature) = match chunk {
+                Ok(chunk_and_signature) => chunk_and_signature,
                 Err(failure) => return Ok(Err(failure)),
             };
 
@@ -289,6 +320,10 @@ impl<'w> Writer<'w> {
                 false => (format!("chunk {offset}"), chunk.bytes.clone()),
             };
 
+            let plaintext = match signature {
+                Some(signature) => [&plaintext[..], &signature.to_be_bytes()].concat().into(),
+                None => plaintext,
+            };
             self.chain.cipher.encrypt_into(&self.repository.env.rng, &label, &plaintext, &mut self.pack);
             if self.pack.len() >= PACK_FILE_BYTES {
                 self.write_pack_file().await?;
@@ -318,7 +353,7 @@ impl<'w> Writer<'w> {
         let blobs = blobs.iter().map(|blob| (*blob, offset_of(blob)));
         let sizes = inline_bodies.iter().map(|(blob_id, body)| (*blob_id, body.len()));
         let page = MetadataPage {
-            header: PageHeader { catalogue, blobs: blobs.collect(), inline_body_sizes: sizes.collect() },
+            header: PageHeader { catalogue, blobs: blobs.collect(), inline_body_sizes: sizes.collect(), signatures },
             inline_bodies,
             rows,
         };

@@ -12,6 +12,8 @@ use bulkhead_transfer::{
         self, AccountDigests, AccountStatus, Blob, Call, Chunk, Digest, ExportedPage, ImportReceipt, TransferFailure,
     },
     damage::DamageCall,
+    signing::ChainKey,
+    terms::{ChainPurpose, JobTerms},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -39,6 +41,10 @@ pub struct FakeCell {
     pub next_failure: Option<TransferFailure>,
     /// A hook that runs once, after the next page has been exported.
     pub after_page_hook: Option<Hook>,
+    pub terms: Option<JobTerms>,
+    /// Changes each page after it has been signed, as a worker could.
+    pub alter_page: Option<fn(&mut BackupPage)>,
+    pub alters_chunks: bool,
 }
 
 pub fn blob_content(blob: u64) -> Bytes {
@@ -63,8 +69,8 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
     if let Some(failure) = cell.next_failure.take() {
         call::encode(&Err::<(), _>(failure))
     } else if let Call::ExportBackup { position, feed_consumer, .. } = call {
-        let page =
-            (feed_consumer == cell.feed_consumer).then(|| cell.export_page(position.first().copied().unwrap_or(0)));
+        let page = cell.sign(cell.export_page(position.first().copied().unwrap_or(0)), &position);
+        let page = (feed_consumer == cell.feed_consumer).then_some(page);
         if let Some(hook) = cell.after_page_hook.take() {
             hook(&mut cell);
         }
@@ -79,7 +85,9 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         cell.imported_pages = step;
         ok_response(ImportReceipt::Imported(cell.status()))
     } else if let Call::ReadChunk { blob, .. } = call {
-        ok_response(Chunk::new(blob_content(u64::try_from(blob).expect("few objects"))))
+        let chunk = Chunk::new(blob_content(u64::try_from(blob).expect("few objects")));
+        let signature = cell.chain_key().map_or(0, |(key, _)| key.chunk_key().signature((blob, 0), &chunk));
+        ok_response((if cell.alters_chunks { Chunk::new(blob_content(99)) } else { chunk }, signature))
     } else if let Call::RestoreObject(request) = call {
         ok_response(restore(&request))
     } else if let Call::WriteChunk { import_id, chunk, .. } = call {
@@ -114,6 +122,24 @@ fn restore(request: &RestoreObject) -> RestoreObjectOutcome {
 }
 
 impl FakeCell {
+    /// Returns the key of a signed chain, and the digest of the account's record.
+    fn chain_key(&self) -> Option<(ChainKey, u128)> {
+        let Some(JobTerms::SignedChain { secrets_key, purpose: ChainPurpose::Write { account_digest } }) = &self.terms
+        else {
+            return None;
+        };
+        Some((ChainKey::new(secrets_key), *account_digest))
+    }
+
+    fn sign(&self, mut page: BackupPage, previous_position: &[u8]) -> BackupPage {
+        if let Some(((key, account_digest), digests)) = self.chain_key().zip(page.digests.as_ref()) {
+            page.backup_signature = Some(key.backup_signature(account_digest, &page.exported.position, digests));
+            page.signatures = key.sign_page(&page, previous_position);
+        }
+        self.alter_page.inspect(|alter| alter(&mut page));
+        page
+    }
+
     /// Returns one page with all objects after the first `exported_count`.
     fn export_page(&self, exported_count: u8) -> BackupPage {
         let new_objects: Vec<_> = (0..).zip(&self.keys).skip(exported_count.into()).collect();
@@ -147,6 +173,8 @@ impl FakeCell {
                 buckets: vec![CatalogueBucket { name: "bucket".into(), claim: Some(ClaimId(1)), objects }],
             },
             shared_blobs: Default::default(),
+            signatures: None,
+            backup_signature: None,
         }
     }
 

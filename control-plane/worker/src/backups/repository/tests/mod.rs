@@ -7,6 +7,7 @@ mod history;
 mod owner;
 mod repair;
 mod s3;
+mod signatures;
 mod workers;
 
 use super::{
@@ -25,7 +26,7 @@ use bulkhead_service::{
     client::Client,
     http::{self as server, ListenerOptions},
 };
-use bulkhead_transfer::{CellClient, InFlightWindow, Throttle};
+use bulkhead_transfer::{CellClient, InFlightWindow, Throttle, terms::ChainPurpose};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -88,6 +89,8 @@ impl BackupFixture {
             needs_full_backup: false,
             due_at: Timestamp(u64::MAX),
             last_recorded_chain: None,
+            can_sign: false,
+            read_at: Timestamp(0),
             progress: Arc::default(),
         };
 
@@ -116,12 +119,11 @@ impl BackupFixture {
         repository: &BackupRepository,
         chain: ChainHandle,
     ) -> Result<BackupPoint, BackupError> {
-        let account = AccountInfo {
-            name: "team".into(),
-            epoch: Epoch(1),
-            regions: Vec::new(),
-            read_at: self.env.clock.wall_time(),
-        };
+        let read_at = if self.source.can_sign { self.source.read_at } else { self.env.clock.wall_time() };
+        let account = AccountInfo { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), read_at };
+        let account_digest = account.digest(&self.source.cell_client.cell);
+        self.cell.lock().terms = repository.job_terms(&chain, ChainPurpose::Write { account_digest })?;
+
         let secrets_key = SecretsKey::Plain(repository.secrets_key(&chain)?);
         let report = self.run_task(WriteBackup { chain, secrets_key, account }).await.expect("accepted");
         self.source.progress.lock().copied_bytes = report.state.copied_bytes;
@@ -130,7 +132,7 @@ impl BackupFixture {
 
     async fn prune(&self, repository: &BackupRepository, current_chain: &str) -> Result<(), BackupError> {
         let verify = |chain| self.run_task(VerifyChain { chain }).map(|report| report.expect("accepted").result);
-        repository.prune(account(), current_chain, verify).await
+        repository.prune(account(), current_chain, true, verify).await
     }
 
     /// Opens the target as if `fleet` had just configured it. Also returns the result of acquiring ownership.

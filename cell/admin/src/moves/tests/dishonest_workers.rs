@@ -1,0 +1,284 @@
+//! Tests of workers that alter, reorder or withhold what they carry in backups, standbys, repairs and replication.
+
+use super::{
+    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, account, random_body,
+    tickets::{COPY_START_EPOCH, IMPORT_GRANT, assert_rejected, cell_id, export_grant, ticket_claims, ticket_key},
+};
+use crate::moves::damage::chunk_names;
+use bulkhead_cell_chunks::ChunkId;
+use bulkhead_cell_index::{
+    command::{BucketChange, Command},
+    record::BucketId,
+    testing::replication::replication_config,
+};
+use bulkhead_model::Timestamp;
+use bulkhead_service::env::Rng;
+use bulkhead_transfer::{
+    CellClient,
+    backup::{BackupKey, BackupPage, RestoreObject, RestoreObjectOutcome},
+    call::{AccountStatus, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
+    copy_deletion::RESTORE_FEED_CONSUMER,
+    damage::DamageCall,
+    page_batch::{ImportPages, ImportedPages},
+    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
+    signing::SignedPage,
+    terms::{ChainPurpose, JobTerms},
+    ticket::{SealedBackupKey, TicketClaims, TicketError, TicketGrant},
+};
+use bytes::Bytes;
+
+const SECRETS_KEY: BackupKey = BackupKey([9; 32]);
+
+fn sealed_key() -> SealedBackupKey {
+    ticket_key().seal_backup_key(&Rng::from_seed(1), account(1), &SECRETS_KEY)
+}
+
+impl TestCell {
+    async fn client_with_claims(&self, claims: TicketClaims) -> CellClient {
+        let client = self.worker_client(1, export_grant(), None).await;
+        client.renew_ticket(ticket_key().issue(&claims));
+        client
+    }
+
+    async fn client_with_terms(&self, grant: TicketGrant, terms: JobTerms) -> CellClient {
+        let terms = Some(ticket_key().seal_terms(&Rng::from_seed(1), account(1), &terms));
+        self.client_with_claims(TicketClaims { terms, ..ticket_claims(1, grant) }).await
+    }
+
+    async fn chain_client(&self, grant: TicketGrant, purpose: ChainPurpose) -> CellClient {
+        self.client_with_terms(grant, JobTerms::SignedChain { secrets_key: SECRETS_KEY, purpose }).await
+    }
+
+    /// Returns a client for a transfer from the cell with the id `cell_id()`.
+    async fn signing_client(&self, grant: TicketGrant, peer: &Self) -> CellClient {
+        let peer_key = Some(peer.public_key().await);
+        self.client_with_claims(TicketClaims { peer_key, chunk_signer: Some(cell_id()), ..ticket_claims(1, grant) })
+            .await
+    }
+
+    /// Exports a page of a signed backup, with the chunks of its blobs.
+    async fn signed_backup_page(&self, position: Bytes) -> (BackupPage, SignedPage, Vec<Chunk>) {
+        let grant = TicketGrant::Backup { feed_consumer: FEED_CONSUMER.into() };
+        let client = self.chain_client(grant, ChainPurpose::Write { account_digest: 1 }).await;
+        let feed_consumer = FEED_CONSUMER.into();
+        let export =
+            Call::ExportBackupSealed { feed_consumer, position, committed_position: Bytes::new(), key: sealed_key() };
+        let page: BackupPage = client.call(&export).await.expect("granted");
+
+        let mut chunks = Vec::new();
+        for blob in &page.blobs {
+            for (index, len) in blob.chunks() {
+                let read = Call::ReadChunk { blob: blob.id, index, len };
+                let (chunk, signature): (Chunk, u64) = client.call(&read).await.expect("granted");
+                chunks.push(Chunk { checksum: signature, ..chunk });
+            }
+        }
+
+        let rows = page.exported.page.clone().expect("rows");
+        let signatures = page.signatures.as_ref().expect("signatures");
+        let signed = SignedPage::new(rows, page.inline_bodies.clone(), &page.catalogue, &page.blobs, signatures);
+        (page, signed, chunks)
+    }
+}
+
+async fn assert_altered(client: &CellClient, call: &Call) {
+    let response = client.call::<()>(call).await;
+    assert!(
+        matches!(&response, Err(TransferFailure::Permanent(text)) if text.contains("has altered it")),
+        "{response:?}"
+    );
+}
+
+fn with_other_bytes(chunk: &Chunk) -> Chunk {
+    Chunk::new(random_body(9, chunk.bytes.len()))
+}
+
+#[tokio::test]
+async fn account_is_restored_only_from_signed_pages_in_their_order() {
+    let (source, target) = TestCell::start_pair().await;
+    target.call_ok::<()>(Call::AddPermanentFeedConsumer { feed_consumer: RESTORE_FEED_CONSUMER.into() }).await;
+    let (first, first_signed, chunks) = source.signed_backup_page(Bytes::new()).await;
+    source.put("later", random_body(3, 10)).await;
+    let (_, second_signed, _) = source.signed_backup_page(first.exported.position).await;
+
+    let start_epoch = COPY_START_EPOCH;
+    let client = target.chain_client(TicketGrant::Restore { start_epoch }, ChainPurpose::Read).await;
+    let restore = |step, page| Call::RestoreSigned { start_epoch, step, page, lost_blobs: Vec::new() };
+
+    let mut altered_rows = first_signed.clone();
+    altered_rows.rows = second_signed.rows.clone();
+    let mut altered_body = first_signed.clone();
+    altered_body.inline_bodies[0].1 = random_body(4, 116);
+    let mut moved_forward = second_signed.clone();
+    moved_forward.previous_position.clear();
+    for page in [altered_rows, altered_body, moved_forward] {
+        assert_altered(&client, &restore(1, page)).await;
+    }
+
+    let SignedPage { rows: page, inline_bodies: bodies, .. } = first_signed.clone();
+    let unsigned =
+        Call::RestoreSealed { start_epoch, step: 1, page, bodies, lost_blobs: Vec::new(), key: sealed_key() };
+    assert_rejected(&client, &unsigned, TicketError::NotGranted).await;
+    client.call::<ImportReceipt>(&restore(1, second_signed.clone())).await.expect("ignored");
+    assert_eq!(target.status().await.import_step, 0, "the first page was left out");
+
+    let Ok(ImportReceipt::NeedsChunks { import_id, .. }) = client.call(&restore(1, first_signed)).await else {
+        panic!("the page has a large object");
+    };
+    let write = |index, chunk| Call::WriteChunk { import_id, blob_index: 0, index, chunk };
+    for chunk in [with_other_bytes(&chunks[0]), chunks[1].clone(), Chunk::unrecoverable_placeholder()] {
+        assert_altered(&client, &write(0, chunk)).await;
+    }
+
+    for (index, chunk) in (0..).zip(chunks) {
+        client.call::<()>(&write(index, chunk)).await.expect("authentic");
+    }
+    client.call::<AccountStatus>(&Call::CommitImport { import_id }).await.expect("all chunks are stored");
+    client.call::<ImportReceipt>(&restore(2, second_signed)).await.expect("authentic");
+    target.activate(2).await;
+    assert!(target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
+    assert!(target.has_object_with_body("later", &random_body(3, 10)).await);
+}
+
+#[tokio::test]
+async fn object_is_restored_only_if_it_is_signed_and_selected() {
+    let (cell, _target) = TestCell::start_pair().await;
+    let (page, ..) = cell.signed_backup_page(Bytes::new()).await;
+    cell.put("small", random_body(3, 10)).await;
+
+    let started_at = Timestamp(u64::MAX);
+    let client_for = async |bucket: &str, prefix: &str| {
+        let purpose = ChainPurpose::RestoreObjects {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            is_single_key: false,
+            started_at,
+        };
+        cell.chain_client(TicketGrant::RestoreObjects { bucket: BUCKET.into() }, purpose).await
+    };
+    let (key, object) = page.catalogue.buckets[0].objects[1].clone();
+    let request = RestoreObject {
+        bucket: BUCKET.into(),
+        key,
+        object: object.expect("a current object"),
+        inline_body: Some(page.inline_bodies[0].1.clone()),
+        started_at,
+        verify_cursor: 0,
+        sealed_backup_key: None,
+        signature: page.signatures.map(|signatures| signatures.objects[0][1]),
+    };
+    let restore = |request| Call::RestoreObject(Box::new(request));
+
+    let client = client_for(BUCKET, "").await;
+    assert_altered(&client, &restore(RestoreObject { key: "public".into(), ..request.clone() })).await;
+    assert_altered(&client, &restore(RestoreObject { inline_body: Some(random_body(4, 116)), ..request.clone() }))
+        .await;
+    assert_altered(&client, &restore(RestoreObject { signature: None, ..request.clone() })).await;
+    assert_altered(&client_for("other", "").await, &restore(request.clone())).await;
+    assert_rejected(&client_for(BUCKET, "large").await, &restore(request.clone()), TicketError::NotGranted).await;
+    let with_other_time = restore(RestoreObject { started_at: Timestamp(u64::MAX - 1), ..request.clone() });
+    assert_rejected(&client, &with_other_time, TicketError::NotGranted).await;
+    assert!(cell.has_object_with_body("small", &random_body(3, 10)).await);
+
+    client.call::<RestoreObjectOutcome>(&restore(request)).await.expect("authentic");
+    assert!(cell.has_object_with_body("small", &random_body(2, 100)).await);
+}
+
+#[tokio::test]
+async fn lost_chunk_is_repaired_only_with_its_own_bytes() {
+    let (source, target) = TestCell::start_pair().await;
+    target.catch_up(&source).await;
+    let (_, page, chunks) = source.signed_backup_page(Bytes::new()).await;
+    let (_, _, blob) = source.large_object().await;
+    let id = (blob.into(), 0);
+    let name_of = |index| {
+        let view = source.transfer_service.node.index.local_view();
+        let owner = chunk_names::find_owner(view.reader(), ChunkId { blob: blob.into(), index });
+        owner.expect("readable").and_then(|owner| owner.chunk_name).expect("a name")
+    };
+
+    let from_backup = source.chain_client(TicketGrant::RepairLostChunks, ChainPurpose::Read).await;
+    let write = |chunk| Call::Damage(DamageCall::Write { id, name: name_of(0), chunk });
+    let write_from_page =
+        |chunk| Call::Damage(DamageCall::WriteFromSignedPage { id, name: name_of(0), chunk, page: page.clone() });
+    assert_rejected(&from_backup, &write(with_other_bytes(&chunks[0])), TicketError::NotGranted).await;
+    for chunk in [with_other_bytes(&chunks[0]), chunks[1].clone()] {
+        assert_rejected(&from_backup, &write_from_page(chunk), "corrupted in transit").await;
+    }
+    from_backup.call::<()>(&write_from_page(chunks[0].clone())).await.expect("authentic");
+
+    let reader = target.signing_client(TicketGrant::ReadChunksForRepair, &source).await;
+    let read = async |index| {
+        reader
+            .call::<Option<Chunk>>(&Call::Damage(DamageCall::Read(name_of(index))))
+            .await
+            .expect("granted")
+            .expect("intact")
+    };
+    let from_cell = source.signing_client(TicketGrant::RepairLostChunks, &target).await;
+    for chunk in [with_other_bytes(&chunks[0]), read(1).await] {
+        assert_rejected(&from_cell, &write(chunk), "corrupted in transit").await;
+    }
+    from_cell.call::<()>(&write(read(0).await)).await.expect("authentic");
+}
+
+#[tokio::test]
+async fn page_between_cells_cannot_be_left_out() {
+    let (source, target) = TestCell::start_pair().await;
+    let sender = source.signing_client(export_grant(), &target).await;
+    let receiver = target.signing_client(IMPORT_GRANT, &source).await;
+    let export = async |position| {
+        sender
+            .call::<ExportedPage>(&Call::Export { feed_consumer: FEED_CONSUMER.into(), position })
+            .await
+            .expect("granted")
+    };
+    let first = export(Bytes::new()).await;
+    source.put("later", random_body(3, 10)).await;
+    let second = export(first.position).await.page.expect("a change");
+
+    let import = Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page: second.clone() };
+    receiver.call::<ImportReceipt>(&import).await.expect("ignored");
+    let batch = ImportPages {
+        start_epoch: COPY_START_EPOCH,
+        expected_import_step: 0,
+        position: target.status().await.position,
+        pages: vec![second],
+        staged_import_id: None,
+    };
+    assert!(receiver.call::<ImportedPages>(&Call::ImportPages(batch)).await.is_err());
+
+    assert_eq!(target.status().await.import_step, 0);
+}
+
+#[tokio::test]
+async fn version_stays_queued_without_a_receipt() {
+    let cell = TestCell::start_source().await;
+    let (bucket @ BucketId(bucket_id), ..) = cell.large_object().await;
+    for change in [BucketChange::Versioning { enabled: true }, BucketChange::Replication(Some(replication_config()))] {
+        cell.transfer_service.execute(Command::ChangeBucket { bucket, change }).await.expect("accepted");
+    }
+    cell.put("a", random_body(1, 10)).await;
+
+    let grant = TicketGrant::SendReplicas { job_number: 0 };
+    let client = cell.client_with_terms(grant.clone(), JobTerms::ReplicaReceipts).await;
+    let queue = ReplicationQueue { account: account(1), bucket_id, is_failed_queue: false };
+    let read_queue = async || {
+        client.call::<Vec<QueuedVersion>>(&Call::ReadQueue { queue, after: Bytes::new() }).await.expect("granted")
+    };
+    let QueuedVersion { position, attributes_hash, .. } = read_queue().await.remove(0);
+    let record = |outcome| Call::RecordReplicationOutcomes {
+        bucket: bucket_id,
+        versions: vec![VersionReplicationOutcome { position: position.clone(), attributes_hash, outcome }],
+        receipts: [7].into(),
+    };
+
+    for outcome in [ReplicationOutcome::Completed, ReplicationOutcome::Dropped] {
+        client.call::<()>(&record(outcome)).await.expect("granted");
+        assert_eq!(read_queue().await.len(), 1, "{outcome:?}");
+    }
+
+    let client_without_terms = cell.worker_client(1, grant, None).await;
+    client_without_terms.call::<()>(&record(ReplicationOutcome::Completed)).await.expect("granted");
+    assert_eq!(read_queue().await, []);
+}
