@@ -205,3 +205,23 @@ run "the_api_is_not_open_to_the_world" {
   }
   expect_failures = [var.operator_cidrs]
 }
+
+run "session_manager_and_backups_extend_the_role" {
+  command = apply
+  module {
+    source = "./modules/control-plane"
+  }
+  variables {
+    network            = merge(var.network, { session_manager = true })
+    backup_policy_arns = ["arn:aws:iam::123456789012:policy/backups"]
+  }
+
+  assert {
+    condition     = contains(one([for statement in jsondecode(module.machine.policy).Statement : statement.Action if statement.Sid == "SessionManager"]), "ssmmessages:OpenDataChannel")
+    error_message = "The agent may open sessions."
+  }
+  assert {
+    condition     = length(aws_iam_role_policy_attachment.backups) == 1 && !strcontains(module.machine.user_data["1"], "IPAddressDeny=")
+    error_message = "The process can use the role for backups."
+  }
+}

@@ -112,7 +112,13 @@ run "the_control_plane_stamps_with_what_the_fleet_has" {
     source = "./environments/example"
   }
   variables {
-    cells = {}
+    cells           = {}
+    domains         = ["s3.example.org"]
+    session_manager = true
+    fleet_file = {
+      path    = "tests/fleet-files/fleet.toml"
+      secrets = { for name in ["sso.secret", "backup.key", "backup.credentials"] : name => "arn:aws:secretsmanager:eu-west-1:123456789012:secret:${name}-a1B2c3" }
+    }
     stamping = {
       loadtest_sha256 = "4444444444444444444444444444444444444444444444444444444444444444"
       archive_sha256  = "5555555555555555555555555555555555555555555555555555555555555555"
@@ -128,6 +134,14 @@ run "the_control_plane_stamps_with_what_the_fleet_has" {
       alltrue([for script in module.control_plane.user_data : length(base64gzip(script)) * 3 / 4 < 16384])
     )
     error_message = "With all that cells have in common, user data has at most 16 KiB."
+  }
+  assert {
+    condition     = [for script in module.control_plane.user_data : strcontains(script, "bulkhead apply")] == [true, false, false]
+    error_message = "One node applies the fleet file."
+  }
+  assert {
+    condition     = strcontains(module.router.user_data, "fleet/sso.secret") && output.stamping.fleet.network.session_manager
+    error_message = "Routers get their part of the fleet file, and stamped cells get Session Manager."
   }
 }
 

@@ -97,3 +97,27 @@ run "cells_are_let_in_as_soon_as_the_endpoint_exists" {
     error_message = "The subnets of cells can reach Secrets Manager before any machine starts."
   }
 }
+
+run "every_role_reaches_session_manager_if_it_is_enabled" {
+  command = plan
+  module {
+    source = "./modules/network"
+  }
+  variables {
+    session_manager = true
+  }
+
+  assert {
+    condition = [for endpoint in aws_vpc_endpoint.sessions : endpoint.service_name if endpoint.private_dns_enabled] == [
+      "com.amazonaws.eu-west-1.ssm", "com.amazonaws.eu-west-1.ssmmessages"
+    ]
+    error_message = "The agent needs both endpoints."
+  }
+  assert {
+    condition = (
+      keys(aws_vpc_security_group_ingress_rule.sessions) == ["cell", "control", "router"] &&
+      keys(aws_vpc_security_group_egress_rule.sessions) == ["cell", "control", "router"] && output.network.session_manager
+    )
+    error_message = "Both ends allow the connections, and the other modules are told."
+  }
+}

@@ -210,3 +210,56 @@ run "user_data_that_ec2_would_refuse_fails_the_plan" {
   }
   expect_failures = [output.user_data_base64]
 }
+
+run "the_balancer_reaches_s3_and_the_console_with_tls" {
+  command = apply
+  module {
+    source = "./modules/router"
+  }
+  variables {
+    tls_to_routers = true
+    domains        = ["s3.example.org"]
+    fleet_file     = { router = { console = { port = 8443, keys = "", providers = "" } } }
+  }
+  state_key = "tls"
+  override_resource {
+    target = aws_lb_target_group.s3_tls
+    values = { arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/s3-tls/1" }
+  }
+  override_resource {
+    target = aws_lb_target_group.console
+    values = { arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/console/1" }
+  }
+
+  assert {
+    condition = [
+      for listener in [aws_lb_listener.s3, aws_lb_listener.console[0]] : one([
+        for group in [aws_lb_target_group.s3_tls, aws_lb_target_group.console[0]] : "${listener.port} ${group.protocol} ${group.port} ${group.preserve_client_ip}"
+        if group.arn == listener.default_action[0].target_group_arn
+      ])
+    ] == ["443 TLS 9443 true", "8443 TLS 9009 true"]
+    error_message = "Both listeners forward with TLS, and keep the client's address."
+  }
+  assert {
+    condition     = alltrue([for group in aws_autoscaling_group.router : length(group.target_group_arns) == 3])
+    error_message = "Routers are registered with every target group."
+  }
+  assert {
+    condition = (
+      toset([for rule in aws_vpc_security_group_ingress_rule.flow : rule.to_port if rule.referenced_security_group_id == aws_security_group.balancer.id]) ==
+      toset([9000, 9009, 9443]) && aws_vpc_security_group_ingress_rule.console["10.64.0.0/16"].to_port == 8443
+    )
+    error_message = "Clients reach the console's listener, and the load balancer reaches the routers."
+  }
+}
+
+run "a_console_needs_the_url_of_the_s3_api" {
+  command = plan
+  module {
+    source = "./modules/router"
+  }
+  variables {
+    fleet_file = { router = { console = { port = 9009, keys = "", providers = "" } } }
+  }
+  expect_failures = [aws_lb_listener.console]
+}

@@ -138,3 +138,18 @@ run "iam_is_in_the_region_of_a_fleet_in_us_east_1" {
     error_message = "There no endpoint names a region."
   }
 }
+
+run "the_boundary_allows_session_manager_if_it_is_enabled" {
+  command = apply
+  module {
+    source = "./modules/stamping"
+  }
+  variables {
+    network = merge(var.network, { session_manager = true })
+  }
+
+  assert {
+    condition     = contains(flatten(jsondecode(output.boundary).Statement[*].Action), "ssmmessages:OpenDataChannel")
+    error_message = "Operators can reach the nodes of stamped cells."
+  }
+}

@@ -57,6 +57,7 @@ variable "fleet" {
       s3_prefix_list_id           = string
       secrets_security_group_id   = string
       outbound_security_group_ids = optional(object({ cell = string, router = string, control = string }))
+      session_manager             = optional(bool, false)
     })
     control_plane = object({
       api               = list(string)

@@ -29,30 +29,40 @@ locals {
   }
 }
 
+module "fleet_file" {
+  source  = "../../modules/fleet-file"
+  count   = var.fleet_file == null ? 0 : 1
+  path    = var.fleet_file.path
+  secrets = var.fleet_file.secrets
+}
+
 module "network" {
   source             = "../../modules/network"
   name               = "bulkhead"
   availability_zones = var.availability_zones
   outbound           = var.outbound
   transit_gateway    = var.transit_gateway
+  session_manager    = var.session_manager
   tags               = local.tags
 }
 
 module "control_plane" {
-  source          = "../../modules/control-plane"
-  name            = "bulkhead"
-  network         = module.network.network
-  image           = var.image
-  build           = local.build["control-plane"]
-  kms_key_arn     = var.kms_key_arn
-  blueprint_files = { aws-small = "${path.module}/../../../blueprints/aws-small.toml" }
-  operator_cidrs  = var.operator_cidrs
-  worker_cidrs    = var.worker_cidrs
-  secrets         = var.secrets
-  new_fleet       = var.new_fleet
-  restore_days    = 7
-  stamping        = one([for stamping in var.stamping[*] : merge(stamping, { fleet = local.fleet })])
-  tags            = local.tags
+  source             = "../../modules/control-plane"
+  name               = "bulkhead"
+  network            = module.network.network
+  image              = var.image
+  build              = local.build["control-plane"]
+  kms_key_arn        = var.kms_key_arn
+  blueprint_files    = { aws-small = "${path.module}/../../../blueprints/aws-small.toml" }
+  operator_cidrs     = var.operator_cidrs
+  worker_cidrs       = var.worker_cidrs
+  secrets            = var.secrets
+  new_fleet          = var.new_fleet
+  restore_days       = 7
+  fleet_file         = one(module.fleet_file[*].fleet_file)
+  backup_policy_arns = var.backup_policy_arns
+  stamping           = one([for stamping in var.stamping[*] : merge(stamping, { fleet = local.fleet })])
+  tags               = local.tags
 }
 
 module "router" {
@@ -67,6 +77,8 @@ module "router" {
   domains         = var.domains
   control_plane   = module.control_plane.control_plane
   secrets         = local.common
+  fleet_file      = one(module.fleet_file[*].fleet_file)
+  tls_to_routers  = var.tls_to_routers
   tags            = local.tags
 }
 
@@ -82,6 +94,7 @@ module "worker" {
   control_plane      = module.control_plane.control_plane
   secrets            = var.secrets
   backup_policy_arns = var.workers.backup_policy_arns
+  fleet_file         = one(module.fleet_file[*].fleet_file)
   tags               = local.tags
 }
 

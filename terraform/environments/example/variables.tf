@@ -17,7 +17,7 @@ variable "availability_zones" {
 }
 
 variable "image" {
-  description = "The id of an Amazon Linux 2023 image."
+  description = "The id of an image of Amazon Linux 2023.7 or later."
   type        = string
 }
 
@@ -145,4 +145,28 @@ variable "transit_gateway" {
   description = "A transit gateway to attach the VPC to, and the address ranges to route through it."
   type        = object({ id = string, cidrs = set(string) })
   default     = null
+}
+
+variable "fleet_file" {
+  description = "The fleet file, and the ARNs in Secrets Manager of the files that it refers to, by their names in it."
+  type        = object({ path = string, secrets = optional(map(string), {}) })
+  default     = null
+}
+
+variable "backup_policy_arns" {
+  description = "IAM policies that let the control plane's instances reach the backup target with their role."
+  type        = list(string)
+  default     = []
+}
+
+variable "tls_to_routers" {
+  description = "Whether the load balancer uses TLS to reach the routers: see the same variable of the router module."
+  type        = bool
+  default     = false
+}
+
+variable "session_manager" {
+  description = "Whether operators can open a shell on every instance with AWS Systems Manager's Session Manager."
+  type        = bool
+  default     = false
 }

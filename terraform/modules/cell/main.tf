@@ -28,14 +28,15 @@ resource "terraform_data" "requests_certificates" {
 }
 
 module "machine" {
-  source      = "../machine"
-  name        = local.name
-  program     = "bulkhead-cell"
-  region      = var.network.region
-  build       = var.build
-  kms_key_arn = var.kms_key_arn
-  authority   = var.secrets.authority
-  tags        = local.tags
+  source          = "../machine"
+  name            = local.name
+  program         = "bulkhead-cell"
+  region          = var.network.region
+  build           = var.build
+  kms_key_arn     = var.kms_key_arn
+  authority       = var.secrets.authority
+  session_manager = var.network.session_manager
+  tags            = local.tags
   # The control plane may create roles only below this path, and only within the permissions boundary.
   path         = "/bulkhead/cells/"
   boundary_arn = var.boundary_arn

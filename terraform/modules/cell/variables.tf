@@ -95,11 +95,12 @@ variable "network" {
     s3_prefix_list_id           = string
     secrets_security_group_id   = string
     outbound_security_group_ids = optional(object({ cell = string, router = string, control = string }))
+    session_manager             = optional(bool, false)
   })
 }
 
 variable "image" {
-  description = "The id of an Amazon Linux 2023 image, which has the AWS CLI. A fixed id, so that machines created at different times are the same."
+  description = "The id of an image of Amazon Linux 2023.7 or later, which has the AWS CLI. A fixed id, so that machines created at different times are the same."
   type        = string
 
   validation {

@@ -11,6 +11,8 @@ locals {
   apis    = [for node in sort(keys(local.nodes)) : "${local.address[node]}:${local.ports.api}"]
   tags    = merge(var.tags, { "bulkhead:role" = "control-plane" })
   restore = "restore_days = ${var.restore_days}\n"
+  # Whether the fleet file has tables that `bulkhead apply` must set through the API.
+  applies_file = var.fleet_file.control.applied != ""
   # How nodes of cells are started: on machines that Terraform creates or, for trials, as processes on the control plane's machine.
   provision = (
     var.stamping == null ? templatefile("${path.module}/local.toml.tftpl", { region = var.network.region }) :
@@ -28,15 +30,22 @@ module "machine" {
   build               = var.build
   kms_key_arn         = var.kms_key_arn
   authority           = var.secrets.authority
+  session_manager     = var.network.session_manager
   new_fleet           = var.new_fleet
   issues_certificates = local.enrols
+  uses_role           = length(var.backup_policy_arns) > 0
   tags                = local.tags
   tools = var.stamping == null ? {} : {
     "terraform"         = var.stamping.terraform
     "bulkhead-loadtest" = merge(var.build, { sha256 = var.stamping.loadtest_sha256 })
     "stamping.tar.gz"   = merge(var.build, { sha256 = var.stamping.archive_sha256 })
   }
+  # Only one node applies the fleet file, so that two runs cannot overlap.
+  final_steps = local.applies_file ? { "1" = file("${path.module}/apply.sh") } : {}
   files = merge(
+    var.fleet_file.control.files,
+    local.applies_file ? { "fleet/fleet.toml" = var.fleet_file.control.applied } : {},
+    { "operator.env" = templatefile("${path.module}/operator.env.tftpl", { apis = local.apis }) },
     var.secrets.machine_token == null ? { "machine.token" = "retired" } : {},
     { for name, file in var.blueprint_files : "${name}.toml" => file(file) },
     var.stamping == null ? {} : {
@@ -44,13 +53,14 @@ module "machine" {
     }
   )
   secrets = merge(
+    var.fleet_file.control.secrets,
     { for arn in var.secrets.worker_token[*] : "worker.token" => arn },
     { for arn in var.secrets.router_token[*] : "router.token" => arn },
     { for arn in var.secrets.machine_token[*] : "machine.token" => arn },
     { "admin.token" = var.secrets.admin_token, "peer.token" = var.secrets.peer_token, "certify.key" = var.secrets.certify_key },
   )
   configs = {
-    for node, az in local.nodes : node => join("", [local.restore, templatefile("${path.module}/config.toml.tftpl", {
+    for node, az in local.nodes : node => join("", [local.restore, var.fleet_file.control.keys, templatefile("${path.module}/config.toml.tftpl", {
       node    = node
       az      = az
       ports   = local.ports
@@ -59,8 +69,14 @@ module "machine" {
       members = "[${join(", ", [
         for other, az in local.nodes : "{ node = ${other}, az = \"${az}\", peer = \"${local.address[other]}:${local.ports.peer}\" }"
       ])}]"
-    }), local.enrols ? templatefile("${path.module}/enrolment.toml.tftpl", { address = local.address[node], ports = local.ports }) : "", local.provision])
+    }), local.enrols ? templatefile("${path.module}/enrolment.toml.tftpl", { address = local.address[node], ports = local.ports }) : "", local.provision, var.fleet_file.control.tables])
   }
+}
+
+resource "aws_iam_role_policy_attachment" "backups" {
+  count      = length(var.backup_policy_arns)
+  role       = module.machine.role
+  policy_arn = var.backup_policy_arns[count.index]
 }
 
 # What the control plane needs to stamp cells: rights, and endpoints of the AWS services.

@@ -108,11 +108,12 @@ variable "network" {
     s3_prefix_list_id           = string
     secrets_security_group_id   = string
     outbound_security_group_ids = optional(object({ cell = string, router = string, control = string }))
+    session_manager             = optional(bool, false)
   })
 }
 
 variable "image" {
-  description = "The id of an Amazon Linux 2023 image, which has the AWS CLI. A fixed id, so that machines created at different times are the same."
+  description = "The id of an image of Amazon Linux 2023.7 or later, which has the AWS CLI. A fixed id, so that machines created at different times are the same."
   type        = string
 
   validation {
@@ -153,4 +154,25 @@ variable "tags" {
   description = "Tags of all resources."
   type        = map(string)
   default     = {}
+}
+
+variable "fleet_file" {
+  description = "The output `fleet_file` of the fleet-file module."
+  type = object({
+    control = optional(object({
+      files   = optional(map(string), {})
+      secrets = optional(map(string), {})
+      keys    = optional(string, "")
+      tables  = optional(string, "")
+      applied = optional(string, "")
+    }), {})
+  })
+  default  = {}
+  nullable = false
+}
+
+variable "backup_policy_arns" {
+  description = "IAM policies that allow access to the backup target, for backups with the instances' role."
+  type        = list(string)
+  default     = []
 }

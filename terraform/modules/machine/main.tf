@@ -28,6 +28,7 @@ locals {
       tools      = { for name, tool in local.tools : name => { source = "s3://${tool.object}", sha256 = tool.sha256 } }
       secrets    = var.secrets
 
+      final_steps           = lookup(var.final_steps, key, "")
       certificate           = file("${path.module}/${local.requests_certificate ? "request-certificate.sh" : "certificate.sh"}")
       certificate_arguments = local.certificate_arguments
       files = {
@@ -85,6 +86,17 @@ resource "aws_iam_role_policy" "machine" {
         Action   = "s3:GetObject"
         Resource = objects
       } if length(objects) > 0
+      ], [
+      # AWS's managed policy would also let the machine read every parameter in Parameter Store.
+      for enabled in [var.session_manager] : {
+        Sid    = "SessionManager"
+        Effect = "Allow"
+        Action = [
+          "ssm:UpdateInstanceInformation", "ssmmessages:CreateControlChannel", "ssmmessages:CreateDataChannel", "ssmmessages:OpenControlChannel",
+          "ssmmessages:OpenDataChannel",
+        ]
+        Resource = "*"
+      } if enabled
     ])
   })
 }

@@ -14,7 +14,7 @@ output "user_data_base64" {
 
   precondition {
     condition     = alltrue([for data in local.compressed : floor(length(trim(data, "=")) * 3 / 4) <= 16384])
-    error_message = "The compressed user data of ${var.name} exceeds EC2's limit of 16,384 bytes. Pass fewer or shorter blueprints, domains or tags."
+    error_message = "The compressed user data of ${var.name} exceeds EC2's limit of 16,384 bytes. Pass fewer or shorter blueprints, domains or tags, or a shorter fleet file."
   }
 }
 

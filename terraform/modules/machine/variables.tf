@@ -129,3 +129,15 @@ variable "tags" {
   type        = map(string)
   default     = {}
 }
+
+variable "session_manager" {
+  description = "Whether the role may connect to Session Manager."
+  type        = bool
+  default     = false
+}
+
+variable "final_steps" {
+  description = "Shell commands to run at the end of the first start, by the key of the machine in `configs`."
+  type        = map(string)
+  default     = {}
+}

@@ -15,6 +15,7 @@ output "network" {
     s3_prefix_list_id           = aws_vpc_endpoint.s3.prefix_list_id
     secrets_security_group_id   = aws_security_group.secrets.id
     outbound_security_group_ids = { for role, group in aws_security_group.outbound : role => group.id }
+    session_manager             = var.session_manager
   }
   # A machine fetches its build and its secrets only at its first start, so the endpoints must exist before any machine.
   depends_on = [aws_vpc_endpoint.s3, aws_vpc_endpoint.secrets, aws_route_table_association.private]

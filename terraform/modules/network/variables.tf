@@ -48,3 +48,9 @@ variable "transit_gateway" {
   type        = object({ id = string, cidrs = set(string) })
   default     = null
 }
+
+variable "session_manager" {
+  description = "Whether operators can open a shell on every instance with AWS Systems Manager's Session Manager."
+  type        = bool
+  default     = false
+}

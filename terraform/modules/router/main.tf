@@ -3,31 +3,34 @@
 locals {
   azs    = sort(keys(var.network.subnets.router))
   enrols = var.control_plane.enrolment != null
-  ports  = { s3 = 9000, admin = 9001 }
+  ports  = { s3 = 9000, admin = 9001, console = 9009, s3_tls = 9443 }
   tags   = merge(var.tags, { "bulkhead:role" = "router" })
 }
 
 module "machine" {
-  source      = "../machine"
-  name        = "${var.name}-router"
-  program     = "bulkhead-router"
-  region      = var.network.region
-  build       = var.build
-  kms_key_arn = var.kms_key_arn
-  authority   = var.secrets.authority
-  tags        = local.tags
-  enrolment   = { addresses = var.control_plane.enrolment, role = "router", token_file = "router.token" }
-  files       = local.enrols ? { "machine.token" = "retired" } : {}
-  secrets     = local.enrols ? { "router.token" = var.secrets.router_token } : { "machine.token" = var.secrets.machine_token }
-  keeps_data  = false
+  source          = "../machine"
+  name            = "${var.name}-router"
+  program         = "bulkhead-router"
+  region          = var.network.region
+  build           = var.build
+  kms_key_arn     = var.kms_key_arn
+  authority       = var.secrets.authority
+  session_manager = var.network.session_manager
+  tags            = local.tags
+  enrolment       = { addresses = var.control_plane.enrolment, role = "router", token_file = "router.token" }
+  files           = merge(var.fleet_file.router.files, local.enrols ? { "machine.token" = "retired" } : {})
+  secrets = merge(
+    var.fleet_file.router.secrets, local.enrols ? { "router.token" = var.secrets.router_token } : { "machine.token" = var.secrets.machine_token }
+  )
+  keeps_data = false
   configs = {
-    router = templatefile("${path.module}/config.toml.tftpl", {
+    router = join("", [templatefile("${path.module}/config.toml.tftpl", {
       ports                      = local.ports
       control_plane              = jsonencode(var.control_plane.api)
       domains                    = jsonencode(var.domains)
       website_domains            = jsonencode(var.website_domains)
       connections_per_source_max = var.connections_per_source_max
-    })
+    }), templatefile("${path.module}/tls.toml.tftpl", { ports = local.ports, console = local.console, s3_url = local.default_s3_url })])
   }
 }
 
@@ -108,7 +111,7 @@ resource "aws_autoscaling_group" "router" {
   max_size                = var.routers_per_az
   desired_capacity        = var.routers_per_az
   health_check_type       = "EC2"
-  target_group_arns       = [aws_lb_target_group.s3.arn]
+  target_group_arns       = concat([aws_lb_target_group.s3.arn, aws_lb_target_group.s3_tls.arn], aws_lb_target_group.console[*].arn)
   service_linked_role_arn = aws_kms_grant.launch.grantee_principal
   # A new build is rolled out by hand, AZ by AZ: new instances use the latest template.
   launch_template {
@@ -165,6 +168,29 @@ resource "aws_lb_target_group" "s3" {
   }
 }
 
+# A router knows that a client used TLS only if the load balancer uses it too. The load balancer does not verify certificates, so routers present
+# their own. Both groups always exist, so that routers are registered before `tls_to_routers` switches the listener.
+resource "aws_lb_target_group" "s3_tls" {
+  name                 = "${var.name}-s3-tls"
+  port                 = local.ports.s3_tls
+  protocol             = "TLS"
+  target_type          = "instance"
+  vpc_id               = var.network.vpc_id
+  deregistration_delay = 60
+  preserve_client_ip   = true
+  tags                 = local.tags
+
+  health_check {
+    protocol            = "HTTPS"
+    port                = "traffic-port"
+    path                = "/"
+    matcher             = "403"
+    interval            = 10
+    healthy_threshold   = 2
+    unhealthy_threshold = 2
+  }
+}
+
 resource "aws_lb_listener" "s3" {
   load_balancer_arn = aws_lb.s3.arn
   port              = 443
@@ -175,6 +201,6 @@ resource "aws_lb_listener" "s3" {
 
   default_action {
     type             = "forward"
-    target_group_arn = aws_lb_target_group.s3.arn
+    target_group_arn = var.tls_to_routers ? aws_lb_target_group.s3_tls.arn : aws_lb_target_group.s3.arn
   }
 }

@@ -5,3 +5,8 @@ output "router" {
     security_group_id = aws_security_group.router.id
   }
 }
+
+output "user_data" {
+  description = "The script that each router runs at its first start."
+  value       = module.machine.user_data["router"]
+}

@@ -28,7 +28,11 @@ resource "aws_security_group" "router" {
 locals {
   balancer = aws_security_group.balancer.id
   router   = aws_security_group.router.id
-  flows = merge(local.enrols ? { enrolment = { from = local.router, to = var.control_plane.security_group_id, port = 9004, why = "certificates" } } : {}, {
+  tls_flows = merge(
+    var.tls_to_routers ? { s3-tls = { from = local.balancer, to = local.router, port = local.ports.s3_tls, why = "requests of tenants" } } : {},
+    local.console == null ? {} : { console = { from = local.balancer, to = local.router, port = local.ports.console, why = "the console" } },
+  )
+  flows = merge(local.tls_flows, local.enrols ? { enrolment = { from = local.router, to = var.control_plane.security_group_id, port = 9004, why = "certificates" } } : {}, {
     s3      = { from = local.balancer, to = local.router, port = local.ports.s3, why = "requests of tenants" }
     probes  = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.s3, why = "probes" }
     admin   = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.admin, why = "checks during rollouts" }

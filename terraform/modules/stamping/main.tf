@@ -24,7 +24,7 @@ resource "aws_iam_policy" "boundary" {
   tags        = var.tags
   policy = jsonencode({
     Version = "2012-10-17"
-    Statement = [
+    Statement = concat([
       { Effect = "Allow", Action = "s3:GetObject", Resource = "arn:aws:s3:::${trimprefix(var.build.source, "s3://")}/*/bulkhead-cell" },
       { Effect = "Allow", Action = "secretsmanager:GetSecretValue", Resource = concat(local.secrets, var.machine_token[*], var.authority[*]) },
       {
@@ -33,7 +33,16 @@ resource "aws_iam_policy" "boundary" {
         Resource  = var.kms_key_arn
         Condition = { StringEquals = { "kms:ViaService" = local.via.secretsmanager } }
       },
-    ]
+      ], [
+      for enabled in [var.network.session_manager] : {
+        Effect = "Allow"
+        Action = [
+          "ssm:UpdateInstanceInformation", "ssmmessages:CreateControlChannel", "ssmmessages:CreateDataChannel", "ssmmessages:OpenControlChannel",
+          "ssmmessages:OpenDataChannel",
+        ]
+        Resource = "*"
+      } if enabled
+    ])
   })
 }
 

@@ -21,6 +21,7 @@ variable "network" {
     s3_prefix_list_id           = string
     secrets_security_group_id   = string
     outbound_security_group_ids = optional(object({ cell = string, router = string, control = string }))
+    session_manager             = optional(bool, false)
   })
 }
 

@@ -8,17 +8,19 @@ locals {
 }
 
 module "machine" {
-  source      = "../machine"
-  name        = "${var.name}-worker"
-  program     = "bulkhead-worker"
-  region      = var.network.region
-  build       = var.build
-  kms_key_arn = var.kms_key_arn
-  authority   = var.secrets.authority
-  enrolment   = { addresses = var.control_plane.enrolment, role = "worker", token_file = "worker.token" }
-  secrets     = { "worker.token" = var.secrets.worker_token }
-  uses_role   = length(var.backup_policy_arns) > 0
-  tags        = local.tags
+  source          = "../machine"
+  name            = "${var.name}-worker"
+  program         = "bulkhead-worker"
+  region          = var.network.region
+  build           = var.build
+  kms_key_arn     = var.kms_key_arn
+  authority       = var.secrets.authority
+  session_manager = var.network.session_manager
+  enrolment       = { addresses = var.control_plane.enrolment, role = "worker", token_file = "worker.token" }
+  files           = var.fleet_file.worker.files
+  secrets         = merge(var.fleet_file.worker.secrets, { "worker.token" = var.secrets.worker_token })
+  uses_role       = length(var.backup_policy_arns) > 0
+  tags            = local.tags
   configs = {
     for name in keys(local.workers) : name => templatefile("${path.module}/config.toml.tftpl", {
       name = name, region = var.network.region, port = local.admin_port, control_plane = jsonencode(var.control_plane.api)
