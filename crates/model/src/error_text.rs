@@ -17,6 +17,12 @@ pub const UNKNOWN_CALL_MESSAGE: &str = "a message of the move cannot be read: Se
 pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
 /// The text of [`TransferErrorCode::TicketRevoked`].
 pub const TICKET_REVOKED_MESSAGE: &str = "the ticket was revoked because a newer job has begun";
+/// A cell's response to a request that gives an access key a secret from before `account rekey`.
+pub const REVOKED_SECRET_MESSAGE: &str = "A rekey of the account has revoked this secret. Choose a new one.";
+
+pub fn is_revoked_secret(message: &str) -> bool {
+    message.contains(REVOKED_SECRET_MESSAGE.trim_end_matches('.'))
+}
 
 /// Whether another S3 service's `400` for a plain GET says that the object needs its owner's key (SSE-C). Services have
 /// no error code for that.

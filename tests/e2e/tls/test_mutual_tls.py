@@ -12,6 +12,7 @@ from support.fleet import dev_options, set_table_keys, wait
 from support.internal_calls import call_as
 from support.processes import http_request, processes, tls_client, wait_until_ready
 from support.tools import REPOSITORY, run_tool
+from support.traffic import uninterrupted_writes
 
 pytestmark = dev_options("--mutual-tls")
 
@@ -139,3 +140,38 @@ def test_machine_on_aws_gets_a_certificate_only_for_its_own_role_and_address(fle
     fleet.nodes("kill", "c1")
     wait("the write-off", lambda: fleet.run("cell", "write-off", "c1", "--yes"))
     assert "was written off" in request("node.c1")
+
+
+def test_tokens_and_cell_key_are_replaced_by_editing_their_files(fleet, account):
+    """Follows "Fleets that you configure yourself" in docs/operators/secrets.md."""
+    account.bucket("kept")
+    bodies = account.fill("kept", 2)
+    cell = account.cell()
+    node = next(node for node in processes(fleet, role="cell") if node.cell == cell)
+    [key_file] = Path(fleet.data).rglob(f"{cell}/cell.key")
+    tls = Path(fleet.data, "tls")
+    operator = tls_client(tls / "ca.crt", tls / "fleet.crt", tls / "fleet.key")
+    addresses = [process.addresses.get("admin") or process.addresses["api"] for process in processes(fleet)]
+
+    def write(file, *lines):
+        file.with_suffix(".new").write_text("\n".join(lines))
+        file.with_suffix(".new").chmod(0o600)
+        file.with_suffix(".new").replace(file)
+        for address in addresses:
+            assert http_request(address, "POST", "/reload", operator)[0] < 300
+
+    old_admin_token = key_file.with_name("admin.token").read_text().strip()
+    with uninterrupted_writes(account):
+        for file in (key_file.with_name("admin.token"), key_file.with_name("peer.token"), Path(fleet.data, "peer.token")):
+            old, new = file.read_text().strip(), os.urandom(32).hex()
+            for lines in ((old, new), (new, old), (new,)):
+                write(file, *lines)
+
+        old, new = key_file.read_text().strip(), os.urandom(32).hex()
+        write(key_file, old, new, old)
+        write(key_file, new, old)
+        wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
+
+    assert call_as(operator, node.addresses["admin"], "GET", "/admin/v1/status", token=old_admin_token) == 401
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+    account.assert_holds("kept", bodies)

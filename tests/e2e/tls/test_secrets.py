@@ -121,8 +121,13 @@ def test_fleet_file_cannot_bring_back_a_secret_after_a_rekey(fleet, scratch):
     fleet_file.write_text('[accounts.team]\nemail = "team@example.org"\nkeys.team-key.secret = { file = "secret" }\n')
     wait("the newest format", lambda: fleet.run("apply", fleet_file))
 
-    fleet.run("account", "rekey", "team@example.org", "--yes")
+    [new_key] = fleet.json("account", "rekey", "team@example.org", "--yes")["keys"]
+    key = fleet.json("account", "show", "team@example.org") | new_key
 
-    assert "has revoked this secret" in fleet.fails("apply", fleet_file)
+    assert "has revoked the one in the file" in fleet.run("apply", fleet_file).output
+    assert "revoked" in fleet.fails("key", "create", key["account_id"], "--key-id", "other-key", "--secret-file", secret_file)
+    assert error(Account(fleet, key | {"secret_access_key": "the-stolen-secret"}).s3.list_buckets) == "SignatureDoesNotMatch"
+
     secret_file.write_text("a-secret-that-is-new")
-    assert "team-key" in fleet.run("apply", fleet_file).stdout
+    fleet.run("apply", fleet_file)
+    wait("the new secret", Account(fleet, key | {"secret_access_key": "a-secret-that-is-new"}).s3.list_buckets)

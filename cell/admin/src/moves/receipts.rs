@@ -5,7 +5,7 @@
 //! replicated, after which a lifecycle rule could delete its only copy.
 
 use super::{TransferService, error::TransferError, replicas::SourceBucket};
-use bulkhead_cell_index::{record::BucketId, view::IndexView};
+use bulkhead_cell_index::{keys, record::BucketId};
 use bulkhead_cell_ops::encryption::Secret;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
@@ -20,13 +20,14 @@ pub(super) fn receipt_from(secret: &Secret) -> u128 {
     signing::digest(&secret.derive_bytes::<32>("receipt for a replica", &[]))
 }
 
-/// Derives the secrets of one bucket's replicas.
-pub(super) struct ReceiptKey(Secret, BucketId);
+/// Derives the secrets of one bucket's replicas in one job. Versions that must be sent again get a new job, in which
+/// earlier receipts are invalid.
+pub(super) struct ReceiptKey(Secret);
 
 impl ReceiptKey {
     /// `position` is that of the version in its queue.
     pub(super) fn secret(&self, position: &[u8], attributes_hash: u64, destination: &str) -> Secret {
-        let replica = call::encode(&(self.1.0, position, attributes_hash, destination));
+        let replica = call::encode(&(position, attributes_hash, destination));
         Secret::new(self.0.derive_bytes("secret of a replica", &replica))
     }
 }
@@ -38,7 +39,10 @@ impl TransferService {
             return Ok(None);
         }
         let account_secret = self.node.cell_key.account_secret(source.view.reader(), source.bucket.owner)?;
-        Ok(Some(ReceiptKey(Secret::new(account_secret), source.bucket.id)))
+        let job =
+            keys::meta::latest_replication_job(source.bucket.owner).get(source.view.reader())?.unwrap_or_default();
+        let scope = call::encode(&(source.bucket.id.0, job.0));
+        Ok(Some(ReceiptKey(Secret::new(Secret::new(account_secret).derive_bytes("key of receipts", &scope)))))
     }
 
     /// Returns the outcomes that the receipts prove. The other versions stay in their queue, and are sent again.
@@ -52,7 +56,7 @@ impl TransferService {
             return Ok(outcomes);
         }
 
-        let view: IndexView = self.node.index.linearizable_view(self.deadline()).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let Some(source) = SourceBucket::load(view, bucket)? else { return Ok(Vec::new()) };
         let Some(key) = self.receipt_key(&source)? else { return Ok(outcomes) };
 

@@ -156,7 +156,7 @@ impl IdentityEdit<'_> {
         if let Some(SecretAccessKey(secret)) = &request.secret_access_key {
             let revocation = revocation_of_key_secret(self.account, secret);
             if load_restriction_state(self.view.reader(), self.account, &revocation)?.is_some() {
-                return Err(invalid("A rekey of the account has revoked this secret. Choose a new one.".into()));
+                return Err(invalid(bulkhead_model::error_text::REVOKED_SECRET_MESSAGE.into()));
             }
         }
 

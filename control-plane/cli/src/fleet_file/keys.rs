@@ -11,7 +11,8 @@ use crate::{CliError, Connection, custom_key::secret_from_text, endpoints::accou
 use bulkhead_control_plane::http::periods::{format_with_millis, parse_time};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::custom_keys::{CustomKey, KeyOutcome, SetKey},
+    api::custom_keys::{CustomKey, KeyOutcome, SavedKey, SetKey},
+    error_text::is_revoked_secret,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Value;
@@ -136,10 +137,17 @@ pub async fn plan(
                     plan.warnings.push(format!("access key {id} stays disabled. See `bulkhead key enable`."));
                 }
 
-                let request = change_request(&key, current, account_key);
-                let dry_run = SetKey { dry_run: true, ..request.clone() };
-                let endpoint = accounts::SET_CUSTOM_KEY.with_ids(&current.account_id);
-                let result = api.call_with_body(endpoint, &dry_run).await;
+                let mut request = change_request(&key, current, account_key);
+                let mut result = dry_run(api, current.account_id, &request).await;
+                // This is no error, because a standalone server applies its file at every start.
+                if result.as_ref().is_err_and(|error| is_revoked_secret(&error.to_string())) {
+                    plan.warnings.push(format!(
+                        "access key {id} keeps its present secret, because `bulkhead account rekey` has revoked the \
+                         one in the file. Put a new secret into the file."
+                    ));
+                    request.secret_access_key = None;
+                    result = dry_run(api, current.account_id, &request).await;
+                }
                 if result.map_err(|error| account.error(&key.path, error))?.outcome == KeyOutcome::Unchanged {
                     continue;
                 }
@@ -154,6 +162,10 @@ pub async fn plan(
     let position = account.source.position(&["accounts", account.label]);
     plan.add_unlisted(position, Action::ChangeAccount(account_key.clone(), AccountChange::RecordKeyIds(ids)));
     Ok(())
+}
+
+async fn dry_run(api: &Connection, account: AccountId, request: &SetKey) -> Result<SavedKey, CliError> {
+    api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &SetKey { dry_run: true, ..request.clone() }).await
 }
 
 /// Returns the request that gives an existing key the values in the file, and keeps its others.

@@ -290,6 +290,11 @@ impl Repair<'_> {
             let chain = repository.chain_handle(&Chain::load(repository, account, name).await?);
             let chain_search = async {
                 repository.require_key_of(&format!("{account}/{}", chain.name))?;
+                // A worker could have created this folder, to get the key and the ticket of an unsigned chain.
+                if chain.index_file_count == 0 {
+                    return Ok(());
+                }
+
                 let terms = repository.job_terms(&chain, ChainPurpose::Read)?;
                 repository.confirm_missing_files(&self.search(None, Some(chain), terms).await?).await
             };

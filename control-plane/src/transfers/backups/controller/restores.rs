@@ -317,6 +317,11 @@ async fn read_back(
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     jobs::verify_chain(cx, (repository, repository.chain_handle(chain)), cell_client, ReadBackChain).await?;
+    let last_summary = chain.index_file_summaries.last();
+    if last_summary.is_some_and(|(summary, _)| cx.transfer_dispatcher.may_read_data(&summary.regions)) {
+        chain.authenticate_contents(repository).boxed().await?;
+    }
+
     outcome.objects = restore.backup_point.objects;
     outcome.bytes = restore.backup_point.bytes;
 

@@ -77,10 +77,15 @@ async fn change_source_of_standby(
     let switched_at = running_move.context("the move has ended")?.step_entered_at;
 
     target.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: copy_client.feed_consumer_name() }).await?;
+    let feed_end = source.status().await?.feed_end;
     let mut update_job =
         UpdateJob::start(cx, (source, &copy_client), ImportSession::begin(&copy_client, record.start_epoch).await?);
     while update_job.next_sync_point(&cx.env.clock).await?.is_none() {}
     drop(update_job);
+
+    // The sync point is only the worker's word, and changes that are missing now would never be sent.
+    let copy_status = copy_client.status().await?;
+    anyhow::ensure!(copy_status.next_feed_entry >= Some(feed_end), "the standby has not received all changes");
 
     let first_entry_after_move = target.status().await?.first_feed_entry_as_owner;
     let parameters = PresenceCommandParams {
@@ -90,10 +95,7 @@ async fn change_source_of_standby(
     };
 
     copy_client
-        .call::<AccountStatus>(&Call::ChangeSource {
-            step: copy_client.status().await?.import_step,
-            params: parameters,
-        })
+        .call::<AccountStatus>(&Call::ChangeSource { step: copy_status.import_step, params: parameters })
         .await?;
 
     let expected = (record.start_epoch, StandbyPhase::Clearing);

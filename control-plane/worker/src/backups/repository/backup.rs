@@ -45,6 +45,11 @@ pub async fn back_up(
     let newest_chain = repository.list_chains(account).await?.pop();
     let history = repository.history(account).await?;
     if let Some((name, started_at)) = newest_chain.clone() {
+        // Do not go back to a key that a rotation has replaced, or let the newer backups expire unread.
+        if let Err(error) = repository.require_key_of(&format!("{account}/{name}")) {
+            return Err(BackupError::Unavailable(format!("{error}, or set a new backup target")));
+        }
+
         // A worker may have completed a full backup while the control plane was down. Detect this, so that the full
         // backup is not repeated.
         let is_new_unrecorded_chain = started_at >= source.due_at && Some(&name) > source.last_recorded_chain.as_ref();

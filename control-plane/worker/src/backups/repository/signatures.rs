@@ -74,7 +74,7 @@ impl Chain {
 
     /// Checks that the pages up to the last backup are authentic and complete, and so is a random sample of their
     /// chunks. Reading all chunks would send every backup through the control plane.
-    pub(super) async fn authenticate_contents(&self, repository: &BackupRepository) -> Result<(), BackupError> {
+    pub async fn authenticate_contents(&self, repository: &BackupRepository) -> Result<(), BackupError> {
         let Some(key) = self.signing_key(repository) else { return Ok(()) };
         let Some(last_index) = self.backup_points().pop().map(|point| point.last_index_number) else { return Ok(()) };
         let locations = self.page_locations().into_iter().take_while(|(index, _)| *index <= last_index);

@@ -16,12 +16,11 @@ async fn signing_fixture() -> BackupFixture {
 #[tokio::test]
 async fn expired_chain_is_kept_if_the_worker_has_altered_its_successor() {
     type Alteration = fn(&mut FakeCell);
-    let cases: [(Alteration, bool); 5] = [
+    let cases: [(Alteration, bool); 4] = [
         (|_| {}, true),
         (|cell| cell.alters_chunks = true, false),
         (|cell| cell.alter_page = Some(|page| page.exported.page = Some("other rows".into())), false),
         (|cell| cell.alter_page = Some(|page| page.catalogue.buckets.clear()), false),
-        (|cell| cell.alter_page = Some(|page| page.exported.page = None), false),
     ];
 
     for (number, (alter, is_authentic)) in cases.into_iter().enumerate() {
@@ -42,7 +41,8 @@ async fn expired_chain_is_kept_if_the_worker_has_altered_its_successor() {
 
 #[tokio::test]
 async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
-    let alterations: [fn(&mut BackupPage); 2] = [
+    let alterations: [fn(&mut BackupPage); 3] = [
+        |page| page.exported.page = None,
         |page| page.backup_signature = None,
         |page| page.digests.iter_mut().for_each(|digests| digests.account.rows += 1),
     ];
@@ -93,4 +93,5 @@ async fn chain_with_a_newer_key_is_reported_and_older_backups_stay_usable() {
     assert_eq!(listing.backups.points, std::slice::from_ref(&old_point));
     assert!(listing.unreadable_backup_error.is_some_and(|error| error.to_string().contains("newer backup key")));
     assert_eq!(fixture.restore(&old_repository, &old_point).await.0.objects, 1);
+    assert!(fixture.put_and_back_up(&old_repository, "c").await.is_err(), "the replaced key must not be used again");
 }
