@@ -175,6 +175,12 @@ def test_fleet_and_stamped_cell_are_applied_and_destroyed(aws):
         fleet_variables(aws)
         | {
             "outbound": [VAULT],
+            "session_manager": True,
+            "tls_to_routers": True,
+            "fleet_file": {
+                "path": str(REPOSITORY / "terraform/tests/fleet-files/fleet.toml"),
+                "secrets": secrets(aws, "fleet", "sso.secret", "backup.key", "backup.credentials"),
+            },
             "stamping": {
                 "loadtest_sha256": sha256("loadtest"),
                 "archive_sha256": sha256("archive"),
