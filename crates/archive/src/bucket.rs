@@ -17,7 +17,6 @@ use bulkhead_s3_client::{
 use bulkhead_service::{
     Env,
     client::{ClientError, ExternalClient},
-    tls,
 };
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
@@ -48,14 +47,8 @@ pub struct BucketClient {
 impl BucketClient {
     /// Creates a client for the bucket. Sends no request.
     pub fn new(profile: Profile, name: &str, monitor: Arc<ProgressMonitor>, env: Env) -> Result<Self> {
-        let load_tls_config = || {
-            profile
-                .ca_bundle
-                .as_deref()
-                .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
-        };
-        let tls_config = profile.origin.starts_with("https:").then(load_tls_config).transpose();
-        let client = ExternalClient::new(tls_config.map_err(|error| Error::Usage(error.to_string()))?);
+        let client = ExternalClient::for_url(&profile.origin, profile.ca_bundle.as_deref())
+            .map_err(|error| Error::Usage(error.to_string()))?;
         let (large_transfer_lock, has_responded) = Default::default();
         let name = name.into();
         let profile = profile.into();

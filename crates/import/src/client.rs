@@ -5,8 +5,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_s3_client::{Request, Signer, responses};
 use bulkhead_service::{
     Env,
-    client::{Body, ClientError, Connector, Pool, Transport as _, collect_body, full_body},
-    tls,
+    client::{Body, ClientError, ExternalClient, collect_body, full_body},
 };
 use bytes::Bytes;
 use http::{Method, Response, header::CONTENT_LENGTH};
@@ -96,7 +95,7 @@ struct Client {
     urls: Vec<String>,
     url_index: AtomicUsize,
     signer: Signer,
-    pool: Pool<Body>,
+    http: ExternalClient,
     env: Env,
     has_responded: AtomicBool,
 }
@@ -109,13 +108,8 @@ impl Client {
             return Err(Error::Usage(format!("the {side}'s URL must have the form http[s]://HOST[:PORT]")));
         }
 
-        let load_tls_config = || match &endpoint.ca_bundle {
-            Some(file) => tls::client_config_with_ca_file(file),
-            None => tls::client_config_with_system_roots(),
-        };
-        let tls_config = endpoint.url.starts_with("https:").then(load_tls_config).transpose();
-        let tls_config = tls_config.map_err(|error| Error::Usage(error.to_string()))?;
-        let pool = Pool::new(Connector::external(tls_config), None);
+        let http = ExternalClient::for_url(&endpoint.url, endpoint.ca_bundle.as_deref())
+            .map_err(|error| Error::Usage(error.to_string()))?;
 
         let Endpoint { region, access_key_id, secret_access_key, .. } = endpoint.clone();
         let signer = Signer { region, access_key_id, secret_access_key };
@@ -128,7 +122,7 @@ impl Client {
             urls,
             url_index: AtomicUsize::new(0),
             signer,
-            pool,
+            http,
             env,
             has_responded: AtomicBool::new(false),
         }))
@@ -242,7 +236,7 @@ impl Call<'_> {
     }
 
     async fn start(&self, stream: Option<(Body, u64)>) -> Result<Response<Body>> {
-        let Client { urls, url_index, signer, pool, env, has_responded, .. } = self.client;
+        let Client { urls, url_index, signer, http: client, env, has_responded, .. } = self.client;
         let index = url_index.load(Relaxed);
         let signed = self.request.sign(signer, &urls[index % urls.len()], env.clock.wall_time());
         let (mut head, bytes) = signed.map_err(|cause| self.connection_error(cause))?.into_parts();
@@ -252,7 +246,7 @@ impl Call<'_> {
             head.headers.insert(CONTENT_LENGTH, size.into());
         }
 
-        let response = pool.send(http::Request::from_parts(head, body)).await;
+        let response = client.send(http::Request::from_parts(head, body)).await;
         has_responded.fetch_or(response.is_ok(), Relaxed);
         url_index.fetch_max(index + usize::from(response.is_err()), Relaxed);
         response.map_err(|cause| self.connection_error(cause))

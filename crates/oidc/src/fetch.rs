@@ -7,14 +7,10 @@ use crate::{
 };
 use bulkhead_service::{
     Env,
-    buffers::BufferSizePolicy,
-    client::{self, ClientError, Connector, Pool},
-    tls,
+    client::{ExternalClient, collect_body, full_body},
 };
 use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Collected, Limited};
 use serde::Deserialize;
 
 /// The path at which a Kubernetes API server publishes its keys.
@@ -36,62 +32,52 @@ struct DiscoveryDocument {
 /// # Errors
 /// If the issuer is not allowed, cannot be reached, or returns an unusable response.
 pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) -> Result<IssuerKeys, TokenError> {
-    let pool = connection_pool_for(env, issuer).await?;
+    let client = client_for(env, issuer).await?;
     let base = issuer.trim_end_matches('/');
     let url = format!("{base}/.well-known/openid-configuration");
-    let discovery: DiscoveryDocument = serde_json::from_slice(&get(&pool, hosts, &url).await?)
+    let discovery: DiscoveryDocument = serde_json::from_slice(&get(&client, hosts, &url).await?)
         .map_err(|error| provider_error(&url, format_args!("is not a valid discovery document: {error}")))?;
     if discovery.issuer != issuer {
         return Err(provider_error(&url, format_args!("belongs to another issuer, {}", discovery.issuer)));
     }
 
     match hosts.check(&discovery.jwks_uri) {
-        Ok(()) if issuer.starts_with("https://") => fetch_key_set(&pool, hosts, &discovery.jwks_uri).await,
-        Ok(()) => {
-            fetch_key_set(&connection_pool_for(env, &discovery.jwks_uri).await?, hosts, &discovery.jwks_uri).await
-        }
+        Ok(()) if issuer.starts_with("https://") => fetch_key_set(&client, hosts, &discovery.jwks_uri).await,
+        Ok(()) => fetch_key_set(&client_for(env, &discovery.jwks_uri).await?, hosts, &discovery.jwks_uri).await,
         // The host in `jwks_uri` is not allowed. By default, each Kubernetes API server puts its own IP address there,
         // but also serves the keys under the issuer's URL, so try that. Keep the issuer's path, because other paths on
         // its host may belong to another party.
         Err(rejection) if discovery.jwks_uri.ends_with(KUBERNETES_KEYS_PATH) => {
-            let keys = fetch_key_set(&pool, hosts, &format!("{base}{KUBERNETES_KEYS_PATH}")).await;
+            let keys = fetch_key_set(&client, hosts, &format!("{base}{KUBERNETES_KEYS_PATH}")).await;
             keys.map_err(|error| TokenError::IssuerUnreachable(format!("{error} {rejection}")))
         }
         Err(rejection) => Err(rejection),
     }
 }
 
-async fn connection_pool_for(env: &Env, url: &str) -> Result<Pool<client::Body>, TokenError> {
-    let tls = if url.starts_with("https://") {
-        let tls_config = env.tasks.run_blocking_work(tls::client_config_with_system_roots).await;
-        let tls_config = tls_config
-            .map_err(|error| error.to_string())
-            .and_then(|tls_config| tls_config.map_err(|error| error.to_string()));
-        Some(tls_config.map_err(|reason| {
-            TokenError::IssuerUnreachable(format!("TLS certificates cannot be verified: {reason}."))
-        })?)
-    } else {
-        None
-    };
-
-    Ok(Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(ISSUER_HEADER_BYTES_MAX))))
+async fn client_for(env: &Env, url: &str) -> Result<ExternalClient, TokenError> {
+    let url = url.to_owned();
+    let client = env.tasks.run_blocking_work(move || ExternalClient::for_url(&url, None)).await;
+    let client = client.map_err(|error| error.to_string()).and_then(|client| client.map_err(|error| error.to_string()));
+    let client = client
+        .map_err(|reason| TokenError::IssuerUnreachable(format!("TLS certificates cannot be verified: {reason}.")))?;
+    Ok(client.with_header_limit(ISSUER_HEADER_BYTES_MAX))
 }
 
-async fn fetch_key_set(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<IssuerKeys, TokenError> {
-    let document = get(pool, hosts, url).await?;
+async fn fetch_key_set(client: &ExternalClient, hosts: &AllowedHosts, url: &str) -> Result<IssuerKeys, TokenError> {
+    let document = get(client, hosts, url).await?;
     IssuerKeys::parse(&document).map_err(|reason| provider_error(url, format_args!("has no usable keys: {reason}")))
 }
 
-async fn get(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<Bytes, TokenError> {
+async fn get(client: &ExternalClient, hosts: &AllowedHosts, url: &str) -> Result<Bytes, TokenError> {
     hosts.check(url)?;
     let invalid_url = || provider_error(url, format_args!("is not a valid URL"));
-    let mut request = Request::new(client::full_body(Bytes::new()));
+    let mut request = Request::new(full_body(Bytes::new()));
     *request.uri_mut() = url.parse::<Uri>().map_err(|_| invalid_url())?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(ACCEPTED_TYPES));
 
-    let response = pool.request(request).await;
-    let response = response
-        .map_err(|error| provider_error(url, format_args!("cannot be read: {}", ClientError::from_pool(&error))))?;
+    let response = client.send(request).await;
+    let response = response.map_err(|error| provider_error(url, format_args!("cannot be read: {error}")))?;
     if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
         return Err(provider_error(
             url,
@@ -103,16 +89,8 @@ async fn get(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Resu
         return Err(provider_error(url, format_args!("returned status {}", response.status())));
     }
 
-    let body_error =
-        || provider_error(url, format_args!("is truncated or larger than {ISSUER_DOCUMENT_BYTES_MAX} bytes"));
-    read_body(response.into_body()).await.ok_or_else(body_error)
-}
-
-/// Reads a body up to the size limit. The future is boxed because the compiler cannot otherwise prove that it is
-/// `Send`.
-fn read_body(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Option<Bytes>> {
-    let collect = Limited::new(body, ISSUER_DOCUMENT_BYTES_MAX).collect();
-    collect.map(|result| result.ok().map(Collected::to_bytes)).boxed()
+    let body = collect_body(response.into_body(), ISSUER_DOCUMENT_BYTES_MAX).await;
+    body.map_err(|_| provider_error(url, format_args!("is truncated or larger than {ISSUER_DOCUMENT_BYTES_MAX} bytes")))
 }
 
 fn provider_error(url: &str, reason: std::fmt::Arguments<'_>) -> TokenError {

@@ -81,8 +81,13 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LINGER_BYTES_MAX: usize = 4 << 20;
 
-/// The timeout for establishing a connection.
+/// The timeout for establishing a connection within the fleet.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for establishing a connection to one address of a server outside the fleet.
+pub const EXTERNAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one address of a host may be silent before the next is tried as well, and how many are tried.
+pub const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub const CONNECT_ADDRESSES_MAX: usize = 16;
 /// Idle pooled connections are closed after this time. It must be well below [`IDLE_TIMEOUT`], or a request could be
 /// sent just as the server closes the connection.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);

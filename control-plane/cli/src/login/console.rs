@@ -5,17 +5,12 @@ use crate::{
     limits::{API_RESPONSE_BYTES_MAX, CONSOLE_TIMEOUT},
 };
 use bulkhead_model::api::error::{ApiError, UNKNOWN_ERROR_CODE};
-use bulkhead_service::{
-    client::{self, Body, ClientError, Connector, Pool},
-    tls,
-};
+use bulkhead_service::client::{self, Body, ClientError, ExternalClient};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, Method, Request, Response, Uri, header};
-use http_body_util::BodyExt as _;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
-    error::Error,
     fmt,
     net::IpAddr,
     path::{Path, PathBuf},
@@ -72,11 +67,8 @@ pub struct ConsoleConnectionSettings {
 impl ConsoleConnectionSettings {
     /// Creates a client for the console without sending any request.
     pub fn into_client(self) -> Result<ConsoleClient, CliError> {
-        let load_tls_config = || {
-            self.ca_bundle.as_deref().map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
-        };
-        let tls_config = self.url.has_tls().then(load_tls_config).transpose()?;
-        Ok(ConsoleClient { settings: self, pool: Pool::new(Connector::external(tls_config), None) })
+        let client = ExternalClient::for_url(&self.url.0, self.ca_bundle.as_deref())?;
+        Ok(ConsoleClient { settings: self, client })
     }
 
     /// Returns the `bulkhead login` command for this console, without the options that select an account or the
@@ -90,7 +82,7 @@ impl ConsoleConnectionSettings {
 /// A client for a console. It follows no redirects and does not retry.
 pub struct ConsoleClient {
     pub settings: ConsoleConnectionSettings,
-    pool: Pool<Body>,
+    client: ExternalClient,
 }
 
 impl ConsoleClient {
@@ -106,12 +98,11 @@ impl ConsoleClient {
         path: &str,
         mut request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let pool = self.pool.clone();
+        let client = self.client.clone();
         let uri = format!("{}{path}", self.settings.url).parse::<Uri>();
         Box::pin(async move {
             *request.uri_mut() = uri.map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
-            let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
-            Ok(response.map(box_body))
+            client.send(request).await
         })
     }
 
@@ -148,10 +139,6 @@ pub fn post_request(content_type: &'static str, body: String) -> Request<Body> {
     *request.method_mut() = Method::POST;
     request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     request
-}
-
-fn box_body(body: client::ResponseBody<Body>) -> Body {
-    body.map_err(Box::<dyn Error + Send + Sync>::from).boxed_unsync()
 }
 
 fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, ClientError> {

@@ -4,6 +4,7 @@
 use super::{
     proxy::{Proxy, TcpConnector},
     resolver::Resolver,
+    tcp::DirectConnector,
 };
 use crate::{
     limits,
@@ -14,7 +15,7 @@ use http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::{
-    client::legacy::connect::{Connected, Connection, HttpConnector},
+    client::legacy::connect::{Connected, Connection},
     rt::TokioIo,
 };
 use std::{
@@ -57,42 +58,25 @@ impl Connector {
     /// socket's receive buffer; by default the kernel chooses the size, which can be megabytes. The connector never
     /// uses a proxy, so it is only for connections within the fleet.
     pub fn internal(tls: Option<ClientTls>, receive_buffer_bytes: Option<usize>) -> Self {
-        Self::with_options(None, Resolver::Unrestricted, tls, receive_buffer_bytes)
+        let timeout_per_address = limits::CONNECT_TIMEOUT;
+        let direct = DirectConnector { resolver: Resolver::Unrestricted, timeout_per_address, receive_buffer_bytes };
+        Self::with_options(direct, None, tls)
     }
 
     /// Returns a connector for servers outside the fleet. It honours `HTTPS_PROXY` and `NO_PROXY`.
-    pub fn external(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::Unrestricted, tls.map(ClientTls::from), None)
+    pub(super) fn external(resolver: Resolver, tls: Option<rustls::ClientConfig>) -> Self {
+        let timeout_per_address = limits::EXTERNAL_CONNECT_TIMEOUT;
+        let direct = DirectConnector { resolver, timeout_per_address, receive_buffer_bytes: None };
+        Self::with_options(direct, Proxy::from_environment(), tls.map(ClientTls::from))
     }
 
-    /// Like [`Connector::external`], but for host names whose DNS records a tenant may control. Rejects any name other
-    /// than `localhost` that resolves to this machine or to the cloud's instance metadata service. A proxy resolves
-    /// names itself, and must apply its own rules.
-    pub fn for_untrusted_hosts(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::RejectLocal, tls.map(ClientTls::from), None)
-    }
-
-    fn with_options(
-        proxy: Option<Proxy>,
-        resolver: Resolver,
-        tls: Option<ClientTls>,
-        receive_buffer_bytes: Option<usize>,
-    ) -> Self {
+    fn with_options(direct: DirectConnector, proxy: Option<Proxy>, tls: Option<ClientTls>) -> Self {
         if let Some(simulated_machine) = crate::simulated_machine::current_machine() {
             return Self::Custom(simulated_machine);
         }
 
-        let [direct, to_proxy] = [resolver, Resolver::Unrestricted].map(|resolver| {
-            let mut tcp = HttpConnector::new_with_resolver(resolver);
-            tcp.set_nodelay(true);
-            tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-            tcp.enforce_http(false);
-            tcp.set_recv_buffer_size(receive_buffer_bytes);
-            tcp
-        });
-
         let tls = tls.unwrap_or_else(|| tls::client_config_with_no_roots().into());
-        Self::Network { tcp: TcpConnector { direct, to_proxy, proxy: proxy.map(Arc::new) }, tls }
+        Self::Network { tcp: TcpConnector { direct, proxy: proxy.map(Arc::new) }, tls }
     }
 
     /// Returns a number that changes when this process's certificate or CA does.

@@ -11,6 +11,7 @@ mod failover;
 mod pool;
 mod proxy;
 mod resolver;
+mod tcp;
 mod transport;
 
 pub use connector::{AsyncStream, Connector, Dialer, NetworkStream, Stream};

@@ -6,12 +6,13 @@
 use super::{
     error::format_with_causes,
     resolver::{Resolver, is_local_address},
+    tcp::DirectConnector,
 };
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use http::{Uri, uri::Scheme};
 use hyper_util::{
     client::{
-        legacy::connect::{HttpConnector, proxy::Tunnel},
+        legacy::connect::proxy::Tunnel,
         proxy::matcher::{Intercept, Matcher},
     },
     rt::TokioIo,
@@ -84,8 +85,7 @@ fn is_local_host(host: &str) -> bool {
 /// The TCP connector that sits below TLS. It connects either directly or through a proxy tunnel.
 #[derive(Clone)]
 pub struct TcpConnector {
-    pub(super) direct: HttpConnector<Resolver>,
-    pub(super) to_proxy: HttpConnector<Resolver>,
+    pub(super) direct: DirectConnector,
     pub(super) proxy: Option<Arc<Proxy>>,
 }
 
@@ -106,7 +106,8 @@ impl tower::Service<Uri> for TcpConnector {
             return std::future::ready(Err(INVALID_PROXY_MESSAGE.into())).boxed();
         };
         let address = proxy_server.uri().clone();
-        let mut tunnel = Tunnel::new(address.clone(), self.to_proxy.clone());
+        let to_proxy = DirectConnector { resolver: Resolver::Unrestricted, ..self.direct };
+        let mut tunnel = Tunnel::new(address.clone(), to_proxy);
         if let Some(authorization) = proxy_server.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }

@@ -1,12 +1,9 @@
 //! Resolves host names, and optionally rejects those that resolve to local addresses. The connection uses the addresses
 //! that were checked, so a second DNS answer cannot replace them.
 
-use futures::future::BoxFuture;
-use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    task::{Context, Poll},
 };
 
 /// A DNS resolver. The variant determines which addresses a name may resolve to. An IP address in a URL is not
@@ -19,25 +16,17 @@ pub(super) enum Resolver {
     RejectLocal,
 }
 
-impl tower::Service<Name> for Resolver {
-    type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+impl Resolver {
+    pub(super) async fn resolve(self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
+        }
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, name: Name) -> Self::Future {
-        let rejects_local = *self == Self::RejectLocal;
-        let resolving = GaiResolver::new().call(name.clone());
-        Box::pin(async move {
-            let addresses: Vec<_> = resolving.await?.collect();
-            if rejects_local && !addresses.iter().all(|address| is_allowed(name.as_str(), address.ip())) {
-                return Err(io::Error::other("the host name resolves to an address that is not allowed"));
-            }
-            Ok(addresses.into_iter())
-        })
+        let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+        if self == Self::RejectLocal && !addresses.iter().all(|address| is_allowed(host, address.ip())) {
+            return Err(io::Error::other("the host name resolves to an address that is not allowed"));
+        }
+        Ok(addresses)
     }
 }
 

@@ -3,7 +3,7 @@
 //! The SDK exports from its own thread, outside tokio, so each HTTP request is spawned onto the tokio runtime.
 
 use super::{ProcessIdentity, TelemetryConfig, TelemetryError};
-use crate::{client::ExternalClient, limits, tls};
+use crate::{client::ExternalClient, limits};
 use async_trait::async_trait;
 use bulkhead_model::text::without_bom;
 use bytes::Bytes;
@@ -22,16 +22,10 @@ pub(super) fn tracer_provider(
     config: &TelemetryConfig,
     identity: &ProcessIdentity,
 ) -> Result<SdkTracerProvider, TelemetryError> {
-    let load_tls_config = || {
-        config
-            .otlp_ca_file
-            .as_deref()
-            .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
-    };
-    let tls_config = endpoint.starts_with("https://").then(load_tls_config).transpose();
+    let client = ExternalClient::for_url(endpoint, config.otlp_ca_file.as_deref());
     let client = RuntimeHttpClient {
         runtime: Handle::current(),
-        client: ExternalClient::new(tls_config.map_err(|error| TelemetryError::Export(error.to_string()))?),
+        client: client.map_err(|error| TelemetryError::Export(error.to_string()))?,
         headers: config.otlp_headers_file.as_deref().map(read_headers).transpose()?.unwrap_or_default(),
     };
 

@@ -9,10 +9,11 @@ use bulkhead_model::{api::error::ApiError, headers};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, ClientError, Connector, FailoverClient, Stream},
+    client::{Client, ClientError, Connector, ExternalClient, FailoverClient, Stream},
     http::{ListenerOptions, ServerHandle, serve},
 };
-use http::Method;
+use bytes::Bytes;
+use http::{Method, Request};
 use hyper_rustls::MaybeHttpsStream;
 use std::{net::SocketAddr, time::Duration};
 use tokio::net::TcpListener;
@@ -37,6 +38,7 @@ async fn respond_with_conflict() -> (StatusCode, Json<ApiError>) {
 async fn start_server(options: ListenerOptions) -> ServerHandle {
     let routes = Router::new()
         .route("/describe", post(echo_request))
+        .route("/user-agent", get(|headers: HeaderMap| async move { headers["user-agent"].as_bytes().to_vec() }))
         .route("/conflict", get(respond_with_conflict))
         .route("/broken", get(|| async { StatusCode::INTERNAL_SERVER_ERROR }))
         .route("/nothing", get(|| async { StatusCode::NO_CONTENT }))
@@ -49,6 +51,17 @@ async fn start_server(options: ListenerOptions) -> ServerHandle {
 async fn unused_address() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     listener.local_addr().expect("bound")
+}
+
+#[tokio::test]
+async fn external_call_has_a_user_agent_unless_the_caller_sets_one() {
+    let server = start_server(ListenerOptions::new("test")).await;
+    let url = format!("http://localhost:{}/user-agent", server.address.port());
+    let client = ExternalClient::for_untrusted_hosts(&url).expect("plain HTTP needs no CA");
+    for (request, expected) in [(Request::get(&url), "Bulkhead"), (Request::get(&url).header("user-agent", "a"), "a")] {
+        let response = client.call(request.body(Bytes::new()).expect("a request"), TIMEOUT, 100).await;
+        assert_eq!(response.expect("a response").body(), expected);
+    }
 }
 
 #[tokio::test]

@@ -8,15 +8,11 @@ use bulkhead_cell_limits::encryption::{
 };
 use bulkhead_model::text::without_bom;
 use bulkhead_service::{
-    buffers::BufferSizePolicy,
-    client::{self, ClientError, Connector, Pool},
+    client::{self, ExternalClient},
     env::Tasks,
-    tls,
 };
-use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Collected, Limited};
 use serde::Deserialize;
 use serde_json::Value;
 use std::{
@@ -121,7 +117,7 @@ enum AttemptOutcome {
 /// A Vault client for one root key.
 pub struct VaultClient {
     config: VaultKeyConfig,
-    pool: Pool<client::Body>,
+    client: ExternalClient,
     call_permits: Semaphore,
     tasks: Tasks,
 }
@@ -132,14 +128,11 @@ impl VaultClient {
     /// # Errors
     /// Fails if the CA certificates for verifying the server cannot be loaded.
     pub fn new(config: &VaultKeyConfig, directory: &Path, tasks: Tasks) -> Result<Self, String> {
-        let tls = config.address.starts_with("https://").then(|| match &config.ca_file {
-            Some(file) => tls::client_config_with_ca_file(&directory.join(file)),
-            None => tls::client_config_with_system_roots(),
-        });
-        let tls = tls.transpose().map_err(|error| error.to_string())?;
-        let pool = Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(VAULT_RESPONSE_BYTES_MAX)));
+        let ca_file = config.ca_file.as_ref().map(|file| directory.join(file));
+        let client = ExternalClient::for_url(&config.address, ca_file.as_deref()).map_err(|error| error.to_string())?;
+        let client = client.with_header_limit(VAULT_RESPONSE_BYTES_MAX);
         let config = VaultKeyConfig { token_file: directory.join(&config.token_file), ..config.clone() };
-        Ok(Self { config, pool, call_permits: Semaphore::new(VAULT_CONCURRENT_CALLS_MAX), tasks })
+        Ok(Self { config, client, call_permits: Semaphore::new(VAULT_CONCURRENT_CALLS_MAX), tasks })
     }
 
     /// # Errors
@@ -227,15 +220,16 @@ impl VaultClient {
             Err(reason) => return AttemptOutcome::Rejected(reason),
         };
 
-        let (head, body) = match self.pool.request(request).await {
+        let (head, body) = match self.client.send(request).await {
             Ok(response) => response.into_parts(),
             Err(reason) => {
-                let reason = format!("{address} cannot be reached: {}", ClientError::from_pool(&reason));
+                let reason = format!("{address} cannot be reached: {reason}");
                 return AttemptOutcome::Unavailable { reason, retry_after: Duration::ZERO };
             }
         };
 
-        let response: Value = serde_json::from_slice(&read_body(body).await.unwrap_or_default()).unwrap_or_default();
+        let body = client::collect_body(body, VAULT_RESPONSE_BYTES_MAX).await.unwrap_or_default();
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         // Quote only the `errors` field of the response, because other fields may contain secrets.
         let reason = format!("{address} rejected {action} with status {}: {}", head.status, response["errors"]);
         match head.status {
@@ -288,12 +282,6 @@ impl VaultClient {
             .body(client::full_body(body.to_owned()))
             .map_err(|error| format!("{address} is not a valid address: {error}"))
     }
-}
-
-/// Reads a response body. The future is boxed because the compiler cannot otherwise prove that it is `Send`.
-fn read_body(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Option<Bytes>> {
-    let read = Limited::new(body, VAULT_RESPONSE_BYTES_MAX).collect();
-    read.map(|read| read.ok().map(Collected::to_bytes)).boxed()
 }
 
 #[cfg(test)]
