@@ -1,6 +1,6 @@
 //! Builds requests whose path and query are encoded and sorted as Signature Version 4 requires.
 
-use crate::{QUERY_ENCODE_SET, Signer};
+use crate::{QUERY_ENCODE_SET, Signer, signer::GOOGLE_STORAGE_SERVICE};
 use bulkhead_model::Timestamp;
 use bulkhead_service::client::{Client, ClientError, full_body};
 use bytes::Bytes;
@@ -43,6 +43,11 @@ impl Request {
     pub fn iam(form: String) -> Self {
         let request = Self::new(Method::POST, "", "").header("content-type", "application/x-www-form-urlencoded");
         Self { service: "iam", ..request.body(form) }
+    }
+
+    /// Selects the signature of Google Cloud Storage, which rejects `x-goog-` headers in a request signed for S3.
+    pub fn for_google_storage(self) -> Self {
+        Self { service: GOOGLE_STORAGE_SERVICE, ..self }
     }
 
     /// Sets a query parameter.
@@ -200,6 +205,20 @@ mod tests {
             assert!(authorization.is_sensitive());
             assert!(authorization.to_str().expect("ASCII").ends_with(signature));
         }
+    }
+
+    /// The expected signature was computed with a separate implementation.
+    #[test]
+    fn google_storage_request_has_a_goog4_signature() {
+        let signer = Signer { region: "auto".into(), access_key_id: "id".into(), secret_access_key: "secret".into() };
+        let request = Request::new(Method::PUT, "b", "k").header("x-goog-if-generation-match", "0").body("body");
+        let headers = request.for_google_storage().signed_headers(&signer, "gcs.test", Timestamp(0)).expect("valid");
+        assert_eq!(
+            headers["authorization"],
+            "GOOG4-HMAC-SHA256 Credential=id/19700101/auto/storage/goog4_request, \
+             SignedHeaders=host;x-goog-content-sha256;x-goog-date;x-goog-if-generation-match, \
+             Signature=708069f30cf91099f51e9b5cff5e5360e34b0e814b2f7b54dff65feb132465c1"
+        );
     }
 
     #[test]

@@ -8,6 +8,32 @@ use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use time::{OffsetDateTime, macros::format_description};
 
+/// The service name that selects [`SignatureDialect::GOOGLE`].
+pub(crate) const GOOGLE_STORAGE_SERVICE: &str = "storage";
+
+/// The names in which Google's variant of Signature Version 4 differs from the original.
+struct SignatureDialect {
+    prefix: &'static str,
+    scope_terminator: &'static str,
+    date_header: &'static str,
+    payload_hash_header: &'static str,
+}
+
+impl SignatureDialect {
+    const AWS: Self = Self {
+        prefix: "AWS4",
+        scope_terminator: "aws4_request",
+        date_header: "x-amz-date",
+        payload_hash_header: "x-amz-content-sha256",
+    };
+    const GOOGLE: Self = Self {
+        prefix: "GOOG4",
+        scope_terminator: "goog4_request",
+        date_header: "x-goog-date",
+        payload_hash_header: "x-goog-content-sha256",
+    };
+}
+
 /// Credentials and region for signing.
 #[derive(Clone)]
 pub struct Signer {
@@ -24,14 +50,15 @@ impl Signer {
 
     /// The key that signs requests to `service`, such as `s3` or `kms`, at this time.
     pub fn signing_key(&self, service: &str, now: Timestamp) -> SigningKey {
+        let dialect = if service == GOOGLE_STORAGE_SERVICE { SignatureDialect::GOOGLE } else { SignatureDialect::AWS };
         let date = amz_date(now);
-        let parts = [&date[..8], self.region.as_str(), service, "aws4_request"];
+        let parts = [&date[..8], self.region.as_str(), service, dialect.scope_terminator];
         let scope = parts.join("/");
 
-        let secret = format!("AWS4{}", self.secret_access_key);
+        let secret = format!("{}{}", dialect.prefix, self.secret_access_key);
         let key = parts.iter().fold(secret.into_bytes(), |key, part| hmac(&key, part));
 
-        SigningKey { date, credential: format!("{}/{scope}", self.access_key_id), scope, key }
+        SigningKey { date, credential: format!("{}/{scope}", self.access_key_id), scope, key, dialect }
     }
 
     /// Signs a request, and returns `headers` together with the date, payload hash and `Authorization` headers.
@@ -49,12 +76,13 @@ impl Signer {
         now: Timestamp,
     ) -> Result<HeaderMap, ClientError> {
         let key = self.signing_key(service, now);
-        let payload_hash = match headers.iter().find(|(name, _)| *name == "x-amz-content-sha256") {
+        let SignatureDialect { date_header, payload_hash_header, .. } = key.dialect;
+        let payload_hash = match headers.iter().find(|(name, _)| *name == payload_hash_header) {
             Some((_, given_hash)) => given_hash.clone(),
             None => hex::encode(Sha256::digest(body)),
         };
 
-        let added_headers = [("x-amz-date", key.date.clone()), ("x-amz-content-sha256", payload_hash.clone())];
+        let added_headers = [(date_header, key.date.clone()), (payload_hash_header, payload_hash.clone())];
         let mut signed_headers =
             Vec::from_iter(headers.iter().cloned().chain(added_headers).collect::<BTreeMap<_, _>>());
         let request = CanonicalRequest {
@@ -102,6 +130,7 @@ pub struct SigningKey {
     pub credential: String,
     scope: String,
     key: Vec<u8>,
+    dialect: SignatureDialect,
 }
 
 impl SigningKey {
@@ -109,7 +138,8 @@ impl SigningKey {
     pub fn authorization(&self, request: &CanonicalRequest<'_>) -> String {
         let names = request.header_names();
         let signature = self.sign_request(request);
-        format!("AWS4-HMAC-SHA256 Credential={}, SignedHeaders={names}, Signature={signature}", self.credential)
+        let prefix = self.dialect.prefix;
+        format!("{prefix}-HMAC-SHA256 Credential={}, SignedHeaders={names}, Signature={signature}", self.credential)
     }
 
     /// The signature of a request, in hexadecimal.
@@ -121,7 +151,7 @@ impl SigningKey {
         let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{}\n{payload_hash}", request.header_names());
 
         let hash = hex::encode(Sha256::digest(canonical));
-        self.sign_text(&format!("AWS4-HMAC-SHA256\n{}\n{}\n{hash}", self.date, self.scope))
+        self.sign_text(&format!("{}-HMAC-SHA256\n{}\n{}\n{hash}", self.dialect.prefix, self.date, self.scope))
     }
 
     /// Returns the signature of an arbitrary text, such as the policy of a POST form, in hexadecimal.

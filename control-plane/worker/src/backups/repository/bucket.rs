@@ -18,16 +18,54 @@ use bulkhead_s3_client::{
     Request, Signer,
     responses::{Listing, ListingEntry, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
 };
-use bulkhead_service::{Env, client::ExternalClient, tls};
+use bulkhead_service::{Env, client::ExternalClient};
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{Method, Response, StatusCode, Uri};
+use md5::Md5;
 use sha2::{Digest as _, Sha256};
 use std::{ops::Range, path::Path};
 
 /// The file used to test conditional writes.
 const WRITE_TEST_FILE: &str = "write-probe";
 
+/// The services that need different requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Provider {
+    S3,
+    /// Cloudflare R2 has neither versioning nor object lock, and a token for one bucket may not ask about them.
+    R2,
+    /// Google Cloud Storage ignores `If-None-Match` in a PUT. Its conditions and deletions use generation numbers.
+    Gcs,
+}
+
+impl Provider {
+    pub fn from_url(url: &str) -> Self {
+        let uri: Uri = url.parse().unwrap_or_default();
+        match uri.host().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase() {
+            host if host.ends_with(".r2.cloudflarestorage.com") => Self::R2,
+            host if host.ends_with(".googleapis.com") => Self::Gcs,
+            _ => Self::S3,
+        }
+    }
+
+    /// The header that makes a PUT fail if the file exists.
+    fn create_only_header(self) -> (&'static str, &'static str) {
+        match self {
+            Self::S3 | Self::R2 => ("if-none-match", "*"),
+            Self::Gcs => ("x-goog-if-generation-match", "0"),
+        }
+    }
+
+    fn checksum_header(self, body: &[u8]) -> (&'static str, String) {
+        match self {
+            Self::S3 | Self::R2 => ("x-amz-checksum-sha256", BASE64.encode(Sha256::digest(body))),
+            Self::Gcs => ("content-md5", BASE64.encode(Md5::digest(body))),
+        }
+    }
+}
+
 pub struct BucketStore {
+    provider: Provider,
     /// The scheme and host of the store's URL.
     origin: String,
     /// `/BUCKET`, or empty if the bucket is part of the host name.
@@ -42,7 +80,7 @@ pub struct BucketStore {
 }
 
 impl BucketStore {
-    pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
+    pub async fn open(target: &BackupTarget, provider: Provider, env: &Env) -> Result<Self, BackupError> {
         let target_url = &target.location;
         let rejection = BackupError::Refused;
         let BucketLocation { origin, bucket_path, prefix } = BucketLocation::parse(target_url)
@@ -52,20 +90,16 @@ impl BucketStore {
             .as_ref()
             .ok_or_else(|| rejection("an S3 backup target requires --credentials-file".into()))?;
 
-        let tls_config = || {
-            target.ca_file.as_ref().map_or_else(tls::client_config_with_system_roots, |file| {
-                tls::client_config_with_ca_file(Path::new(file))
-            })
-        };
-        let tls_config =
-            origin.starts_with("https:").then(tls_config).transpose().map_err(|error| rejection(error.to_string()))?;
+        let client = ExternalClient::for_url(&origin, target.ca_file.as_deref().map(Path::new))
+            .map_err(|error| rejection(error.to_string()))?;
         let mut bucket = Self {
+            provider,
             origin,
             bucket_path,
             prefix,
             credentials: Credentials::open(credentials_file, &target.signing_region, target.ca_file.as_deref(), env)
                 .await?,
-            client: ExternalClient::new(tls_config),
+            client,
             lock_mode: None,
             env: env.clone(),
         };
@@ -74,15 +108,20 @@ impl BucketStore {
         if lock_config.is_some_and(|lock_config| lock_config.contains(">Enabled<")) {
             bucket.lock_mode = Some(if target.use_compliance_mode { "COMPLIANCE" } else { "GOVERNANCE" });
         } else if target.use_compliance_mode {
-            return Err(rejection(format!("--compliance requires object lock, which is not enabled on {target_url}")));
+            let state = if provider == Provider::S3 { "enabled" } else { "supported" };
+            return Err(rejection(format!("--compliance requires object lock, which is not {state} on {target_url}")));
         }
 
         Ok(bucket)
     }
 
     /// Fetches the XML document of a bucket setting. Returns `None` if the S3 service reports that the bucket has no
-    /// such setting, or does not implement it.
+    /// such setting, or does not implement it. R2 and GCS are not asked.
     async fn get_setting(&self, name: &str, expected_root_element: &str) -> Result<Option<String>, BackupError> {
+        if self.provider != Provider::S3 {
+            return Ok(None);
+        }
+
         let (status, body) = self.send(Method::GET, None, &[(name, "")], &[], Bytes::new()).await?;
         match (status, root_element_name(&body).as_deref(), parse_error(&body).code.as_str()) {
             (StatusCode::OK, Some(root_element), _) if root_element == expected_root_element => {
@@ -109,6 +148,7 @@ impl BucketStore {
         let request = Request::new(method, self.bucket_path.trim_start_matches('/'), &key).body(body);
         let request = query.iter().fold(request, |request, (name, value)| request.query(name, value));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let request = if self.provider == Provider::Gcs { request.for_google_storage() } else { request };
 
         let mut attempts = 1;
         loop {
@@ -177,11 +217,16 @@ impl BucketStore {
             }
         }
 
-        Err(BackupError::Refused(format!(
-            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another \
+        Err(self.unsafe_store_error("ignores"))
+    }
+
+    fn unsafe_store_error(&self, behaviour: &str) -> BackupError {
+        let header = if self.provider == Provider::Gcs { "x-goog-if-generation-match" } else { "If-None-Match" };
+        BackupError::Refused(format!(
+            "{} {behaviour} {header}, so backups could overwrite each other; upgrade that store or choose another \
              target",
             self.origin
-        )))
+        ))
     }
 
     async fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
@@ -205,9 +250,11 @@ impl BucketStore {
         retain_until: Option<Timestamp>,
     ) -> Result<bool, BackupError> {
         let body = bytes.clone();
-        let checksum = self.env.tasks.run_blocking_work(move || BASE64.encode(Sha256::digest(body))).await;
+        let provider = self.provider;
+        let checksum = self.env.tasks.run_blocking_work(move || provider.checksum_header(&body)).await;
         let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
-        let mut headers = vec![("if-none-match", "*".to_owned()), ("x-amz-checksum-sha256", checksum)];
+        let (condition, value) = provider.create_only_header();
+        let mut headers = vec![(condition, value.to_owned()), checksum];
         if let Some((mode, retain_until)) = self.lock_mode.zip(retain_until) {
             headers.extend([
                 ("x-amz-object-lock-mode", mode.into()),
@@ -218,6 +265,9 @@ impl BucketStore {
         match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
             (StatusCode::OK, _) => Ok(true),
             (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
+            (StatusCode::NOT_IMPLEMENTED, _) if name == WRITE_TEST_FILE => {
+                Err(self.unsafe_store_error("returned 501 Not Implemented for a PUT with"))
+            }
             response => Err(self.request_error(&format!("PUT {name}"), response)),
         }
     }
@@ -240,7 +290,10 @@ impl BucketStore {
     }
 
     async fn list_page(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
-        match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
+        // Without this header, GCS lists versions in a format of its own.
+        let needs_s3_format = self.provider == Provider::Gcs && query.iter().any(|(name, _)| *name == "versions");
+        let header = needs_s3_format.then(|| ("x-goog-interop-list-objects-format", "enabled".to_owned()));
+        match self.send(Method::GET, None, query, header.as_slice(), Bytes::new()).await? {
             (StatusCode::OK, body) => Listing::parse(&body)
                 .ok_or_else(|| BackupError::Unavailable(format!("{} returned an invalid S3 listing", self.origin))),
             response => Err(self.request_error("a list request", response)),
@@ -276,7 +329,10 @@ impl BucketStore {
         let versioning = self.get_setting("versioning", "VersioningConfiguration").await?;
         let has_versions = versioning.is_some_and(|versioning| versioning.contains("<Status>"));
         let prefix = format!("{}{prefix}", self.prefix);
-        let query = if has_versions {
+        // In GCS, every object has a generation, even without versioning.
+        let is_gcs = self.provider == Provider::Gcs;
+        let version_parameter = if is_gcs { Some("generation") } else { has_versions.then_some("versionId") };
+        let query = if version_parameter.is_some() {
             [("prefix", prefix.as_str()), ("versions", "")]
         } else {
             [("list-type", "2"), ("prefix", prefix.as_str())]
@@ -290,9 +346,11 @@ impl BucketStore {
 
             for ListingEntry { key, version_id, .. } in page.entries {
                 let name = key.strip_prefix(&self.prefix).unwrap_or(&key);
-                let version = has_versions.then_some(("versionId", version_id.as_str()));
+                let version = version_parameter.map(|parameter| (parameter, version_id.as_str()));
                 match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
                     (status, _) if status.is_success() => {}
+                    // Unlike S3, GCS reports an error if an earlier attempt has already deleted the file.
+                    (StatusCode::NOT_FOUND, body) if is_gcs && parse_error(&body).code == "NoSuchKey" => {}
                     response => return Err(self.request_error(&format!("DELETE {name}"), response)),
                 }
             }

@@ -1,7 +1,10 @@
 //! Reads and writes the files of a backup target, in a file system or a bucket. Files are created atomically and
 //! durably, and are never overwritten.
 
-use super::{BackupError, bucket::BucketStore};
+use super::{
+    BackupError,
+    bucket::{BucketStore, Provider},
+};
 use crate::limits::backups::{LISTED_NAMES_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupTarget;
 use bulkhead_model::Timestamp;
@@ -43,7 +46,8 @@ impl TargetStore {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let target_url = &target.location;
         if target_url.contains("://") {
-            return Ok(Self::Bucket(Box::new(BucketStore::open(target, env).await?)));
+            let bucket = BucketStore::open(target, Provider::from_url(target_url), env).await?;
+            return Ok(Self::Bucket(Box::new(bucket)));
         }
 
         if !Path::new(target_url).is_absolute() {

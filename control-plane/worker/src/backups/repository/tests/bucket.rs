@@ -6,7 +6,11 @@ use super::{
     serve,
 };
 use crate::{
-    backups::repository::{BackupError, BackupRepository, store::read_secret_file},
+    backups::repository::{
+        BackupError, BackupRepository,
+        bucket::{BucketStore, Provider},
+        store::{TargetStore, read_secret_file},
+    },
     limits::backups::S3_REQUEST_ATTEMPTS,
 };
 use bytes::Bytes;
@@ -128,4 +132,70 @@ async fn store_that_ignores_if_none_match_is_rejected() {
     let repository = fixture.open_repository().await;
     store.lock().ignores_if_none_match = true;
     assert!(repository.check_conditional_writes().await.is_err());
+}
+
+#[tokio::test]
+async fn store_that_does_not_implement_if_none_match_is_rejected() {
+    let faults = vec![fault("PUT", 501, "NotImplemented")];
+    let (fixture, store) = fixture_with_store(FakeS3 { faults, ..FakeS3::default() }).await;
+    let error = BackupRepository::create(fixture.target.clone(), &fixture.env).await.err();
+    assert!(matches!(error, Some(BackupError::Refused(reason)) if reason.contains("a PUT with If-None-Match")));
+    assert!(store.lock().files.is_empty());
+}
+
+#[test]
+fn provider_is_recognised_by_the_host_name() {
+    for (url, provider) in [
+        ("https://storage.googleapis.com/b/p", Provider::Gcs),
+        ("https://b.Storage.GoogleAPIs.com:443?style=virtual", Provider::Gcs),
+        ("https://0f.r2.cloudflarestorage.com/b", Provider::R2),
+        ("https://0f.eu.r2.cloudflarestorage.com/b", Provider::R2),
+        ("https://storage.googleapis.com.test/b", Provider::S3),
+        ("https://s3.test/b/0f.r2.cloudflarestorage.com", Provider::S3),
+    ] {
+        assert_eq!(Provider::from_url(url), provider, "{url}");
+    }
+}
+
+/// Opens a repository with one backup, and from then on treats the simulated store as `provider`, which its loopback
+/// address does not select.
+async fn open_as(provider: Provider, fixture: &BackupFixture, store: &Mutex<FakeS3>) -> BackupRepository {
+    let mut repository = fixture.open_repository().await;
+    fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    store.lock().denies_settings = true;
+    store.lock().is_gcs = provider == Provider::Gcs;
+    let bucket = BucketStore::open(&fixture.target, provider, &fixture.env).await.expect("opened");
+    repository.store = TargetStore::Bucket(Box::new(bucket));
+    repository
+}
+
+#[tokio::test]
+async fn r2_and_gcs_need_no_access_to_bucket_settings_and_never_overwrite() {
+    for provider in [Provider::R2, Provider::Gcs] {
+        let (fixture, store) = fixture_with_store(FakeS3::default()).await;
+        let repository = open_as(provider, &fixture, &store).await;
+        assert_eq!(repository.check_conditional_writes().await, Ok(()), "{provider:?}");
+        assert_eq!(repository.write("file", "first".into(), None).await, Ok(()));
+        assert!(repository.write("file", "second".into(), None).await.is_err());
+        assert_eq!(store.lock().files["fleet/file"], "first");
+
+        assert_eq!(repository.store.read_range("file", Some(1..3)).await, Ok(Some("ir".into())));
+        assert_eq!(repository.list_accounts().await, Ok(vec![account()]));
+        repository.remove_account(account()).await.expect("removed");
+        assert!(backup_files(&store).is_empty());
+
+        let mut target = fixture.target.clone();
+        assert!(BucketStore::open(&target, Provider::S3, &fixture.env).await.is_err());
+        target.use_compliance_mode = true;
+        assert!(matches!(BucketStore::open(&target, provider, &fixture.env).await, Err(BackupError::Refused(_))));
+    }
+}
+
+#[tokio::test]
+async fn removal_from_gcs_deletes_generations_and_survives_a_lost_response() {
+    let (fixture, store) = fixture_with_store(FakeS3 { has_versioning: true, ..FakeS3::default() }).await;
+    let repository = open_as(Provider::Gcs, &fixture, &store).await;
+    store.lock().faults = vec![Fault { takes_effect: true, ..fault("DELETE", 500, "InternalError") }];
+    repository.remove_account(account()).await.expect("removed");
+    assert!(backup_files(&store).is_empty() && store.lock().delete_markers.is_empty());
 }

@@ -23,6 +23,10 @@ pub struct FakeS3 {
     pub has_versioning: bool,
     pub ignores_if_none_match: bool,
     pub ignores_ranges: bool,
+    /// Rejects requests for the bucket's settings, as for a token that covers only objects.
+    pub denies_settings: bool,
+    /// Uses the headers and parameters of Google Cloud Storage.
+    pub is_gcs: bool,
     /// Injected faults. Each one applies to a single request.
     pub faults: Vec<Fault>,
 }
@@ -63,6 +67,11 @@ async fn handle(
 ) -> S3Response {
     let mut store = store.lock();
     let request = format!("{method} {uri}");
+    let has_header = |prefix| headers.keys().any(|name| name.as_str().starts_with(prefix));
+    if has_header("x-amz-") && has_header("x-goog-") {
+        return error_response(400, "ExcessHeaderValues");
+    }
+
     let fault = store
         .faults
         .iter()
@@ -71,7 +80,7 @@ async fn handle(
 
     let execute = || match uri.path().strip_prefix("/b/") {
         Some(key) => store.handle_object_request(&method, (key, &query), &headers, body),
-        None => store.handle_bucket_request(&query),
+        None => store.handle_bucket_request(&query, &headers),
     };
 
     let response = fault.as_ref().is_none_or(|fault| fault.takes_effect).then(execute);
@@ -87,7 +96,12 @@ impl FakeS3 {
         body: Bytes,
     ) -> S3Response {
         if method == Method::PUT {
-            if self.files.contains_key(key) && headers.contains_key("if-none-match") && !self.ignores_if_none_match {
+            let is_create_only = if self.is_gcs {
+                headers.get("x-goog-if-generation-match").is_some_and(|generation| generation == "0")
+            } else {
+                headers.contains_key("if-none-match") && !self.ignores_if_none_match
+            };
+            if self.files.contains_key(key) && is_create_only {
                 return error_response(412, "PreconditionFailed");
             }
             self.locked_keys.extend(headers.contains_key("x-amz-object-lock-mode").then(|| key.to_owned()));
@@ -96,7 +110,12 @@ impl FakeS3 {
         }
 
         if method == Method::DELETE {
-            if self.has_versioning && !query.contains_key("versionId") {
+            if self.is_gcs && !self.files.contains_key(key) {
+                return error_response(404, "NoSuchKey");
+            }
+
+            let version = query.get(if self.is_gcs { "generation" } else { "versionId" });
+            if self.has_versioning && version.is_none_or(|version| version != "v") {
                 self.delete_markers.insert(key.into());
             } else if !self.delete_markers.remove(key) {
                 self.files.remove(key);
@@ -114,7 +133,11 @@ impl FakeS3 {
         (StatusCode::PARTIAL_CONTENT, file.slice(first..file.len().min(last + 1)))
     }
 
-    fn handle_bucket_request(&self, query: &QueryParameters) -> S3Response {
+    fn handle_bucket_request(&self, query: &QueryParameters, headers: &HeaderMap) -> S3Response {
+        if self.denies_settings && !query.contains_key("prefix") {
+            return error_response(403, "AccessDenied");
+        }
+
         if query.contains_key("object-lock") {
             let enabled = xml_response("ObjectLockConfiguration", "<ObjectLockEnabled>Enabled</ObjectLockEnabled>");
             return if self.has_object_lock {
@@ -132,12 +155,13 @@ impl FakeS3 {
         }
 
         let prefix = &query["prefix"];
+        let uses_gcs_format = self.is_gcs && !headers.contains_key("x-goog-interop-list-objects-format");
+        let id = if uses_gcs_format { "Generation" } else { "VersionId" };
         let mut children = Vec::new();
         for key in self.files.keys().filter(|key| key.starts_with(prefix)) {
             let subdirectory = key[prefix.len()..].split_once('/').filter(|_| query.contains_key("delimiter"));
-            let entry_xml = |name: &str| {
-                format!("<{name}><Key>{key}</Key><VersionId>v</VersionId><Owner><ID>o</ID></Owner></{name}>")
-            };
+            let entry_xml =
+                |name: &str| format!("<{name}><Key>{key}</Key><{id}>v</{id}><Owner><ID>o</ID></Owner></{name}>");
             if query.contains_key("versions") {
                 children.extend(self.delete_markers.contains(key).then(|| entry_xml("DeleteMarker")));
                 children.push(entry_xml("Version"));
