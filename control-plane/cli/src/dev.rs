@@ -36,7 +36,7 @@ impl Command {
                 let shutdown_signal = shutdown::wait_for_signal();
                 let run_fleet = async {
                     println!("{}", local_fleet::up(data_dir, options).await?.render(false));
-                    std::future::pending::<Result<(), CliError>>().await
+                    local_fleet::watch_control_plane(data_dir).await
                 };
 
                 let result = tokio::select! {

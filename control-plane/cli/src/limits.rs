@@ -33,6 +33,8 @@ pub const DEV_UP_LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 pub const DATABASE_UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// `dev up` stops waiting for a node once the node has exited this many times.
 pub const DEV_NODE_EXITS_MAX: usize = 2;
+/// `dev up --foreground` fails once the control plane has been gone for this long. An upgrade restarts it sooner.
+pub const DEV_CONTROL_PLANE_MISSING_SECONDS_MAX: u32 = 5;
 /// The free disk space that a new local fleet requires. Cells reject writes when less than about 1 GiB is free.
 pub const NEW_FLEET_FREE_BYTES_MIN: u64 = 2 << 30;
 /// How often progress is printed when standard error is not a terminal.

@@ -12,6 +12,7 @@ mod data_dir;
 mod dns;
 mod down;
 mod env_file;
+mod foreground;
 mod layout;
 mod moved_data_dir;
 mod probe;
@@ -21,6 +22,7 @@ mod worker;
 
 pub use console::run_dev_console;
 pub use down::down;
+pub use foreground::watch_control_plane;
 pub use up::{UpOptions, up};
 
 use bulkhead_control_plane::provision::ProvisionError;
