@@ -132,6 +132,7 @@ drain_seconds = 10
 [endpoint.tls]
 listen = "0.0.0.0:9006"
 certificates = [{ certificate = "/etc/bulkhead/s3.crt", key = "/etc/bulkhead/s3.key" }]
+account_certificate = false
 redirect = false
 http2 = false
 

@@ -291,6 +291,7 @@ roles = { storage-admins = "admin", on-call = "operator", support = "read-only" 
 [dns]
 zone = "accounts.example.org"
 name_servers = ["ns1.example.org", "ns2.example.org"]
+acme_challenge_cname = "_acme-challenge.example.org"
 hand = 2
 ttl_seconds = 60
 routers = [{ name = "router-1", address = "192.0.2.1" }, { name = "router-2", address = "192.0.2.2" }]

@@ -55,6 +55,14 @@ impl Authority {
             };
         };
 
+        let is_child_of_origin = query.name.iter().count() == zone.origin.iter().count() + 1;
+        if is_child_of_origin && account_label.eq_ignore_ascii_case(b"_acme-challenge") {
+            return match zone.acme_challenge(query) {
+                Some(record) => LookupResult::Records(vec![record]),
+                None => LookupResult::NoData { soa: soa() },
+            };
+        }
+
         let Ok(account) = String::from_utf8_lossy(account_label).parse::<AccountId>() else {
             return LookupResult::NoSuchName { soa: soa() };
         };

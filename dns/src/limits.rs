@@ -18,7 +18,13 @@ pub const SOA_TTL_SECONDS: u32 = 5;
 pub const NS_TTL_SECONDS: u32 = 3600;
 
 /// The pause between two requests to the control plane for the DNS zone.
-pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub const ACME_CHALLENGE_TTL_SECONDS: u32 = SOA_TTL_SECONDS;
+// A new challenge must reach this server, and earlier answers must expire, before the CA is asked to look it up.
+const _: () = assert!(
+    ZONE_POLL_INTERVAL.as_secs() + (ACME_CHALLENGE_TTL_SECONDS as u64)
+        < bulkhead_router::limits::ACME_DNS_PROPAGATION_DELAY.as_secs()
+);
 /// The pause between two requests for the zone while no zone is known yet.
 pub const ZONE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const ZONE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -121,7 +121,9 @@ impl TestFleet {
         let node_tracker = NodeTracker::start(&env, Arc::clone(&table), probe);
         let zone = CurrentZone::default();
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
-        zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
+        let definition =
+            DnsZone { zone: "zone.test".into(), name_servers, acme_challenge: None, acme_challenge_cname: None };
+        zone.set(Zone::new(&definition).expect("a zone"));
 
         let fleet =
             Self { authority: Authority { zone, routing_table: table, node_tracker, rng: env.rng }, simulated_nodes };
@@ -235,6 +237,36 @@ async fn unknown_account_gets_nxdomain_only_if_routing_table_is_up_to_date() {
         fleet.authority.routing_table.set_up_to_date(is_up_to_date);
         assert_eq!(fleet.query("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
         assert_eq!(fleet.query("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn acme_challenge_is_served_as_text_or_alias() {
+    let fleet = TestFleet::new(1, 3);
+    let alias = "CNAME _acme-challenge.other.test.";
+    for (value, target, expected) in [
+        (None, None, ["", ""]),
+        (Some("Digest"), None, ["TXT Digest", ""]),
+        (Some("Digest"), Some("_acme-challenge.other.test"), [alias, alias]),
+    ] {
+        let definition = DnsZone {
+            zone: "zone.test".into(),
+            name_servers: vec!["ns.test".into()],
+            acme_challenge: value.map(Into::into),
+            acme_challenge_cname: target.map(Into::into),
+        };
+        fleet.authority.zone.set(Zone::new(&definition).expect("a zone"));
+
+        let answers = [RecordType::TXT, RecordType::A].map(|record_type| {
+            let response = fleet.query("_ACME-challenge.zone.test.", record_type);
+            assert_eq!(response.metadata.response_code, ResponseCode::NoError);
+            let record = response.answers.first();
+            record.map(|record| format!("{} {}", record.data.record_type(), record.data)).unwrap_or_default()
+        });
+        assert_eq!(answers, expected);
+
+        let subdomain = fleet.query("a._acme-challenge.zone.test.", RecordType::TXT);
+        assert_eq!(subdomain.metadata.response_code, ResponseCode::NXDomain);
     }
 }
 

@@ -1,14 +1,19 @@
-//! Fetches the DNS zone's name and name servers from the control plane, and saves them to disk for use after a restart.
+//! Fetches the DNS zone's name, name servers and ACME challenge from the control plane, and saves them to disk for use
+//! after a restart.
 
 use crate::limits::{
-    NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL, ZONE_REQUEST_TIMEOUT,
+    ACME_CHALLENGE_TTL_SECONDS, NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL,
+    ZONE_REQUEST_TIMEOUT,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_model::api::control_plane::DnsZone;
 use bulkhead_service::{Env, client::FailoverClient, durable, durable_dir};
-use hickory_proto::rr::{
-    Name, RData, Record,
-    rdata::{NS, SOA},
+use hickory_proto::{
+    op::Query,
+    rr::{
+        Name, RData, Record, RecordType,
+        rdata::{CNAME, NS, SOA, TXT},
+    },
 };
 use http::Method;
 use parking_lot::RwLock;
@@ -20,13 +25,15 @@ use std::{
 
 const ZONE_FILE: &str = "zone.json";
 
-/// The records at the zone apex.
+/// The records that belong to no account.
 #[derive(Debug)]
 pub struct Zone {
     pub origin: Name,
     contact_mailbox: Name,
     /// Never empty.
     name_servers: Vec<Name>,
+    /// The TXT or CNAME record at `_acme-challenge.ZONE`.
+    acme_challenge: Option<RData>,
 }
 
 impl Zone {
@@ -35,7 +42,19 @@ impl Zone {
         let parse = |name: &String| Name::from_ascii(format!("{name}."));
         let origin = parse(&definition.zone)?;
         let name_servers = definition.name_servers.iter().map(parse).collect::<Result<_, _>>()?;
-        Ok(Self { contact_mailbox: origin.prepend_label("hostmaster")?, origin, name_servers })
+        let acme_challenge = match (&definition.acme_challenge_cname, &definition.acme_challenge) {
+            (Some(target), _) => Some(RData::CNAME(CNAME(parse(target)?))),
+            (None, Some(value)) => Some(RData::TXT(TXT::try_new([value.as_bytes()].into_iter())?)),
+            (None, None) => None,
+        };
+        Ok(Self { contact_mailbox: origin.prepend_label("hostmaster")?, origin, name_servers, acme_challenge })
+    }
+
+    /// The record that answers a query for `_acme-challenge.ZONE`. A CNAME record answers queries of every type.
+    pub fn acme_challenge(&self, query: &Query) -> Option<Record> {
+        let data = self.acme_challenge.clone()?;
+        (matches!(data, RData::CNAME(_)) || matches!(query.query_type, RecordType::TXT | RecordType::ANY))
+            .then(|| Record::from_rdata(query.name.clone(), ACME_CHALLENGE_TTL_SECONDS, data))
     }
 
     /// The SOA record. Its serial number is the low 32 bits of the routing table's version.
@@ -92,11 +111,17 @@ impl CurrentZone {
     /// Keeps the zone and its saved copy up to date.
     pub async fn keep_updated(self, env: Env, control_plane: FailoverClient, data_dir: PathBuf) {
         let mut saved_definition = None;
+        let mut was_failing = false;
         loop {
-            match self.refresh(&env, &control_plane, &data_dir, saved_definition.as_ref()).await {
+            let result = self.refresh(&env, &control_plane, &data_dir, saved_definition.as_ref()).await;
+            let is_failing = result.is_err();
+            match result {
                 Ok(definition) => saved_definition = Some(definition),
-                Err(error) => tracing::warn!(error = format!("{error:#}"), "could not update the zone"),
+                Err(_) if was_failing => {}
+                Err(error) => tracing::warn!(error = format!("{error:#}"), "could not update the zone; retrying"),
             }
+            was_failing = is_failing;
+
             env.clock
                 .sleep_coarse(if self.get().is_some() { ZONE_POLL_INTERVAL } else { ZONE_INITIAL_POLL_INTERVAL })
                 .await;

@@ -188,6 +188,7 @@ http2 = false
 
 [s3_tls.acme]
 names = ["s3.example.org"]
+account_zone = "accounts.example.org"
 directory = "https://acme-v02.api.letsencrypt.org/directory"
 account_key_file = "/etc/bulkhead/acme.key"
 listen = "0.0.0.0:80"

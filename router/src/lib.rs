@@ -20,7 +20,7 @@ mod relay;
 pub mod routing;
 pub mod upstream;
 
-use acme::CertificateManager;
+use acme::{AcmeConfig, CertificateManager};
 use bulkhead_model::{RoutingTable, api::control_plane::FleetProcess};
 use bulkhead_service::{
     Env,
@@ -43,7 +43,7 @@ use listeners::HttpsConfig;
 use phases::{response::ResponseBody, verified_connections::VerifiedConnections};
 use routing::{FleetMembership, FleetMembershipError, SavedTableError, SharedRoutingTable, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use upstream::{Upstreams, local_node::LocalNode};
 
 /// The base domains whose subdomains are bucket names.
@@ -249,6 +249,8 @@ async fn start_inner(
         Some(s3_tls) => Some(start_public_tls(s3_tls, &config.data, &control_plane, &fleet_membership, &env).await?),
     };
 
+    let account_certificate = start_account_certificate(config, &control_plane, &fleet_membership, &env)?;
+
     let redirect = config.s3_tls.as_ref().is_some_and(|tls| tls.redirect);
     let https = config.s3_tls.as_ref().zip(certificates.as_ref());
     let https = https.map(|(tls, certificates)| HttpsConfig {
@@ -271,7 +273,8 @@ async fn start_inner(
     env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
 
     let admin = admin::routes(metrics, readiness_check, upstreams)
-        .merge(routing::route_lookup::routes(Arc::clone(&table), token.clone()));
+        .merge(routing::route_lookup::routes(Arc::clone(&table), token.clone()))
+        .merge(acme::delivery::routes(account_certificate, token.clone(), &transport));
     let admin = serve(
         &env,
         config.admin,
@@ -326,6 +329,27 @@ async fn start_public_tls(
     }
 
     Ok(tls::open_public_tls(&certificates, config.http2, env)?)
+}
+
+/// Starts obtaining the certificate of account names, if that is configured. The result follows the certificate.
+fn start_account_certificate(
+    config: &Config,
+    control_plane: &FailoverClient,
+    fleet_membership: &Arc<FleetMembership>,
+    env: &Env,
+) -> Result<watch::Receiver<Option<String>>, StartError> {
+    let acme_config = config.s3_tls.as_ref().and_then(|tls| tls.acme.as_ref());
+    let Some(acme_config) = acme_config.and_then(AcmeConfig::for_account_zone) else {
+        return Ok(watch::channel(None).1);
+    };
+
+    let fleet_membership = Arc::clone(fleet_membership);
+    let acme =
+        CertificateManager::open(&acme_config, &config.data, control_plane.clone(), fleet_membership, env.clone());
+    let acme = acme.map_err(StartError::Acme)?;
+    let pem = acme.watch_pem();
+    env.tasks.spawn("acme for accounts", acme.run());
+    Ok(pem)
 }
 
 /// Loads the saved routing table. If it is unusable, logs the error and returns an empty table, which the control plane

@@ -243,6 +243,13 @@ pub const REQUESTS_PER_LOG_SAMPLE: u128 = 64;
 
 /// How long an ACME certificate authority (CA) may take to issue a TLS certificate.
 pub const ACME_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time from publishing a DNS challenge until the CA is asked to validate it.
+pub const ACME_DNS_PROPAGATION_DELAY: Duration = Duration::from_secs(10);
+/// How often a node asks a router for the certificate of account names, before and after it has received one, and the
+/// timeout of one request.
+pub const ACCOUNT_CERTIFICATE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub const ACCOUNT_CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub const ACCOUNT_CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ACME_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The pauses that all routers observe after consecutive failed certificate orders. The last one repeats. Let's Encrypt
 /// allows five failed validations of a name per hour.

@@ -142,6 +142,7 @@ pub fn node_summaries(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) 
             node,
             http: address,
             https: None,
+            certificate_names: None,
             redirects_to_https: false,
             ready: true,
             problem: None,

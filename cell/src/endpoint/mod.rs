@@ -27,9 +27,13 @@ use bulkhead_model::{
     api::{control_plane::TlsCertificateInfo, endpoint::EndpointStatus},
     routing::NodeRoute,
 };
-use bulkhead_router::endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostingNode};
+use bulkhead_router::{
+    acme::delivery::{self, AccountCertificate},
+    endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostingNode},
+};
 use bulkhead_service::{
     Env,
+    client::Client,
     health::ReadinessCheck,
     http::ServerHandle,
     tls::{self, TransportSecurity},
@@ -88,8 +92,21 @@ impl PublicEndpoint {
         transport: &TransportSecurity,
     ) -> axum::Router {
         let admin_routes = self.admin_routes(config.admin_token.clone());
-        let Some(endpoint_config) = self.config.endpoint.clone() else { return admin_routes };
+        let Some(mut endpoint_config) = self.config.endpoint.clone() else { return admin_routes };
         let NodeContext { index, env, settings, .. } = node_context;
+        if let Some(tls) = endpoint_config.tls.as_mut().filter(|tls| tls.account_certificate) {
+            let client = Client::new(Some(&config.control_plane_token), transport.client_config());
+            match self.follow_account_certificate(&env, client) {
+                Ok(files) => tls.certificates.push(files),
+                Err(error) => {
+                    let problem = format!("{error:#}");
+                    tracing::error!(problem, "the cell endpoint is disabled; fix the problem and restart the node");
+                    self.state.lock().startup_error = Some(problem);
+                    return admin_routes;
+                }
+            }
+        }
+
         let routes = Arc::clone(&self.routes);
         let route_checks = Arc::new(RouteChecks::new(env.clock.clone()));
         let local_accounts =
@@ -130,6 +147,15 @@ impl PublicEndpoint {
         }
 
         admin_routes
+    }
+
+    /// Keeps fetching the certificate of account names from the routers. Returns the files in which it is saved.
+    fn follow_account_certificate(&self, env: &Env, client: Client) -> anyhow::Result<tls::TlsFiles> {
+        let certificate = AccountCertificate::open(&self.config.data, env.clone())?;
+        let files = certificate.tls_files();
+        let routes = Arc::clone(&self.routes);
+        spawn_until_stopped(env, "account certificate", certificate.keep_updated(client, move || routes.routers()));
+        Ok(files)
     }
 
     /// Passes the addresses of the routers and nodes to `endpoint`, now and whenever they change.
@@ -176,15 +202,24 @@ impl PublicEndpoint {
         let state = self.state.lock();
         let listeners = state.listeners.as_ref();
         let has_routers = !self.routes.routers().is_empty();
+        let https = listeners.and_then(|listeners| listeners.https.as_ref()).map(advertised_address);
+        let public_tls = listeners.and_then(|listeners| listeners.public_tls.as_ref());
+        let certificate_names = public_tls.zip(https).map(|(public_tls, https)| {
+            let address = public_tls.covers_address(https.ip()).then(|| https.ip().to_string());
+            public_tls.dns_names().into_iter().chain(address).collect()
+        });
+        let has_certificate = !public_tls.is_some_and(delivery::serves_placeholder);
+
         EndpointStatus {
             cell: self.config.cell.clone(),
             node: self.config.node,
             http: listeners.map(|listeners| advertised_address(&listeners.http)),
-            https: listeners.and_then(|listeners| listeners.https.as_ref()).map(advertised_address),
+            https,
+            certificate_names,
             redirects_to_https: endpoint_config
                 .and_then(|endpoint_config| endpoint_config.tls.as_ref())
                 .is_some_and(|tls| tls.redirect),
-            ready: is_node_ready && listeners.is_some() && has_routers && !state.is_stopping,
+            ready: is_node_ready && listeners.is_some() && has_routers && has_certificate && !state.is_stopping,
             problem: state.startup_error.clone(),
             relay_problem: None,
         }

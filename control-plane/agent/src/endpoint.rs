@@ -128,6 +128,10 @@ impl ConfigGenerator<'_> {
             }
 
             tls.insert("certificates".into(), certificates.into());
+            if field(s3_tls.get("acme"), "account_zone").is_some() {
+                tls.insert("account_certificate".into(), true.into());
+            }
+
             // Advertise the address of the HTTPS listener, because the plain one may be restricted to the loopback
             // interface.
             let bound_ip = parse_address(tls.get("listen")).map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
@@ -163,7 +167,8 @@ fn is_usable(endpoint: &Table, router_config: &Table) -> bool {
         .into_iter()
         .chain([router_config.get("s3")])
         .filter_map(parse_address);
-    let is_missing_certificate = field(tls, "certificates").and_then(Value::as_array).is_some_and(Vec::is_empty);
+    let is_missing_certificate = field(tls, "certificates").and_then(Value::as_array).is_some_and(Vec::is_empty)
+        && field(tls, "account_certificate") != Some(&Value::Boolean(true));
     !is_missing_certificate
         && listen_addresses.iter().any(|listen| !listen.ip().is_loopback())
         && !router_addresses

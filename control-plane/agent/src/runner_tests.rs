@@ -322,6 +322,9 @@ async fn endpoint_is_never_more_exposed_than_router() {
 
     host.write("host.d/router.toml", acme_config);
     assert_eq!(host.apply_and_read_endpoint().await, None, "only routers receive the ACME certificate");
+    host.write("host.d/router.toml", &acme_config.replace("acme = {}", "acme.account_zone = 'zone.test'"));
+    let endpoint = host.apply_and_read_endpoint().await.expect("the node fetches a certificate from a router");
+    assert_eq!(endpoint["tls"]["account_certificate"], true.into());
     host.write("host.d/router.toml", &acme_config.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
     assert_eq!(host.apply_and_read_endpoint().await, None, "the certificate is not on this host");
     host.reconcile(HostMode::StopPermanently, "", &[]).await;

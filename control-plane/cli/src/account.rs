@@ -487,7 +487,12 @@ pub fn format_created_account(new_account: &CreatedAccount) -> String {
 }
 
 fn endpoint_text(urls: &[String]) -> String {
-    if urls.is_empty() { "none reported by the cell; use the router endpoint".into() } else { urls.join(" or ") }
+    match urls.first() {
+        None => "none reported by the cell; use the router endpoint".into(),
+        // A certificate for the endpoint's name does not cover the names of buckets below it.
+        Some(url) if url.starts_with("https:") => format!("{} (use path-style requests)", urls.join(" or ")),
+        Some(_) => urls.join(" or "),
+    }
 }
 
 fn format_account_list(accounts: &[Account]) -> String {

@@ -21,6 +21,9 @@ pub struct DnsConfig {
     /// Host names of the `bulkhead-dns` servers, outside the zone. If set, account names resolve to cell endpoints.
     #[serde(default)]
     pub name_servers: Vec<String>,
+    /// Makes `_acme-challenge.ZONE` an alias of this name, at which another ACME client publishes its challenges.
+    /// Routers then cannot obtain the zone's certificate.
+    pub acme_challenge_cname: Option<String>,
     /// Number of routers for each account.
     #[serde(default = "default_routers_per_account")]
     #[serde(rename = "hand")]
@@ -111,6 +114,11 @@ impl DnsConfig {
         if let Some(name) = self.name_servers.iter().find(|name| is_in_domain(name, zone)) {
             return Err(format!("dns.name_servers contains {name:?}, but the names must be outside the zone"));
         }
+        if let Some(name) = &self.acme_challenge_cname
+            && (!is_domain(&name.replace('_', "x")) || is_in_domain(name, zone))
+        {
+            return Err(format!("dns.acme_challenge_cname is {name:?}, but must be a domain name outside the zone"));
+        }
         Ok(())
     }
 
@@ -200,6 +208,8 @@ mod tests {
             (name_server_config("a.123456789012.example", "ns.example"), "read as an account ID"),
             (name_server_config("a.example", "ns.a.example"), "outside the zone"),
             (name_server_config("a.example", "192.0.2.1"), "use a host name"),
+            (name_server_config("a.example", "ns.example") + "\nacme_challenge_cname = 'b.a.example'", "cname is"),
+            (name_server_config("a.example", "ns.example") + "\nacme_challenge_cname = 'b..example'", "cname is"),
             (format!("zone = \"A.example\"\n{two_routers}"), "dns.zone is \"A.example\""),
             (format!("zone = \"\"\n{two_routers}"), "dns.zone is \"\""),
             (format!("zone = \"a.example\"\nhand = 3\n{two_routers}"), "dns.hand is 3, but must be from 1 to 2"),

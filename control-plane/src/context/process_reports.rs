@@ -61,6 +61,10 @@ impl ProcessReportTracker {
         Self { machine_token: self.transport.mutual_tls().map(|_| token.clone()), ..self }
     }
 
+    pub fn uses_mutual_tls(&self) -> bool {
+        self.transport.mutual_tls().is_some()
+    }
+
     pub fn is_machine_token_retired(&self) -> bool {
         self.machine_token.as_ref().is_some_and(Token::is_retired)
     }

@@ -35,6 +35,11 @@ pub fn check_cell_exists(view: &dyn StateReader, role: &Role, path: &str) -> Res
     Ok(())
 }
 
+/// Whether a certificate with this role has authorised the request. False for all holders of tokens.
+pub fn has_role(role: &Role) -> bool {
+    confined_role().as_ref() == Some(role)
+}
+
 pub fn require_role(role: &Role) -> Result<(), HttpError> {
     match confined_role() {
         Some(own) if own != *role => Err(HttpError::forbidden(format!("the role {own} cannot act for {role}"))),

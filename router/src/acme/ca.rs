@@ -5,21 +5,19 @@ use super::{
     AcmeConfig,
     account::AcmeAccountKeys,
     responses::{AcmeDirectory, parse_retry_after, suggested_renewal_time},
+    shared_store::SharedStore,
     state::IssuedCertificate,
 };
 use crate::limits::{
-    ACME_RENEWAL_INFO_INTERVAL_MAX, ACME_RENEWAL_INFO_INTERVAL_MIN, ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT,
+    ACME_DNS_PROPAGATION_DELAY, ACME_RENEWAL_INFO_INTERVAL_MAX, ACME_RENEWAL_INFO_INTERVAL_MIN,
+    ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_model::Timestamp;
-use bulkhead_service::{
-    Env,
-    client::{self, Connector, Pool},
-    tls,
-};
+use bulkhead_service::{Env, client::ExternalClient};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
@@ -36,23 +34,16 @@ use std::sync::Arc;
 pub struct CaClient {
     config: Arc<AcmeConfig>,
     env: Env,
-    pool: Pool<client::Body>,
+    client: ExternalClient,
     retry_at: Arc<Mutex<Option<Timestamp>>>,
 }
 
 impl CaClient {
     pub async fn new(config: &Arc<AcmeConfig>, env: &Env) -> anyhow::Result<Self> {
+        let url = config.directory.clone();
         let ca_file = config.ca_file.clone();
-        let load_roots = move || {
-            ca_file.map_or_else(tls::client_config_with_system_roots, |file| tls::client_config_with_ca_file(&file))
-        };
-        let connector = Connector::external(Some(env.tasks.run_blocking_work(load_roots).await??));
-        Ok(Self {
-            config: Arc::clone(config),
-            env: env.clone(),
-            pool: Pool::new(connector, None),
-            retry_at: Arc::default(),
-        })
+        let client = env.tasks.run_blocking_work(move || ExternalClient::for_url(&url, ca_file.as_deref())).await??;
+        Ok(Self { config: Arc::clone(config), env: env.clone(), client, retry_at: Arc::default() })
     }
 
     /// Returns the time in `Retry-After`, if the CA has rejected a request because of a rate limit or overload.
@@ -84,12 +75,23 @@ impl CaClient {
         &self,
         account: &Account,
         replaced_certificate: Option<&IssuedCertificate>,
+        shared_store: &SharedStore,
     ) -> anyhow::Result<IssuedCertificate> {
         let mut order = self.new_order(account, replaced_certificate).await?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
-            if authorization.status == AuthorizationStatus::Pending {
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+
+            if let Some(zone) = self.config.wildcard_zone() {
+                let challenge = authorization.challenge(ChallengeType::Dns01);
+                let mut challenge = challenge.context("the CA does not offer a dns-01 challenge")?;
+                shared_store.publish_dns_challenge(zone, challenge.key_authorization().dns_value()).await?;
+                self.env.clock.sleep_coarse(ACME_DNS_PROPAGATION_DELAY).await;
+                challenge.set_ready().await?;
+            } else {
                 let challenge = authorization.challenge(ChallengeType::Http01);
                 challenge.context("the CA does not offer an http-01 challenge")?.set_ready().await?;
             }
@@ -97,8 +99,10 @@ impl CaClient {
 
         let poll_policy = RetryPolicy::new().timeout(ACME_TIMEOUT);
         let names = &self.config.names;
-        let failure_message =
-            || format!("validation failed; port 80 of {} must be routed to s3_tls.acme.listen", names.join(", "));
+        let failure_message = || match self.config.wildcard_zone() {
+            Some(zone) => format!("validation failed; the CA must be able to resolve {zone} through bulkhead-dns"),
+            None => format!("validation failed; port 80 of {} must be routed to s3_tls.acme.listen", names.join(", ")),
+        };
         let status = order.poll_ready(&poll_policy).await.with_context(failure_message)?;
         ensure!(status == OrderStatus::Ready, failure_message());
 
@@ -171,14 +175,12 @@ impl CaClient {
         Ok(response)
     }
 
-    async fn send(&self, mut request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
-        request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("bulkhead"));
-        let (head, body) = self.pool.request(request.map(client::full_body)).await?.into_parts();
-        if matches!(head.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            *self.retry_at.lock() = parse_retry_after(&head.headers, self.env.clock.machine_time());
+    async fn send(&self, request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
+        let response = self.client.call(request, ACME_TIMEOUT, ACME_RESPONSE_BYTES_MAX).await?;
+        if matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+            *self.retry_at.lock() = parse_retry_after(response.headers(), self.env.clock.machine_time());
         }
-        let body = client::collect_body(body.map_err(Into::into).boxed_unsync(), ACME_RESPONSE_BYTES_MAX).await?;
-        Ok(Response::from_parts(head, body))
+        Ok(response)
     }
 }
 

@@ -14,6 +14,9 @@ pub struct AcmeConfig {
     /// Host names to include in the certificate. The CA must be able to reach a router on port 80 at each name.
     /// Wildcards are not supported.
     pub names: Vec<String>,
+    /// The control plane's `dns.zone`. If set, routers also obtain a certificate for `*.ZONE` with a DNS challenge, and
+    /// pass it to the cell endpoints.
+    pub account_zone: Option<String>,
     /// URL of the CA's ACME directory.
     pub directory: String,
     /// File containing the ACME account key (P-256, PKCS #8). Must be the same on all routers, which also use it to
@@ -37,6 +40,17 @@ pub struct ExternalAccount {
 }
 
 impl AcmeConfig {
+    /// Returns the settings for the certificate of account names, if one is wanted. It is ordered separately, so that
+    /// nodes do not get the key of the routers' names, and a failed DNS challenge does not affect those names.
+    pub fn for_account_zone(&self) -> Option<Self> {
+        Some(Self { names: vec![format!("*.{}", self.account_zone.as_ref()?)], ..self.clone() })
+    }
+
+    /// Returns the zone if these settings come from [`Self::for_account_zone`].
+    pub(super) fn wildcard_zone(&self) -> Option<&str> {
+        self.names.first()?.strip_prefix("*.")
+    }
+
     /// Validates the settings.
     ///
     /// # Errors
@@ -48,8 +62,17 @@ impl AcmeConfig {
 
         if let Some(name) = self.names.iter().find(|name| name.contains('*')) {
             return Err(format!(
-                "s3_tls.acme.names contains {name}, but a wildcard requires a DNS challenge, which routers do not \
-                 support; obtain the certificate with another ACME client and add it to s3_tls.certificates"
+                "s3_tls.acme.names contains {name}, but routers obtain a wildcard only for s3_tls.acme.account_zone; \
+                 for other wildcards, use another ACME client and add the certificate to s3_tls.certificates"
+            ));
+        }
+
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+        if let Some(zone) = &self.account_zone
+            && (zone.split('.').any(str::is_empty) || !zone.bytes().all(is_allowed))
+        {
+            return Err(format!(
+                "s3_tls.acme.account_zone is {zone:?}, but must be a domain name such as accounts.example.org"
             ));
         }
 

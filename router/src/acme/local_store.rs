@@ -2,7 +2,7 @@
 //! while the control plane is down.
 //!
 //! `acme.json` holds the state. `acme.pem` holds the certificate that is served, in the format that older builds also
-//! read and write.
+//! read and write. The certificate of account names has the files `acme-accounts.json` and `acme-accounts.pem`.
 
 use super::{
     AcmeConfig,
@@ -40,9 +40,10 @@ impl LocalStore {
         now: Timestamp,
     ) -> anyhow::Result<(Self, CertificateState)> {
         let pem_header_prefix = format!("For {} from {}, renewed at ", config.names.join(" "), config.directory);
+        let file_stem = if config.wildcard_zone().is_some() { "acme-accounts" } else { "acme" };
         let local_store = Self {
-            pem_file: data_dir.join("acme.pem"),
-            json_file: data_dir.join("acme.json"),
+            pem_file: data_dir.join(format!("{file_stem}.pem")),
+            json_file: data_dir.join(format!("{file_stem}.json")),
             config_id: config_id.to_owned(),
             pem_header_prefix,
         };
@@ -71,18 +72,8 @@ impl LocalStore {
             None if state.certificate.is_some() => local_store.save(&state)?,
             None => {
                 durable_dir::create_durably(data_dir)?;
-                let key = KeyPair::generate()?;
-                let mut params = CertificateParams::new(config.names.clone())?;
-                params.not_after = SystemTime::from(now.plus(ACME_SELF_SIGNED_VALIDITY)).into();
-                write_if_changed(
-                    &local_store.pem_file,
-                    &format!(
-                        "{}0\n{}\n{}",
-                        local_store.pem_header_prefix,
-                        params.self_signed(&key)?.pem(),
-                        key.serialize_pem()
-                    ),
-                )?;
+                let pem = self_signed_pem(config.names.clone(), now)?;
+                write_if_changed(&local_store.pem_file, &format!("{}0\n{pem}", local_store.pem_header_prefix))?;
             }
         }
 
@@ -99,7 +90,15 @@ impl LocalStore {
     }
 }
 
-fn read_if_exists(file: &Path) -> anyhow::Result<Option<String>> {
+/// Returns a self-signed certificate and its key, to serve until a real one arrives.
+pub fn self_signed_pem(names: Vec<String>, now: Timestamp) -> anyhow::Result<String> {
+    let key = KeyPair::generate()?;
+    let mut params = CertificateParams::new(names)?;
+    params.not_after = SystemTime::from(now.plus(ACME_SELF_SIGNED_VALIDITY)).into();
+    Ok(format!("{}\n{}", params.self_signed(&key)?.pem(), key.serialize_pem()))
+}
+
+pub fn read_if_exists(file: &Path) -> anyhow::Result<Option<String>> {
     match fs::read(file) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -108,7 +107,7 @@ fn read_if_exists(file: &Path) -> anyhow::Result<Option<String>> {
 }
 
 /// Replaces the file if its contents differ.
-fn write_if_changed(file: &Path, text: &str) -> anyhow::Result<()> {
+pub fn write_if_changed(file: &Path, text: &str) -> anyhow::Result<()> {
     if read_if_exists(file)?.as_deref() == Some(text) {
         return Ok(());
     }

@@ -4,10 +4,14 @@
 //! between orders, through the control plane. Each router polls this state in the [`shared_store`] and keeps a copy in
 //! its [`local_store`]. [`bulkhead_service::tls::public`] reloads the local certificate file when it changes. When an
 //! order is due, the router that first records an attempt in the shared state places the order.
+//!
+//! A second [`CertificateManager`] obtains the wildcard certificate of account names, which nodes fetch from the
+//! routers ([`delivery`]).
 
 mod account;
 mod ca;
 mod config;
+pub mod delivery;
 mod local_store;
 pub(crate) mod responses;
 mod shared_store;
@@ -31,6 +35,7 @@ use local_store::LocalStore;
 use shared_store::SharedStore;
 use state::{Backoff, CertificateState};
 use std::{path::Path, sync::Arc};
+use tokio::sync::watch;
 
 /// Obtains the certificate for the configured names, and renews it before it expires.
 pub struct CertificateManager {
@@ -40,6 +45,8 @@ pub struct CertificateManager {
     shared_store: SharedStore,
     local_store: LocalStore,
     state: CertificateState,
+    /// The certificate in `state` with its key, in PEM.
+    current_pem: watch::Sender<Option<String>>,
     renewal_suggestion: RenewalSuggestion,
     /// The time since which calls to the control plane have been failing.
     control_plane_down_since: Option<Timestamp>,
@@ -87,6 +94,7 @@ impl CertificateManager {
             keys,
             shared_store,
             local_store,
+            current_pem: watch::Sender::new(state.pem()),
             state,
             renewal_suggestion,
             control_plane_down_since: None,
@@ -96,6 +104,11 @@ impl CertificateManager {
 
     pub fn tls_files(&self) -> TlsFiles {
         TlsFiles { certificate: self.local_store.pem_file.clone(), key: self.local_store.pem_file.clone() }
+    }
+
+    /// Follows the issued certificate with its key, in PEM.
+    pub fn watch_pem(&self) -> watch::Receiver<Option<String>> {
+        self.current_pem.subscribe()
     }
 
     /// Returns the HTTP routes that respond to the CA's challenges.
@@ -161,7 +174,7 @@ impl CertificateManager {
         if let Some(error) = self.state.backoff.error.as_ref().filter(|_| self.logged_backoff != self.state.backoff) {
             let retry_in_seconds =
                 self.state.backoff.until.unix_seconds().saturating_sub(self.env.clock.machine_time().unix_seconds());
-            tracing::error!(%error, retry_in_seconds, "the CA did not issue a certificate");
+            tracing::error!(%error, retry_in_seconds, names = ?self.config.names, "the CA did not issue a certificate");
             self.logged_backoff = self.state.backoff.clone();
         }
 
@@ -169,6 +182,7 @@ impl CertificateManager {
     }
 
     async fn save(&self) -> anyhow::Result<()> {
+        self.current_pem.send_replace(self.state.pem());
         let local_store = self.local_store.clone();
         let state = self.state.clone();
         self.env.tasks.run_blocking_work(move || local_store.save(&state)).await?
@@ -182,8 +196,11 @@ impl CertificateManager {
     }
 
     fn may_order_without_control_plane(&self) -> bool {
-        self.control_plane_down_since
-            .is_some_and(|since| self.state.may_order_without_control_plane(since, self.env.clock.machine_time()))
+        // A DNS challenge cannot be published without the control plane.
+        self.config.wildcard_zone().is_none()
+            && self
+                .control_plane_down_since
+                .is_some_and(|since| self.state.may_order_without_control_plane(since, self.env.clock.machine_time()))
     }
 
     async fn refresh_renewal_suggestion(&mut self) {
@@ -221,7 +238,9 @@ impl CertificateManager {
             return Ok(());
         }
 
-        let order_result = with_timeout(async { ca.order(&account?, self.state.certificate.as_ref()).await }).await;
+        let order_result =
+            with_timeout(async { ca.order(&account?, self.state.certificate.as_ref(), &self.shared_store).await })
+                .await;
         let now = self.env.clock.machine_time();
         match order_result {
             Ok(certificate) => {

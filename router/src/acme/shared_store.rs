@@ -9,7 +9,7 @@ use super::{AcmeConfig, account::AcmeAccountKeys, state::CertificateState};
 use crate::{limits::ACME_SHARED_STATE_TIMEOUT, routing::FleetMembership};
 use anyhow::Context as _;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
+use bulkhead_model::api::control_plane::{AcmeState, DnsChallenge, ReplaceAcmeState};
 use bulkhead_service::{client::FailoverClient, env::Rng};
 use http::{Method, StatusCode};
 use ring::{
@@ -84,6 +84,16 @@ impl SharedStore {
 
         *local = new_state;
         Ok(true)
+    }
+
+    /// Makes the DNS servers serve `value` at `_acme-challenge.ZONE`.
+    pub async fn publish_dns_challenge(&self, zone: &str, value: String) -> anyhow::Result<()> {
+        self.fleet_membership.check_may_call_control_plane()?;
+        let challenge = DnsChallenge { zone: zone.to_owned(), value };
+        self.control_plane
+            .call_json_idempotent(Method::PUT, "/v1/dns/challenge", Some(&challenge), ACME_SHARED_STATE_TIMEOUT)
+            .await
+            .context("cannot publish the DNS challenge")
     }
 
     fn encrypt(&self, state: &CertificateState, rng: &Rng) -> anyhow::Result<String> {

@@ -65,6 +65,10 @@ impl IssuedCertificate {
 }
 
 impl CertificateState {
+    pub fn pem(&self) -> Option<String> {
+        self.certificate.as_ref().map(|certificate| certificate.pem.clone())
+    }
+
     /// Keeps the newer certificate and the newer back-off, so that routers converge after an outage, or after the
     /// control plane's database was restored to an older state.
     pub fn merge(&mut self, other: Self) {

@@ -50,7 +50,11 @@ pub struct EndpointTls {
     pub listen: SocketAddr,
     /// Certificates and their keys. The node presents the first one that matches the requested host name, or the
     /// first in the list if none matches.
+    #[serde(default)]
     pub certificates: Vec<TlsFiles>,
+    /// Also serve the certificate that routers obtain for `s3_tls.acme.account_zone`. It is considered last.
+    #[serde(default)]
+    pub account_certificate: bool,
     /// Redirect plain HTTP requests to HTTPS, unless a trusted proxy reports that the client used TLS.
     #[serde(default)]
     pub redirect: bool,
@@ -89,8 +93,8 @@ impl EndpointConfig {
             used_addresses.push((name, address));
         }
 
-        if self.tls.as_ref().is_some_and(|tls| tls.certificates.is_empty()) {
-            return Err("endpoint.tls.certificates is empty; specify at least one certificate and its key".into());
+        if self.tls.as_ref().is_some_and(|tls| tls.certificates.is_empty() && !tls.account_certificate) {
+            return Err("endpoint.tls.certificates is empty; specify a certificate, or set account_certificate".into());
         }
         if let Some(address) = self.advertise.filter(IpAddr::is_unspecified) {
             return Err(format!("endpoint.advertise is {address}; specify an address that clients can reach"));

@@ -116,7 +116,7 @@ impl Endpoint {
     /// Fails if a certificate cannot be used or an address cannot be bound.
     pub async fn listen(&self, config: &EndpointConfig) -> Result<EndpointListeners, StartError> {
         let mut https = None;
-        if let Some(EndpointTls { listen, certificates, redirect, http2 }) = &config.tls {
+        if let Some(EndpointTls { listen, certificates, redirect, http2, .. }) = &config.tls {
             let open = || std::future::ready(tls::open_public_tls(certificates, *http2, &self.router.env));
             let certificates = self.public_tls.get_or_try_init(open).await?;
             https =

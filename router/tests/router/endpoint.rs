@@ -80,7 +80,13 @@ async fn cell_gets_real_client_address_and_tls_despite_forged_headers() {
 
     let fixture = EndpointFixture::start().await;
     let tls_files = write_certificate(fixture.dir.path());
-    let tls = EndpointTls { listen: any_port(), certificates: vec![tls_files.clone()], redirect: false, http2: false };
+    let tls = EndpointTls {
+        listen: any_port(),
+        certificates: vec![tls_files.clone()],
+        account_certificate: false,
+        redirect: false,
+        http2: false,
+    };
     let config = EndpointConfig { tls: Some(tls), ..EndpointConfig::new(any_port()) };
     let https_address = fixture.endpoint.listen(&config).await.expect("free ports").https.expect("configured").address;
 

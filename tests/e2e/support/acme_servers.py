@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import datetime
+import http.client
 import json
 import os
 import select
@@ -143,6 +144,26 @@ class Pebble:
 
     def orders(self):
         return self.log.read_text().count("Added order")
+
+
+class DnsPebble:
+    """Looks up all names, including those of DNS challenges, at `dns_server`."""
+
+    def __init__(self, site, dns_server):
+        api, management = (f"127.0.0.1:{next(site.ports)}" for _ in range(2))
+        self.directory = f"https://{api}/dir"
+        config = {"listenAddress": api, "managementListenAddress": management, "httpPort": next(site.ports)}
+        config |= {"certificate": site.tls[0], "privateKey": site.tls[1]}
+        config_file = site.write("pebble.json", json.dumps({"pebble": config}))
+        command = [require("pebble"), "-dnsserver", dns_server, "-config", config_file]
+        site.spawn("pebble", command, PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="0", PEBBLE_AUTHZREUSE="0")
+        wait("Pebble", lambda: listens(api) and listens(management))
+
+        context = ssl.create_default_context(cafile=site.tls[0])
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        with contextlib.closing(http.client.HTTPSConnection(management, context=context)) as connection:
+            connection.request("GET", "/roots/0")
+            self.root = site.write("root.crt", connection.getresponse().read().decode())
 
 
 def listens(address):

@@ -31,7 +31,7 @@ function canReplaceRouter(url) {
 
 /** @param {AbortSignal} signal */
 export function endpointCard(signal) {
-  const description = "Clients use this address for S3, IAM, STS, KMS, SQS and SNS.";
+  const description = "Clients use this address for S3, IAM, STS, KMS, SQS and SNS. Use path-style requests for S3.";
   const content = load(async () => {
     const { direct, recommended } = await findEndpoints(signal);
     /** @type {(url: string) => HTMLElement} */

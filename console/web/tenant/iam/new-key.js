@@ -64,6 +64,7 @@ export function showNewKey(id, secret, url) {
     value("Secret access key", secret),
     h("div", { class: "segmented", role: "group", "aria-label": "Client" }, tabs),
     snippet,
+    h("small", {}, "Configure other clients for path-style requests, such as with forcePathStyle in JavaScript."),
     h("small", {}, "The last line lists all buckets, which requires the permission s3:ListAllMyBuckets."),
     h("div", { class: "row submit" }, done),
   );

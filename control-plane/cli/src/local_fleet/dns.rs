@@ -27,7 +27,12 @@ struct Config {
 
 /// Returns the `[dns]` table of the control plane's configuration.
 pub fn zone() -> DnsZone {
-    DnsZone { zone: ZONE.into(), name_servers: vec!["localhost".into()] }
+    DnsZone {
+        zone: ZONE.into(),
+        name_servers: vec!["localhost".into()],
+        acme_challenge: None,
+        acme_challenge_cname: None,
+    }
 }
 
 /// Writes the DNS server's configuration if `is_requested` is set or the fleet already has a DNS server.

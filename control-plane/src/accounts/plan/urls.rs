@@ -25,15 +25,61 @@ pub async fn for_account(cx: &Context, account: AccountId, cell: &CellId) -> Vec
     format_urls(statuses, dns_name.as_deref())
 }
 
+/// Omits every HTTPS URL that a node's certificates are known not to cover. Never falls back to plain HTTP.
 fn format_urls(mut statuses: Vec<EndpointStatus>, dns_name: Option<&str>) -> Vec<String> {
     statuses.sort_by_key(|status| (!status.ready, status.node));
     let has_tls = statuses.iter().any(|status| status.https.is_some());
     let scheme = if has_tls { "https" } else { "http" };
-    let addresses = statuses.iter().filter_map(|status| if has_tls { status.https } else { status.http });
-    match dns_name {
-        Some(dns_name) => {
-            addresses.take(1).map(|address| format!("{scheme}://{dns_name}:{}", address.port())).collect()
+    let listeners: Vec<_> = statuses
+        .iter()
+        .filter_map(|status| Some((status, if has_tls { status.https? } else { status.http? })))
+        .collect();
+
+    if let Some((dns_name, (first, address))) = dns_name.zip(listeners.first()) {
+        // The name resolves to the ready nodes, or to the others if none is ready.
+        let mut resolved = listeners.iter().filter(|(status, _)| status.ready == first.ready);
+        if resolved.all(|(status, _)| status.certificate_covers(dns_name) != Some(false)) {
+            return vec![format!("{scheme}://{dns_name}:{}", address.port())];
         }
-        None => addresses.map(|address| format!("{scheme}://{address}")).collect(),
+    }
+
+    listeners
+        .iter()
+        .filter(|(status, address)| status.certificate_covers(&address.ip().to_string()) != Some(false))
+        .map(|(_, address)| format!("{scheme}://{address}"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::NodeId;
+
+    fn status(ready: bool, names: Option<&[&str]>) -> EndpointStatus {
+        EndpointStatus {
+            cell: "c1".parse().expect("a cell name"),
+            node: NodeId(1),
+            http: Some(([10, 0, 0, 1], 80).into()),
+            https: Some(([10, 0, 0, 1], 443).into()),
+            certificate_names: names.map(|names| names.iter().map(ToString::to_string).collect()),
+            redirects_to_https: false,
+            ready,
+            problem: None,
+            relay_problem: None,
+        }
+    }
+
+    #[test]
+    fn https_url_is_listed_only_if_certificates_cover_it() {
+        let urls = |statuses| format_urls(statuses, Some("1.zone.test")).join(" ");
+        let covered = |ready| status(ready, Some(&["s3.test", "*.zone.test"]));
+        let uncovered = |ready| status(ready, Some(&["zone.test", "*.test", "*.1.zone.test"]));
+
+        assert_eq!(urls(vec![covered(true), uncovered(false)]), "https://1.zone.test:443");
+        assert_eq!(urls(vec![covered(true), uncovered(true)]), "");
+        assert_eq!(urls(vec![covered(false), uncovered(false)]), "");
+        assert_eq!(urls(vec![status(true, Some(&["10.0.0.1"]))]), "https://10.0.0.1:443");
+        assert_eq!(urls(vec![status(true, None)]), "https://1.zone.test:443", "an older build");
+        assert!(format_urls(vec![covered(true)], None).is_empty());
     }
 }

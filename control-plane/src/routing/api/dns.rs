@@ -1,6 +1,7 @@
 //! `/v1/dns`: the zone for `bulkhead-dns`, and the router addresses of each account for other DNS servers.
 
 use crate::{
+    acme,
     context::Context,
     http::{
         error::{ApiResult, HttpError},
@@ -17,7 +18,13 @@ pub async fn zone(State(cx): State<Context>) -> ApiResult<DnsZone> {
     let Some(dns) = cx.dns_config.as_ref().filter(|dns| dns.has_name_servers()) else {
         return Err(HttpError::not_found("the control plane's configuration has no [dns] table with name_servers"));
     };
-    Ok(Json(DnsZone { zone: dns.zone.clone(), name_servers: dns.name_servers.clone() }))
+    let view = cx.directory.linearizable_view().await?;
+    Ok(Json(DnsZone {
+        zone: dns.zone.clone(),
+        name_servers: dns.name_servers.clone(),
+        acme_challenge: acme::read::dns_challenge(&view)?,
+        acme_challenge_cname: dns.acme_challenge_cname.clone(),
+    }))
 }
 
 pub async fn list(

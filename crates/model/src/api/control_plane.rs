@@ -16,7 +16,7 @@ mod unsent_writes;
 
 pub use acme::{AcmeState, ReplaceAcmeState};
 pub use damage::DamagedObject;
-pub use dns::DnsZone;
+pub use dns::{DnsChallenge, DnsZone};
 pub use replication_destinations::{CheckReplicationDestination, DestinationCheckResult};
 pub use resources::{Quota, Reservation, ResourceAmounts, ResourceKind};
 pub use settings::ProcessSettings;

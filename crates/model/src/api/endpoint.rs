@@ -25,6 +25,10 @@ pub struct EndpointStatus {
     pub http: Option<SocketAddr>,
     /// The advertised address for HTTPS.
     pub https: Option<SocketAddr>,
+    /// The host names and wildcards in the HTTPS listener's certificates, and the advertised IP address if it is
+    /// covered. Absent without HTTPS, and in older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_names: Option<Vec<String>>,
     /// Whether plain HTTP requests are redirected to HTTPS.
     #[serde(default)]
     #[serde(rename = "redirects")]
@@ -37,6 +41,14 @@ pub struct EndpointStatus {
     /// Why the node cannot reach any router. Reported only on the admin listener.
     #[serde(default)]
     pub relay_problem: Option<String>,
+}
+
+impl EndpointStatus {
+    /// Whether a certificate of the node is valid for a host name or an IP address. `None` if the node does not say.
+    pub fn certificate_covers(&self, host: &str) -> Option<bool> {
+        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        Some(self.certificate_names.as_ref()?.iter().any(|name| name == host || Some(name) == wildcard.as_ref()))
+    }
 }
 
 /// Requests the last freshness marker of a node's cell: a timestamp with which the node detects that it was started

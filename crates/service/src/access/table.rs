@@ -107,7 +107,7 @@ pub const RULES: &[Rule] = &[
         "/_bulkhead/endpoint",
     ]),
 
-    rule(&[RouterAdmin], &[OtherNode], Certificate, &["/relay"]),
+    rule(&[RouterAdmin], &[OtherNode], Certificate, &["/relay", "GET /account-certificate"]),
     rule(&[RouterAdmin, ControlPlaneApi], &[OtherNode], Certificate, &["POST /v1/routing/lookup"]),
     rule(&[RouterAdmin, NodeAdmin], &[Operator], Token, &["GET /tallies/{cell}"]),
 
@@ -123,6 +123,7 @@ pub const RULES: &[Rule] = &[
         "GET /v1/routing", "GET /v1/routing/changes", "GET /v1/routing/digest",
     ]),
     rule(&[ControlPlaneApi], &[Dns], Certificate, &["GET /v1/dns/zone"]),
+    rule(&[ControlPlaneApi], &[Router], Certificate, &["PUT /v1/dns/challenge"]),
     rule(&[ControlPlaneApi], &[], Certificate, &["GET /v1/buckets/{bucket}", "GET /v1/status"]),
     rule(&[ControlPlaneApi], &[Worker], Token, &[
         "GET /v1/servers/builds/{build}", "POST /v1/servers/report", "POST /v1/workers/{name}/poll",

@@ -7,6 +7,7 @@ use super::{
     TlsError, crypto_provider, expiry,
     identity::{CERTIFICATE_FILE_KIND, KEY_FILE_KIND, parse_chain, parse_key, read_pem_file},
     renewal::{self, RenewableCertificates},
+    x509,
 };
 use crate::{Env, http::HTTP2_ALPN};
 use arc_swap::ArcSwap;
@@ -21,7 +22,7 @@ use rustls::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{fmt, net::IpAddr, path::PathBuf, sync::Arc};
 
 /// Paths to a certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,6 +44,18 @@ impl PublicTls {
     /// The certificates in use.
     pub fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
         self.certificates.active_certificates()
+    }
+
+    /// The host names and wildcards in the certificates in use.
+    pub fn dns_names(&self) -> Vec<String> {
+        let certified_keys = self.certificates.certified_keys.load();
+        let leaves = certified_keys.iter().filter_map(|key| x509::Certificate::parse(key.cert.first()?).ok());
+        leaves.flat_map(|leaf| leaf.dns_names()).collect()
+    }
+
+    /// Whether a client that connects to `address`, and so requests no host name, gets a certificate for it.
+    pub fn covers_address(&self, address: IpAddr) -> bool {
+        self.certificates.for_host(None).is_some_and(|key| is_valid_for(&key, &ServerName::from(address)))
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
 const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 const KEY_IDENTIFIER_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
+const DNS_NAME_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(2) };
 const URI_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(6) };
 /// The object identifier 2.5.29.17.
 const SUBJECT_ALTERNATIVE_NAME_OID: &[u8] = &[85, 29, 17];
@@ -60,6 +61,13 @@ impl Certificate {
     pub fn identity(&self) -> Option<Identity> {
         let names = self.extension(SUBJECT_ALTERNATIVE_NAME_OID)?;
         names.iter().find_map(|name| Identity::from_uri(str::from_utf8(contents_if_tagged(name, URI_TAG)?).ok()?))
+    }
+
+    /// Returns the host names and wildcards among the subject alternative names, in lower case.
+    pub fn dns_names(&self) -> Vec<String> {
+        let names = self.extension(SUBJECT_ALTERNATIVE_NAME_OID).unwrap_or_default();
+        let names = names.iter().filter_map(|name| str::from_utf8(contents_if_tagged(name, DNS_NAME_TAG)?).ok());
+        names.map(str::to_ascii_lowercase).collect()
     }
 
     /// Returns the elements of an extension whose value is a sequence.
