@@ -73,7 +73,7 @@ pub enum Call {
         step: u64,
         page: Bytes,
     },
-    /// Returns the [`Chunk`] of a blob that has this index and length. For a signed backup chain, its signature follows.
+    /// Returns the [`Chunk`] of a blob that has this index and length. In a signed backup, its signature follows.
     ReadChunk {
         blob: u128,
         index: u32,

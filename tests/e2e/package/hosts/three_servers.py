@@ -182,8 +182,14 @@ def set_up_and_upgrade_released_fleet(site):
     site.run("mkdir -p /media/safe; sudo bulkhead recovery-file save /media/safe/bulkhead-recovery.toml")
     site.finish_step("moved the configuration into the fleet file")
 
-    # This takes the switch to signed vouchers, which waits several minutes for older routers.
-    until("the token is retired", lambda: site.admin.call("bulkhead secret rotate machine-token").returncode == 0, 600)
+    assert "machine token" in site.admin.call("bulkhead health").stdout
+
+    def is_token_retired():
+        secrets = site.json("secret list") or {"secrets": []}
+        return any(secret["name"] == "machine-token" and secret["rotated_at"] for secret in secrets["secrets"])
+
+    # The fleet retires the token by itself, ten minutes after a process has last needed it.
+    until("the token is retired", is_token_retired, 1200)
     site.finish_step("retired the machine token")
 
 
