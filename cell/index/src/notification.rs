@@ -2,8 +2,10 @@
 //! records require at least data format 14.
 
 use crate::{
+    format::V15,
     queue::{MessageDestination, QueueId},
     record::{BucketId, Etag, Object, UploadId},
+    storage_class::StorageClass,
     version::{ClientVersionId, Tags, Version},
 };
 use bulkhead_model::Timestamp;
@@ -167,6 +169,8 @@ pub struct ObjectEvent {
     /// The size and ETag of the object or part.
     pub size_and_etag: Option<(u64, Etag)>,
     pub upload_id: Option<UploadId>,
+    /// In an event of an upload, the number of the part. Otherwise the discriminant of a storage class: see
+    /// [`Self::with_storage_class`]. They share a field because the encoding of messages cannot be extended.
     pub part_number: Option<u16>,
 }
 
@@ -184,5 +188,16 @@ impl ObjectEvent {
 
     pub fn for_upload(kind: Kind, key: &str, upload_id: UploadId) -> Self {
         Self { upload_id: Some(upload_id), ..Self::for_version(kind, key, None) }
+    }
+
+    /// Records the storage class of the event's object, if the cell's data format is at least 15.
+    #[must_use]
+    pub fn with_storage_class(self, class: StorageClass, cell_format: u8) -> Self {
+        Self { part_number: (cell_format >= V15).then_some(class as u16), ..self }
+    }
+
+    pub fn storage_class(&self) -> Option<StorageClass> {
+        let discriminant = self.part_number.filter(|_| self.upload_id.is_none())?;
+        StorageClass::ALL.into_iter().find(|class| *class as u16 == discriminant)
     }
 }

@@ -1,12 +1,21 @@
 //! Bounds of message queues and topics.
 
-use super::{RAFT_ENTRY_BYTES_MAX, moves::PAGE_BYTES_MAX};
+use super::moves::PAGE_BYTES_MAX;
+use bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX;
 use std::time::Duration;
 
 /// The body and attributes of a message, and of all messages in a batch.
-pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
-const _: () =
-    assert!(PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX, "a message must fit in a transfer page");
+pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+const _: () = assert!(
+    3 * PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX,
+    "a message must fit in a transfer page"
+);
+/// The same limit in a cell whose data format is older than 15.
+pub const MESSAGE_BYTES_MAX_V14: usize = 256 << 10;
+/// A receive returns no further message once it has this many bytes. All builds in a cell must agree on the value.
+pub const RECEIVED_BYTES_MAX: usize = 256 << 10;
+/// The maximum length of a `MessageGroupId`, as in SQS.
+pub const GROUP_ID_BYTES_MAX: usize = 128;
 /// Messages in one request, as in SQS.
 pub const BATCH_MESSAGES_MAX: usize = 10;
 /// The maximum numbers of queues and topics of one account. The internal queues of webhooks and of event listeners

@@ -8,6 +8,8 @@ pub const SUBJECT_CHARACTERS_MAX: usize = 100;
 /// The maximum size of a subscription's endpoint, delivery policy or redrive policy. They are part of the topic's
 /// record, which every publish reads.
 pub const ATTRIBUTE_BYTES_MAX: usize = 2_048;
+/// The default of a topic's `MaximumMessageSize`, as in SNS.
+pub const TOPIC_MESSAGE_BYTES_DEFAULT: usize = 256 << 10;
 /// Subscriptions in one page of a listing, as in SNS.
 pub const LISTED_SUBSCRIPTIONS_MAX: usize = 100;
 

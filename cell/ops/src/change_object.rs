@@ -6,8 +6,14 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, ObjectChange},
     format::V14,
     version::ClientVersionId,
+    version_lookup::StoredVersion,
 };
+use bulkhead_model::Timestamp;
 use bulkhead_s3::Call;
+
+/// The restore expiry date that is reported for objects in archival storage classes (the year 2100). Such objects are
+/// always readable, but clients expect a date.
+pub const REPORTED_RESTORE_EXPIRY: Timestamp = Timestamp(4_102_444_800_000);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
@@ -39,6 +45,13 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     if change == ObjectChange::RestoreObject {
         upgrade::require_data_format(node, caller, V14, "RestoreObject").await?;
+        let stored_version = node.linearizable_view(caller).await?.version(&target.bucket, &key, version)?;
+        if stored_version
+            .and_then(StoredVersion::into_object)
+            .is_some_and(|object| !object.headers.storage_class().is_archival())
+        {
+            return Err(OpError::NotArchived);
+        }
     }
 
     let build_command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };

@@ -78,6 +78,8 @@ pub enum OpError {
     /// The request is well-formed, but its combination of parameters is not allowed.
     #[error("{0}")]
     InvalidRequest(&'static str),
+    #[error("the object is not in an archival storage class")]
+    NotArchived,
     /// The bucket name is a point-in-time alias (a name that includes a past time), and the undo log does not cover
     /// that time.
     #[error("{0}")]

@@ -84,6 +84,7 @@ codes! {
     InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or \
         the specified entity tag may not match the part's entity tag.";
     InvalidPartNumber 416 "The requested partnumber is not satisfiable";
+    InvalidObjectState 403 "Restore is not allowed for the object's current storage class";
     InvalidPartOrder 400 "The list of parts was not in ascending order. Parts must be ordered by part number.";
     InvalidPiece 400 "A referenced piece does not exist.";
     InvalidPolicyDocument 400 "The POST policy is not valid.";
@@ -267,6 +268,7 @@ impl From<OpError> for Error {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
                 Self::new(Code::SlowDown, message).with_rejection_reason(Reason::KeyUnavailable).with_retry_after(5)
             }
+            OpError::NotArchived => Code::InvalidObjectState.into(),
             OpError::UpgradeRequired(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(metadata) => not_modified_error(metadata),
             OpError::ReadConditionFailed(condition) => {

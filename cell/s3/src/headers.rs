@@ -16,20 +16,17 @@ use bulkhead_cell_index::{
     version::{ClientVersionId, VersionAttributes, VersionId},
 };
 use bulkhead_cell_ops::{
+    change_object::REPORTED_RESTORE_EXPIRY,
     checksum, etag,
     read::{LifecycleExpiry, ObjectMetadata},
     version_id,
 };
-use bulkhead_model::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
-/// The restore expiry date that is reported for objects in archival storage classes (the year 2100). Such objects are
-/// always readable, but clients expect a date.
-pub const REPORTED_RESTORE_EXPIRY: Timestamp = Timestamp(4_102_444_800_000);
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 pub const VERSION_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-version-id");
 pub const DELETE_MARKER_HEADER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -312,7 +309,7 @@ mod tests {
             replication_status: None,
             len: 5,
             etag,
-            modified_at: Timestamp(784_111_777_000),
+            modified_at: bulkhead_model::Timestamp(784_111_777_000),
             checksum: Some(checksum),
             headers,
             part_count: Some(2),

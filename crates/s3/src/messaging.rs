@@ -11,9 +11,9 @@ pub const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 /// An error response in the JSON protocol of SQS uses this header to give the error's code in the older query protocol,
 /// as `CODE;Sender` or `CODE;Receiver`.
 pub const QUERY_ERROR_HEADER: &str = "x-amzn-query-error";
-/// The maximum size of a request body. It is over six times the 256 KiB of a message, because JSON and form encoding
+/// The maximum size of a request body. It is over six times the 1 MiB of a message, because JSON and form encoding
 /// can triple the size, and Go's JSON encoder writes `<` in six bytes.
-pub const BODY_BYTES_MAX: usize = (6 * 256 + 64) << 10;
+pub const BODY_BYTES_MAX: usize = (6 * 1024 + 64) << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessagingService {

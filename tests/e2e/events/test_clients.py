@@ -6,12 +6,14 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
+from support.errors import error
 from support.fleet import NEAR, read, wait
 from support.terraform import forget_provider_hash, plugin_option
 from support.tools import CLIENTS, require, run_tool
@@ -176,8 +178,8 @@ def test_aws_cli_uses_queues_topics_and_notifications(fleet, protocol, installat
     assert len(aws(f"sqs delete-message-batch {queue} --entries", json.dumps(entries))["Successful"]) == 4
     assert tenant.messages("work") == 0
     aws(f"sqs delete-queue {queue}")
-    error = run("sqs", "receive-message", *queue.split(), fails=True)
-    assert "(AWS.SimpleQueueService.NonExistentQueue)" in error, error
+    output = run("sqs", "receive-message", *queue.split(), fails=True)
+    assert "(AWS.SimpleQueueService.NonExistentQueue)" in output, output
 
 
 @pytest.mark.parametrize(("protocol", "installation"), [("json", "celery"), ("query", "sqs-query")])
@@ -196,6 +198,57 @@ def test_celery_runs_every_task(fleet, protocol, installation):
         for item in tenant.s3.list_objects_v2(Bucket=tenant.name)["Contents"]
     }
     assert results == {str(n): str(n**2).encode() for n in range(12)}, results
+
+
+def create_queue(tenant, name):
+    """Returns the ARN of a new queue."""
+    url = tenant.sqs.create_queue(QueueName=name)["QueueUrl"]
+    return tenant.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+
+
+@pytest.mark.release
+def test_ansible_manages_topics_and_publishes(fleet):
+    tenant = Tenant(fleet, "ansible")
+    tenant.run(CLIENTS / "ansible/bin/ansible-playbook", "topics.yml", "-e", f"queue={create_queue(tenant, 'work')}")
+
+    messages = tenant.sqs.receive_message(QueueUrl=tenant.url("work"), MaxNumberOfMessages=10)["Messages"]
+    assert sorted(json.loads(message["Body"])["Message"] for message in messages) == ["plain", "structured"]
+    assert tenant.account.client("sns").list_topics()["Topics"] == []
+
+
+def test_powertools_parses_events_and_envelopes(fleet):
+    tenant = Tenant(fleet, "powertools")
+    tenant.account.bucket(tenant.name)
+    s3, sns, queue = tenant.s3, tenant.account.client("sns"), create_queue(tenant, "work")
+    topic = sns.create_topic(Name="restores")["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue)
+    rules = {
+        "QueueConfigurations": [{"QueueArn": queue, "Events": ["s3:ObjectCreated:*"]}],
+        "TopicConfigurations": [{"TopicArn": topic, "Events": ["s3:ObjectRestore:*"]}],
+    }
+    s3.put_bucket_notification_configuration(
+        Bucket=tenant.name, NotificationConfiguration=rules, SkipDestinationValidation=True
+    )
+
+    at = {"Bucket": tenant.name, "Key": "k"}
+    s3.put_object(**at, Body=b"1")
+    assert error(s3.restore_object, **at) == "InvalidObjectState"
+    s3.put_object(**at, Body=b"1", StorageClass="GLACIER")
+    s3.restore_object(**at)
+
+    received = tenant.sqs.receive_message(QueueUrl=tenant.url("work"), MaxNumberOfMessages=10, AttributeNames=["All"])
+    (tenant.home / "messages.json").write_text(json.dumps(received["Messages"]))
+    assert sorted(tenant.run(CLIENTS / "powertools/bin/python", "parse_messages.py").splitlines()) == [
+        "s3.amazonaws.com ObjectCreated:Put None",
+        "s3.amazonaws.com ObjectCreated:Put None",
+        "sns.amazonaws.com ObjectRestore:Completed GLACIER",
+        "sns.amazonaws.com ObjectRestore:Post None",
+    ]
+    for message in received["Messages"]:
+        body = json.loads(message["Body"])
+        assert uuid.UUID(message["MessageId"]).version == 4
+        if "TopicArn" in body:
+            assert body["Timestamp"] == json.loads(body["Message"])["Records"][0]["eventTime"]
 
 
 def test_sqs_consumer_retries_extends_and_deletes(fleet):

@@ -99,12 +99,12 @@ def check_routing(owner, other):
         assert result(send(owner, "sqs", f"{path}?{form['body']}", signer=signer)) == OK
     assert len(owner.sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)["Messages"]) == 4
 
-    largest = as_json("SendMessage", QueueUrl=url, MessageBody="<" * (256 << 10))
+    largest = as_json("SendMessage", QueueUrl=url, MessageBody="<" * (1 << 20))
     escaped = largest["body"].replace("<", r"\u003c")
     assert result(send(owner, "sqs", "/", escaped, largest["headers"])) == OK
-    assert (
-        result(send(owner, "sqs", "/", escaped + " " * 100_000, largest["headers"])) == "InvalidParameterValue;Sender"
-    )
+    # The server answers and closes the connection before it has read such a body, so only its beginning is sent.
+    too_long = largest["headers"] | {"Content-Length": str(len(escaped) + 100_000)}
+    assert result(send(owner, "sqs", "/", escaped[:10_000], too_long)) == "InvalidParameterValue;Sender"
 
     for wrong, expected in (
         ({"access_key_id": "A" * 20}, "InvalidClientTokenId"),

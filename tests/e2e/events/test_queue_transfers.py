@@ -81,7 +81,7 @@ def move_while_busy(fleet, account, queue):
 def test_messages_and_receipts_follow_an_account_without_buckets(fleet):
     account = fleet.account("a")
     queue, busy, home = Queue(account, "work"), Queue(account, "busy"), account.cell()
-    large = "x" * (256 << 10)
+    large = "x" * (1 << 20)
     for body in ("leader", "move", "back", "standby", large):
         queue.send(body)
     handles = queue.receive()
@@ -132,7 +132,7 @@ def test_messages_and_receipts_follow_an_account_without_buckets(fleet):
 def test_unsent_messages_are_copied_or_keep_the_old_cell_deposed(fleet):
     account = fleet.account("a")
     work, purged, deleted = (Queue(account, name) for name in ("work", "purged", "deleted"))
-    bodies = {"x" * (256 << 10), *map(str, range(300))}
+    bodies = {"x" * (1 << 20), *map(str, range(300))}
     fleet.standby(account)
 
     def write():
@@ -169,6 +169,28 @@ def test_unsent_messages_are_copied_or_keep_the_old_cell_deposed(fleet):
     (abandoned,) = fleet.json("account", "unsent", account.id, "--abandon", "--yes")["versions"]
     assert abandoned.endswith("in queue never")
     fleet.caught_up()
+
+
+# In CI, the previous test recovers such a message, and the tests of the index copy one.
+@pytest.mark.release
+def test_largest_messages_survive_a_move_a_failover_and_a_restore(fleet):
+    account = fleet.account("a")
+    queue = Queue(account, "work")
+    bodies = {str(n) * (1 << 20) for n in range(6)}
+    for body in bodies:
+        queue.send(body)
+
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+    fleet.run("account", "moves", "release", account.id)
+    fleet.standby(account)
+    fleet.run("account", "failover", account.id, "--yes")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    fleet.purge(account)
+    wait("the restore", lambda: fleet.run("backup", "restore", account.id))
+
+    queue.wait_until_served()
+    assert set(queue.receive()) == bodies
 
 
 def test_a_full_queue_is_reported_and_a_restore_brings_its_messages_back(fleet):

@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import time
+import uuid
 from functools import partial
 from pathlib import Path
 
@@ -129,7 +130,8 @@ def test_queues_are_created_listed_tagged_and_deleted(sqs, account):
     for name in ("x" * 81, "a b", "webhook/1"):
         refused(INVALID, sqs.create_queue, QueueName=name)
     assert "FIFO" in str(refused(UNSUPPORTED, sqs.create_queue, QueueName="a.fifo"))
-    refused("InvalidAddress", sqs.purge_queue, QueueUrl=a.url.replace("q-a", "webhook/1"))
+    malformed = refused("InvalidAddress", sqs.purge_queue, QueueUrl=a.url.replace("q-a", "webhook/1"))
+    assert malformed.response["ResponseMetadata"]["HTTPStatusCode"] == 400
     refused("MissingParameter", sqs.purge_queue)
     a.delete_queue()
     for call in (a.delete_queue, a.purge_queue, a.receive, a.counts, partial(sqs.get_queue_url, QueueName="q-a")):
@@ -149,12 +151,12 @@ def test_queue_attributes_are_validated_and_stored(sqs, account):
     queue = Queue(sqs, "attributes", FifoQueue="false", Policy="", KmsMasterKeyId="", RedrivePolicy="")
     assert (
         queue.get("All").items()
-        >= {"VisibilityTimeout": "30", "MaximumMessageSize": "262144", "SqsManagedSseEnabled": "true"}.items()
+        >= {"VisibilityTimeout": "30", "MaximumMessageSize": "1048576", "SqsManagedSseEnabled": "true"}.items()
     )
     assert len(queue.get("All")) == 12 and queue.get("Policy", "FifoQueue") == {}
     ranges = {
         "DelaySeconds": (0, 900),
-        "MaximumMessageSize": (1024, 262_144),
+        "MaximumMessageSize": (1024, 1_048_576),
         "MessageRetentionPeriod": (60, 1_209_600),
         "ReceiveMessageWaitTimeSeconds": (0, 20),
         "VisibilityTimeout": (0, 43_200),
@@ -219,7 +221,7 @@ def test_message_contents_are_validated_and_preserved(sqs, account):
     assert (system["ApproximateReceiveCount"], system["AWSTraceHeader"]) == ("5", "Root=1")
     assert 1e12 < int(system["SentTimestamp"]) <= int(system["ApproximateFirstReceiveTimestamp"])
 
-    largest = "é" * (128 << 10)
+    largest = "é" * (512 << 10)
     queue.send_message(MessageBody=largest)
     assert queue.receive()[0]["Body"] == largest
     send = partial(queue.send_message, MessageBody="x")
@@ -228,7 +230,9 @@ def test_message_contents_are_validated_and_preserved(sqs, account):
     refused("MissingParameter", send, MessageBody="")
     refused("InvalidMessageContents", send, MessageBody="\x00")
     refused(INVALID, send, DelaySeconds=901)
-    refused(UNSUPPORTED, send, MessageGroupId="g")
+    refused(UNSUPPORTED, send, MessageDeduplicationId="d")
+    for group in ("a b", "é", "g" * 129):
+        refused(INVALID, send, MessageGroupId=group)
     refused(INVALID, send, MessageSystemAttributes={"SenderId": text("somebody")})
     refused(INVALID, send, MessageAttributes={f"a{n}": text("b") for n in range(11)})
     for name in ("AWS.a", "a..b", ".a", "a b", "a" * 257):
@@ -314,10 +318,24 @@ def test_batch_entries_succeed_or_fail_separately(sqs):
         refused(PREFIX + "TooManyEntriesInBatchRequest", call, Entries=entries(*[entry] * 11))
         refused(PREFIX + "BatchEntryIdsNotDistinct", call, Entries=entries(entry) * 2)
         refused(PREFIX + "InvalidBatchEntryId", call, Entries=[entry | {"Id": "a.b"}])
-    refused(
-        PREFIX + "BatchRequestTooLong", queue.send_message_batch, Entries=entries(*[{"MessageBody": "x" * 100_000}] * 3)
-    )
+    for sizes in ([400_000] * 3, [(1 << 20) + 1]):
+        too_long = entries(*({"MessageBody": "x" * size} for size in sizes))
+        refused(PREFIX + "BatchRequestTooLong", queue.send_message_batch, Entries=too_long)
     assert queue.counts() == [1, 0, 0]
+
+
+@pytest.mark.shared
+def test_batch_of_one_mebibyte_keeps_its_groups(sqs):
+    queue = Queue(sqs, "groups")
+    batch = entries(*({"MessageBody": "x" * (128 << 10), "MessageGroupId": f"tenant#{n}"} for n in range(8)))
+    sent = queue.send_message_batch(Entries=batch)["Successful"]
+    assert not any("MD5OfMessageSystemAttributes" in entry for entry in sent)
+
+    groups = {}
+    while messages := queue.receive(AttributeNames=["MessageGroupId"]):
+        groups |= {message["MessageId"]: message["Attributes"]["MessageGroupId"] for message in messages}
+    assert groups == {entry["MessageId"]: f"tenant#{entry['Id']}" for entry in sent} and len(groups) == 8
+    assert {uuid.UUID(message_id).version for message_id in groups} == {4}
 
 
 @pytest.mark.shared

@@ -6,6 +6,7 @@ import json
 import re
 import threading
 import time
+import uuid
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -19,6 +20,8 @@ from support.outside import Outside
 pytestmark = pytest.mark.any_endpoint
 
 URL_SECRET = "secret-in-the-url"
+PASSWORD = "password-of-the-webhook"
+BASIC_LOGIN = base64.b64encode(f"name:{PASSWORD}".encode()).decode()
 
 
 def refused(expected, call, mentions="", **arguments):
@@ -52,7 +55,7 @@ class Queue:
         return wait(
             "a message",
             lambda: self.sqs.receive_message(
-                QueueUrl=self.url, MessageAttributeNames=["All"], VisibilityTimeout=900
+                QueueUrl=self.url, AttributeNames=["All"], MessageAttributeNames=["All"], VisibilityTimeout=900
             ).get("Messages"),
         )[0]
 
@@ -182,7 +185,18 @@ def topics_keep_their_attributes_and_tags(site):
     refused("InvalidParameter", sns.create_topic, "already exists", Name="news", Attributes={"DisplayName": "Other"})
     refused("InvalidParameter", sns.create_topic, "FIFO", Name="news.fifo")
     refused("InvalidParameter", sns.create_topic, Name="a:b")
-    for name, value in {"KmsMasterKeyId": "alias/mine", "FifoTopic": "true", "DeliveryPolicy": "{"}.items():
+    effective = json.loads(shown["EffectiveDeliveryPolicy"])["http"]
+    assert effective["defaultHealthyRetryPolicy"]["numRetries"] == 20 and "MaximumMessageSize" not in shown
+    sns.set_topic_attributes(
+        TopicArn=arn, AttributeName="DeliveryPolicy", AttributeValue=shown["EffectiveDeliveryPolicy"]
+    )
+    for name, value in {
+        "KmsMasterKeyId": "alias/mine",
+        "FifoTopic": "true",
+        "DeliveryPolicy": "{",
+        "MaximumMessageSize": "1048577",
+        "SignatureVersion": "2",
+    }.items():
         refused(
             "InvalidParameter", sns.set_topic_attributes, name, TopicArn=arn, AttributeName=name, AttributeValue=value
         )
@@ -190,7 +204,20 @@ def topics_keep_their_attributes_and_tags(site):
         {"Message": ""},
         {"Message": "x" * (256 * 1024 + 1)},
         {"Subject": "a\nb"},
-        {"MessageStructure": "json"},
+        {"MessageStructure": "xml"},
+        {"MessageGroupId": "a b"},
+        {"MessageDeduplicationId": "d"},
+        *(
+            {"MessageStructure": "json", "Message": text}
+            for text in (
+                "m",
+                '["a", "b", "c", "d"]',
+                '{"sqs": "a"}',
+                '{"default": 1}',
+                '{"default": "a", "default": "b"}',
+                r'{"default": "a", "sqs": "\u0000"}',
+            )
+        ),
     ):
         refused("InvalidParameter", sns.publish, **{"TopicArn": arn, "Message": "m"} | wrong)
     refused(
@@ -223,7 +250,9 @@ def messages_fan_out_to_queues(site):
         Endpoint=dead.arn,
         Attributes={"FilterPolicy": '{"a": ["b"]}'},
     )
-    refused("InvalidParameter", sns.subscribe, "does not exist", **to, Endpoint=dead.arn + "x")
+    refused("InvalidParameter", sns.subscribe, "standard queue", **to, Endpoint=dead.arn + ".fifo")
+    missing = {"RedrivePolicy": dead.redrive.replace("orphans", "missing")}
+    refused("InvalidParameter", sns.subscribe, "does not exist", **to, Endpoint=dead.arn, Attributes=missing)
     attributes, text = {"bytes": {"DataType": "Binary", "BinaryValue": b"\xff\0"}}, 'é "+&\n'
     sent = sns.publish(TopicArn=topic, Message=text, Subject="hello", MessageAttributes=attributes)["MessageId"]
     envelope, message = json.loads(wrapped.take()["Body"]), raw.take()
@@ -236,6 +265,7 @@ def messages_fan_out_to_queues(site):
         "TopicArn": topic,
         "Subject": "hello",
         "Message": text,
+        "UnsubscribeURL": f"http://{site.fleet.s3_address}/?Action=Unsubscribe&SubscriptionArn={first}",
     }
     assert (message["Body"], message["MessageAttributes"]) == (text, attributes)
     sns.unsubscribe(SubscriptionArn=first)
@@ -247,6 +277,29 @@ def messages_fan_out_to_queues(site):
     )
     assert [[entry["Id"] for entry in batch[name]] for name in ("Failed", "Successful")] == [["bad"], ["good"]]
     assert dead.take()["Body"] == "kept" and not site.sqs.receive_message(QueueUrl=wrapped.url).get("Messages")
+
+
+def queues_get_their_text_group_and_sender(site):
+    sns, topic = site.sns, site.topic("texts")
+    early = topic.replace(":sns:", ":sqs:")
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=early, Attributes={"RawMessageDelivery": "true"})
+    queue = Queue(site, "texts")
+    for texts, expected in (
+        ({"default": "1", "https": "other", "email": "other"}, "1"),
+        ({"default": "other", "sqs": "2"}, "2"),
+        ({"default": "3", "sqs": {"not": "a string"}}, "3"),
+    ):
+        sent = sns.publish(TopicArn=topic, MessageStructure="json", Message=json.dumps(texts), MessageGroupId="tenant")
+        message = queue.take()
+        assert message["Body"] == expected
+        assert message["Attributes"].items() >= {"MessageGroupId": "tenant", "SenderId": "sns.amazonaws.com"}.items()
+        assert uuid.UUID(sent["MessageId"]).version == uuid.UUID(message["MessageId"]).version == 4
+
+    largest = "x" * (1 << 20)
+    sns.set_topic_attributes(TopicArn=topic, AttributeName="MaximumMessageSize", AttributeValue=str(len(largest)))
+    sns.publish(TopicArn=topic, Message=largest)
+    assert queue.take()["Body"] == largest
+    refused("InvalidParameter", sns.publish, "MaximumMessageSize", TopicArn=topic, Message=largest + "x")
 
 
 def subscriptions_are_limited_and_listed_in_pages(site):
@@ -303,7 +356,7 @@ def only_allowed_and_trusted_hosts_are_called(site):
     to = {"TopicArn": site.topic("hosts"), "Protocol": "https"}
     refused("InvalidParameter", site.sns.subscribe, "cell.webhook-hosts", **to, Endpoint=f"{site.https}/{URL_SECRET}")
     site.allow(site.http, site.https, site.proxied, site.rebound, site.untrusted)
-    for wrong in (site.http, site.https.replace("//", f"//user:{URL_SECRET}@")):
+    for wrong in (site.http, site.https.replace("//", f"//{URL_SECRET}@")):
         refused("InvalidParameter", site.sns.subscribe, **to, Endpoint=wrong)
     refused(
         "InvalidParameter",
@@ -356,6 +409,41 @@ def webhooks_get_messages_only_after_confirmation(site):
     assert not any("webhook" in url for url in site.sqs.list_queues()["QueueUrls"])
 
 
+def passwords_reach_only_the_webhook(site):
+    def with_login(login):
+        return site.https.replace("//", f"//{login}@")
+
+    sns, login = site.sns, f"name:{PASSWORD}%2F"
+    hook = Hook(site, "password", origin=with_login(login)).confirmed()
+    again = sns.subscribe(**hook.arguments, ReturnSubscriptionArn=True)["SubscriptionArn"]
+    assert again == hook.arn and site.visit(sns.generate_presigned_url("subscribe", hook.arguments, 60, "GET")) == 200
+
+    sns.publish(TopicArn=hook.topic, MessageStructure="json", Message='{"default": "1", "https": "2", "sqs": "3"}')
+    request = hook.take()
+    assert base64.b64decode(request.headers["authorization"].removeprefix("Basic ")) == f"name:{PASSWORD}/".encode()
+    envelope = json.loads(request.body)
+    assert envelope["Message"] == "2" and envelope["UnsubscribeURL"].endswith(hook.arn)
+    assert site.visit(envelope["UnsubscribeURL"]) >= 400
+
+    masked = hook.arguments["Endpoint"].replace(login, "name:****")
+    attributes = sns.get_subscription_attributes(SubscriptionArn=hook.arn)["Attributes"]
+    (listed,) = sns.list_subscriptions_by_topic(TopicArn=hook.topic)["Subscriptions"]
+    assert attributes["Endpoint"] == listed["Endpoint"] == masked and "BulkheadAuthorization" not in attributes
+
+    changed = Hook(site, "password", origin=with_login(f"name:{PASSWORD}2")).confirmed()
+    assert changed.arn != hook.arn
+    sns.unsubscribe(SubscriptionArn=hook.arn)
+
+    # A user name that looks like the permitted host does not satisfy a policy.
+    condition = {"StringLike": {"sns:Endpoint": "https://hooks.outside.test*"}}
+    user = create_user(site.account, "subscriber", policy(Action="sns:Subscribe", Condition=condition)).client("sns")
+    to = {"TopicArn": hook.topic, "Protocol": "https"}
+    allowed = changed.arguments["Endpoint"].replace(with_login(f"name:{PASSWORD}2"), site.proxied)
+    wait("the user's key", lambda: user.subscribe(**to, Endpoint=allowed))
+    refused("AuthorizationError", user.subscribe, **to, Endpoint=with_login(f"hooks.outside.test:{PASSWORD}"))
+    sns.delete_topic(TopicArn=hook.topic)
+
+
 def failures_end_in_the_dead_letter_queue(site):
     dead = Queue(site, "dead")
     attributes = {"RawMessageDelivery": "true", "RedrivePolicy": dead.redrive, "DeliveryPolicy": retries(numRetries=2)}
@@ -394,10 +482,10 @@ def a_slow_endpoint_delays_no_other(site):
 
 
 def retries_survive_a_crash_and_a_move(site):
-    hook, account = (
-        Hook(site, "durable", RawMessageDelivery="true", DeliveryPolicy=retries(numRetries=0)).confirmed(),
-        site.account,
-    )
+    account, origin = site.account, site.https.replace("//", f"//name:{PASSWORD}@")
+    hook = Hook(
+        site, "durable", origin=origin, RawMessageDelivery="true", DeliveryPolicy=retries(numRetries=0)
+    ).confirmed()
     hook.status = 500
     hook.publish("kept")
     hook.take()
@@ -408,16 +496,19 @@ def retries_survive_a_crash_and_a_move(site):
     hook.requests.clear()
     hook.status = 200
     hook.drained()
-    assert hook.requests[-1].status == 200 and hook.take().body == b"kept"
+    assert hook.requests[-1].status == 200 and hook.requests[-1].headers["authorization"] == f"Basic {BASIC_LOGIN}"
+    assert hook.take().body == b"kept"
 
 
 CHECKS = (
     topics_keep_their_attributes_and_tags,
     messages_fan_out_to_queues,
+    queues_get_their_text_group_and_sender,
     subscriptions_are_limited_and_listed_in_pages,
     links_need_a_permission,
     only_allowed_and_trusted_hosts_are_called,
     webhooks_get_messages_only_after_confirmation,
+    passwords_reach_only_the_webhook,
     failures_end_in_the_dead_letter_queue,
     a_slow_endpoint_delays_no_other,
     retries_survive_a_crash_and_a_move,
@@ -435,3 +526,9 @@ def test_topics(fleet):
             for log in Path(fleet.data).rglob("*.log")
             if "index" not in log.parts and URL_SECRET.encode() in log.read_bytes()
         ]
+        # Stop the servers, so that no file is deleted while it is read.
+        fleet.run("dev", "down")
+        for file in filter(Path.is_file, Path(fleet.data).rglob("*")):
+            if file.stat().st_size < 64 << 20:
+                content = file.read_bytes()
+                assert PASSWORD.encode() not in content and BASIC_LOGIN[:32].encode() not in content, file

@@ -162,11 +162,13 @@ def test_an_archived_object_counts_as_restored(account):
     s3, at = account.s3, {"Bucket": "archived", "Key": "k"}
     account.bucket("archived", versions=True)
     version = s3.put_object(**at, Body=b"x", StorageClass="DEEP_ARCHIVE")["VersionId"]
+    s3.put_object(Bucket="archived", Key="standard")
     request = {"Days": 1, "GlacierJobParameters": {"Tier": "Bulk"}}
     for parameters, expected in (
         ({}, None),
         ({"VersionId": version, "RestoreRequest": request}, None),
         ({"Key": "missing"}, "NoSuchKey"),
+        ({"Key": "standard"}, "InvalidObjectState"),
         ({"RestoreRequest": {"Days": 0}}, "InvalidArgument"),
         ({"RestoreRequest": {"Type": "SELECT"}}, "NotImplemented"),
     ):

@@ -143,6 +143,38 @@ def test_drill_fails_in_a_cell_that_is_too_old_to_decrypt(released_fleet, progra
 
 
 @pytest.mark.release
+def test_newer_messages_are_refused_while_the_cell_has_older_nodes(released_fleet, programs):
+    fleet = released_fleet
+    account = fleet.account("sender")
+    servers = processes(fleet, role="router") + processes(fleet, cell=account.cell())
+    for server in servers[:-1]:
+        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        wait_until_ready(servers)
+
+    # Only upgraded nodes answer, but the stopped node keeps the cell at its format.
+    fleet.run("node", "kill", servers[-1].name)
+    sqs, sns = account.client("sqs"), account.client("sns")
+    queue = {"QueueUrl": wait("the cell", lambda: sqs.create_queue(QueueName="work"))["QueueUrl"]}
+    topic = {"TopicArn": sns.create_topic(Name="news")["TopicArn"]}
+    assert sqs.get_queue_attributes(**queue, AttributeNames=["All"])["Attributes"]["MaximumMessageSize"] == "262144"
+
+    batch = [{"Id": name, "MessageBody": "x" * 200_000} for name in "ab"]
+    for call, parameters in (
+        (sqs.send_message_batch, queue | {"Entries": batch}),
+        (sqs.send_message, queue | {"MessageBody": "x", "MessageGroupId": "g"}),
+        (sqs.set_queue_attributes, queue | {"Attributes": {"MaximumMessageSize": "1048576"}}),
+        (sns.set_topic_attributes, topic | {"AttributeName": "MaximumMessageSize", "AttributeValue": "1048576"}),
+        (sns.publish, topic | {"MessageStructure": "json", "Message": '{"default": "1", "sqs": "2"}'}),
+        (sns.subscribe, topic | {"Protocol": "https", "Endpoint": "https://name:word@localhost/"}),
+    ):
+        with pytest.raises(ClientError, match="upgrade"):
+            call(**parameters)
+
+    sqs.send_message(**queue, MessageBody="x" * (256 << 10))
+    assert len(sqs.receive_message(**queue)["Messages"]) == 1
+
+
+@pytest.mark.release
 def test_bucket_named_minio_survives_an_upgrade_and_a_move(released_fleet, programs):
     fleet = released_fleet
     account = fleet.account("owner")

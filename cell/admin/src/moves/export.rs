@@ -445,7 +445,9 @@ impl PageBuilder<'_> {
             return Ok(false);
         }
 
-        let fits = self.reserve_space(key.len());
+        // A page that large rows have already enlarged could otherwise outgrow a Raft entry.
+        let has_room = self.size.bytes <= PAGE_BYTES_MAX || self.size.bytes + message.len() <= LARGE_PAGE_BYTES_MAX;
+        let fits = has_room && self.reserve_space(key.len());
         self.size.bytes += if fits { message.len() } else { 0 };
         Ok(fits)
     }

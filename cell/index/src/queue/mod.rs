@@ -57,7 +57,7 @@ impl Queue {
     /// the actual time.
     pub const RETENTION_SUSPENDED: Timestamp = Timestamp(u64::MAX);
 
-    /// A queue with the defaults of SQS.
+    /// A queue with the defaults of SQS, except that its message size is one that every data format allows.
     pub fn new(name: String, id: QueueId, now: Timestamp) -> Self {
         Self {
             name,
@@ -68,7 +68,7 @@ impl Queue {
             visibility_seconds: 30,
             retention_seconds: 4 * 24 * 3600,
             receive_wait_seconds: 0,
-            message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
+            message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX_V14).unwrap_or(u32::MAX),
             redrive_policy: None,
             retention_started_at: Timestamp::default(),
             attributes: Tags::new(),
@@ -144,6 +144,16 @@ pub struct MessagePlacement {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 16]);
+
+impl MessageId {
+    /// Sets the version and variant bits of a random UUID, which some clients check.
+    #[must_use]
+    pub fn with_uuid_bits(mut self) -> Self {
+        self.0[6] = (self.0[6] & 0x0f) | 0x40;
+        self.0[8] = (self.0[8] & 0x3f) | 0x80;
+        self
+    }
+}
 
 impl std::fmt::Display for MessageId {
     /// Formats the id as a UUID.

@@ -1,16 +1,16 @@
 //! Formats bucket events as JSON, in the format of S3 event notifications.
 
-use crate::{etag, upload_id, version_id};
+use crate::{change_object::REPORTED_RESTORE_EXPIRY, etag, upload_id, version_id};
 use bulkhead_cell_index::{
-    date::xml_date,
-    notification::{BucketEvent, ObjectEvent},
+    date::xml_date_with_millis,
+    notification::{BucketEvent, Kind, ObjectEvent},
     record::ContentHeaders,
 };
 use bulkhead_model::{AccountId, RequestId};
 use serde_json::Value;
 
 /// Reported as the principal and the source address if the cell made the change itself.
-const S3_SERVICE_PRINCIPAL: &str = "s3.amazonaws.com";
+pub(crate) const S3_SERVICE_PRINCIPAL: &str = "s3.amazonaws.com";
 /// The value of `x-amz-id-2`. It is a constant, because events do not record the node that served the request.
 const HOST_ID: &str = "bulkhead";
 
@@ -20,7 +20,7 @@ pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String 
         let test_event = Value::from_iter([
             ("Service", "Amazon S3"),
             ("Event", "s3:TestEvent"),
-            ("Time", &event_time(event)),
+            ("Time", &xml_date_with_millis(event.time)),
             ("Bucket", &event.bucket),
             ("RequestId", &request_id(event)),
             ("HostId", HOST_ID),
@@ -106,11 +106,11 @@ fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: A
         ("object", object),
     ];
 
-    let record = Value::from_iter([
+    let mut record = Value::from_iter([
         ("eventVersion", "2.5".into()),
         ("eventSource", "aws:s3".into()),
         ("awsRegion", region.into()),
-        ("eventTime", event_time(event).into()),
+        ("eventTime", xml_date_with_millis(event.time).into()),
         ("eventName", event_name.into()),
         ("userIdentity", Value::from_iter([("principalId", principal)])),
         ("requestParameters", Value::from_iter([("sourceIPAddress", source_ip)])),
@@ -120,6 +120,19 @@ fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: A
         ),
         ("s3", Value::from_iter(s3)),
     ]);
+
+    match event.object.as_ref().and_then(|change| Some((change.kind, change.storage_class()?.name()))) {
+        Some((Kind::Transitioned, class)) => {
+            record["lifecycleEventData"]["transitionEventData"]["destinationStorageClass"] = class.into();
+        }
+        Some((Kind::RestoreCompleted, class)) => {
+            record["glacierEventData"]["restoreEventData"] = Value::from_iter([
+                ("lifecycleRestorationExpiryTime", xml_date_with_millis(REPORTED_RESTORE_EXPIRY).as_str()),
+                ("lifecycleRestoreStorageClass", class),
+            ]);
+        }
+        _ => {}
+    }
 
     format!(r#"{{"Records":[{record}]}}"#)
 }
@@ -131,15 +144,11 @@ fn object_json(event: &BucketEvent, object_event: &ObjectEvent, key: &str) -> Va
         ("eTag", object_event.size_and_etag.map(|(_, etag)| etag::format(&etag)).into()),
         ("versionId", object_event.version.map(version_id::format).into()),
         ("uploadId", object_event.upload_id.map(upload_id::format).into()),
-        ("partNumber", object_event.part_number.into()),
+        ("partNumber", object_event.upload_id.and(object_event.part_number).into()),
         ("sequencer", format!("{:016X}", event.sequencer).into()),
     ];
 
     fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
-}
-
-fn event_time(event: &BucketEvent) -> String {
-    format!("{}{:03}Z", xml_date(event.time).trim_end_matches("000Z"), event.time.0 % 1_000)
 }
 
 fn request_id(event: &BucketEvent) -> String {
@@ -166,6 +175,33 @@ fn form_encoded(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_cell_index::{
+        format::{V14, V15},
+        storage_class::StorageClass,
+    };
+    use bulkhead_model::Timestamp;
+
+    #[test]
+    fn transition_reports_its_class_from_format_15_on() {
+        for (format, expected) in [(V14, None), (V15, Some("GLACIER_IR"))] {
+            let change = ObjectEvent::for_version(Kind::Transitioned, "k", None);
+            let event = BucketEvent {
+                time: Timestamp(1_234),
+                sequencer: 1,
+                bucket: "b".into(),
+                rule_id: "r".into(),
+                request_details: None,
+                object: Some(change.with_storage_class(StorageClass::GlacierIr, format)),
+            };
+            let json: Value = serde_json::from_str(&to_json(&event, AccountId::PROBE, "region")).expect("JSON");
+
+            let record = &json["Records"][0];
+            let class = &record["lifecycleEventData"]["transitionEventData"]["destinationStorageClass"];
+            assert_eq!(class.as_str(), expected);
+            assert_eq!(record["eventTime"], "1970-01-01T00:00:01.234Z");
+            assert_eq!(record["s3"]["object"].get("partNumber"), None);
+        }
+    }
 
     #[test]
     fn metadata_names_are_spelled_as_in_minio() {

@@ -12,6 +12,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const SALT_BYTES: usize = 16;
+/// The name of a message's group in [`MessageContent::system_attributes`].
+pub const GROUP_ID_ATTRIBUTE: &str = "MessageGroupId";
+/// The protocols of subscriptions. A published message has a system attribute with a protocol's name if subscribers
+/// with that protocol get another text than the body.
+pub const PROTOCOLS: [&str; 3] = ["sqs", "https", "http"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageContent {

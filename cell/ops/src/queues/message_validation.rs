@@ -1,17 +1,26 @@
 //! Validates the body and the attributes of a message. Errors use the SQS error codes, and never quote a body or a
 //! value.
 
-use super::content::{MessageAttribute, MessageContent};
+use super::content::{GROUP_ID_ATTRIBUTE, MessageAttribute, MessageContent, PROTOCOLS};
 use crate::OpError;
-use bulkhead_cell_limits::sqs::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX, NAME_BYTES_MAX, NUMBER_DIGITS_MAX};
+use bulkhead_cell_limits::{
+    queues::GROUP_ID_BYTES_MAX,
+    sqs::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX, NAME_BYTES_MAX, NUMBER_DIGITS_MAX},
+};
 
 impl MessageContent {
-    /// The bytes that count towards the size limit: the body, and the name, type and value of each attribute.
+    /// The bytes that count towards the size limit: all texts, and the name, type and value of each attribute.
     pub fn size(&self) -> usize {
         let attribute_size = |(name, attribute): (&String, &MessageAttribute)| {
             name.len() + attribute.data_type.len() + attribute.value.len()
         };
-        self.body.len() + self.attributes.iter().map(attribute_size).sum::<usize>()
+        let text_bytes = self.body.len() + self.protocol_texts().map(String::len).sum::<usize>();
+        text_bytes + self.attributes.iter().map(attribute_size).sum::<usize>()
+    }
+
+    /// The texts that replace the body for some of the [`PROTOCOLS`].
+    pub fn protocol_texts(&self) -> impl Iterator<Item = &String> {
+        PROTOCOLS.into_iter().filter_map(|protocol| self.system_attributes.get(protocol))
     }
 
     /// # Errors
@@ -39,6 +48,14 @@ impl MessageContent {
                  in Base64."
             );
             return Err(OpError::Messaging { code: "InvalidMessageContents", message });
+        }
+
+        if let Some(group) = self.system_attributes.get(GROUP_ID_ATTRIBUTE)
+            && (group.len() > GROUP_ID_BYTES_MAX || !group.bytes().all(|byte| byte.is_ascii_graphic()))
+        {
+            return Err(invalid_parameter(format!(
+                "{GROUP_ID_ATTRIBUTE} must be up to {GROUP_ID_BYTES_MAX} ASCII letters, digits and punctuation marks."
+            )));
         }
 
         if attribute_count > MESSAGE_ATTRIBUTES_MAX {

@@ -8,19 +8,28 @@ use super::{
 };
 use crate::{
     OpError,
+    identities::IdentityEdit,
     queues::access::{self, MessagingService, POLICY_ATTRIBUTE},
 };
 use bulkhead_cell_index::{
+    format::V15,
+    keys,
     queue::topic::{Subscription, Topic},
     version::Tags,
     view::IndexView,
 };
-use bulkhead_cell_limits::sns::{ATTRIBUTE_BYTES_MAX, SUBJECT_CHARACTERS_MAX};
+use bulkhead_cell_limits::{
+    sns::{ATTRIBUTE_BYTES_MAX, SUBJECT_CHARACTERS_MAX},
+    sqs::MESSAGE_BYTES_RANGE,
+};
 use serde::{Deserialize, de::DeserializeOwned};
 
 pub const DELIVERY_POLICY_ATTRIBUTE: &str = "DeliveryPolicy";
 /// The name of the attribute that holds the URL of a webhook (an HTTP or HTTPS subscription).
 pub const ENDPOINT_ATTRIBUTE: &str = "Endpoint";
+/// The attribute of a webhook that holds the scheme and host at which it was subscribed. It is not shown to clients.
+pub const BASE_URL_ATTRIBUTE: &str = "BulkheadBaseUrl";
+pub const MESSAGE_SIZE_ATTRIBUTE: &str = "MaximumMessageSize";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -40,7 +49,7 @@ pub fn set_attribute_value(attributes: &mut Tags, name: &str, value: &str) {
     }
 }
 
-pub fn set_topic_attribute(view: &IndexView, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
+pub fn set_topic_attribute(edit: &IdentityEdit<'_>, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
     let mut stored_value = value.to_owned();
     match (name, value) {
         (POLICY_ATTRIBUTE | DELIVERY_POLICY_ATTRIBUTE | "ArchivePolicy" | "FifoThroughputScope", "")
@@ -48,9 +57,24 @@ pub fn set_topic_attribute(view: &IndexView, topic: &mut Topic, name: &str, valu
         | ("TracingConfig", "" | "PassThrough") => {}
         ("FifoTopic" | "ContentBasedDeduplication", "" | "false") | ("SignatureVersion", "" | "0") => return Ok(()),
         (_, "" | "0") if name.ends_with("FeedbackRoleArn") || name.ends_with("FeedbackSampleRate") => return Ok(()),
-        (POLICY_ATTRIBUTE, _) => stored_value = access::policy_to_store(view, MessagingService::Sns, value)?,
+        (POLICY_ATTRIBUTE, _) => stored_value = access::policy_to_store(edit.view, MessagingService::Sns, value)?,
         (DELIVERY_POLICY_ATTRIBUTE, _) => drop(TopicDeliveryPolicy::parse(value)?),
         ("DisplayName", _) => check_subject_or_display_name(name, value)?,
+        (MESSAGE_SIZE_ATTRIBUTE, _) if edit.data_format < V15 => {
+            return Err(OpError::UpgradeRequired("A topic's MaximumMessageSize"));
+        }
+        (MESSAGE_SIZE_ATTRIBUTE, _) => {
+            if !value.is_empty() && !value.parse().is_ok_and(|bytes: u32| MESSAGE_BYTES_RANGE.contains(&bytes)) {
+                let (min, max) = MESSAGE_BYTES_RANGE.into_inner();
+                return Err(invalid_parameter(format!("{name} must be an integer from {min} to {max}.")));
+            }
+        }
+        ("SignatureVersion", _) => {
+            return Err(invalid_parameter(
+                "SignatureVersion is not supported, because messages are not signed with a certificate. Verify \
+                 webhook requests with the subscription's BulkheadSigningSecret.",
+            ));
+        }
         ("KmsMasterKeyId", _) => {
             return Err(invalid_parameter(
                 "KmsMasterKeyId must be empty or alias/aws/sns. Messages are always encrypted with the account's key.",
@@ -75,6 +99,11 @@ impl SnsOps<'_> {
             ("FilterPolicy" | "ReplayPolicy", "" | "{}") | ("FilterPolicyScope", "" | "MessageAttributes") => {
                 return Ok(());
             }
+            ("FilterPolicy" | "FilterPolicyScope", _) => {
+                return Err(invalid_parameter(format!(
+                    "{name} is not supported. Use a topic for each kind of message, or filter in the subscriber."
+                )));
+            }
             ("RawMessageDelivery", _) => {
                 let is_raw = value.to_ascii_lowercase().parse();
                 subscription.is_raw_delivery =
@@ -84,8 +113,11 @@ impl SnsOps<'_> {
             ("RedrivePolicy", "" | "{}") => subscription.dead_letter_queue = None,
             ("RedrivePolicy", _) => {
                 let policy: RedrivePolicy = parse_json_attribute(name, value)?;
-                subscription.dead_letter_queue =
-                    Some(self.authorise_delivery_to_queue(view, topic_arn, &policy.dead_letter_target_arn)?);
+                let queue = self.authorise_delivery_to_queue(view, topic_arn, &policy.dead_letter_target_arn)?;
+                if keys::queues::queue(self.caller.account, &queue).get(view.reader())?.is_none() {
+                    return Err(invalid_parameter(format!("The queue {queue} does not exist. Create it first.")));
+                }
+                subscription.dead_letter_queue = Some(queue);
             }
             (DELIVERY_POLICY_ATTRIBUTE | "SubscriptionRoleArn", "") => {}
             (DELIVERY_POLICY_ATTRIBUTE, _) if webhook::is_webhook_queue(&subscription.queue) => {
@@ -134,7 +166,9 @@ pub fn fuzz(input: &[u8]) {
     }
 
     let hosts = bulkhead_model::settings::HostAllowlist::parse("hooks.test").expect("a host");
-    if let Ok(uri) = webhook::parse_allowed_uri(&hosts, text) {
+    if let Ok(uri) =
+        super::Endpoint::parse(text).and_then(|endpoint| webhook::parse_allowed_uri(&hosts, &endpoint.address))
+    {
         let host = uri.host().map(str::to_ascii_lowercase);
         assert_eq!(
             (uri.scheme_str(), host.as_deref(), uri.port_u16().unwrap_or(443)),

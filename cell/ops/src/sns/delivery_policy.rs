@@ -24,16 +24,17 @@ pub struct DeliveryPolicy {
     guaranteed: bool,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TopicDeliveryPolicy {
     http: HttpDefaults,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct HttpDefaults {
     default_healthy_retry_policy: Option<RetryPolicy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     default_throttle_policy: Option<Throttle>,
     default_request_policy: Option<RequestPolicy>,
     disable_subscription_overrides: bool,
@@ -77,6 +78,19 @@ struct RequestPolicy {
 }
 
 impl TopicDeliveryPolicy {
+    /// Returns the topic's policy as JSON, with defaults in place of the values that it does not set.
+    pub fn effective_json(topic: &Topic) -> Result<String, OpError> {
+        let json = attributes::attribute_value(&topic.attributes, DELIVERY_POLICY_ATTRIBUTE).unwrap_or("{}");
+        let (defaults, may_override) = Self::parse(json)?;
+        let http = HttpDefaults {
+            default_healthy_retry_policy: Some(defaults.retry_policy()),
+            default_throttle_policy: defaults.throttle_policy,
+            default_request_policy: Some(RequestPolicy { header_content_type: defaults.content_type().to_owned() }),
+            disable_subscription_overrides: !may_override,
+        };
+        serde_json::to_string(&Self { http }).map_err(|error| OpError::Internal(error.to_string()))
+    }
+
     /// Parses a topic's delivery policy. Returns the default policy for its subscriptions, and whether they may
     /// override it.
     pub fn parse(json: &str) -> Result<(DeliveryPolicy, bool), OpError> {

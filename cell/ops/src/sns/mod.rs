@@ -5,12 +5,16 @@
 
 mod attributes;
 mod delivery_policy;
+mod endpoint;
+mod message;
 mod subscriptions;
 mod topics;
 pub mod webhook;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use attributes::fuzz;
+pub use endpoint::Endpoint;
+pub use message::build_message;
 pub use subscriptions::SubscribeRequest;
 
 use crate::{

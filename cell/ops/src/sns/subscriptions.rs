@@ -3,22 +3,27 @@
 
 use super::{
     SnsOps,
-    attributes::{self, ENDPOINT_ATTRIBUTE},
+    attributes::{self, BASE_URL_ATTRIBUTE, ENDPOINT_ATTRIBUTE},
     delete_webhook_queue,
     delivery_policy::DeliveryPolicy,
+    endpoint::{AUTHORIZATION_ATTRIBUTE, Endpoint},
     invalid_parameter, store_topic, webhook,
 };
 use crate::{
     Caller, OpError,
+    encryption::UnwrappedAccountKey,
     identities::{self, IdentityEdit},
     queues::{
         self,
         access::{self, MessagingService, NotifyingService},
         content::MessageContent,
+        message_validation::is_valid_queue_name_or_entry_id,
     },
+    upgrade,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
+    format::V15,
     keys,
     queue::{
         MessageDestination, MessageId, read,
@@ -30,7 +35,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     queues::{QUEUES_PER_ACCOUNT_MAX, SUBSCRIPTIONS_MAX},
-    sns::LISTED_SUBSCRIPTIONS_MAX,
+    sns::{ATTRIBUTE_BYTES_MAX, LISTED_SUBSCRIPTIONS_MAX},
 };
 use bulkhead_model::settings::WEBHOOK_HOSTS;
 use std::collections::BTreeMap;
@@ -40,7 +45,7 @@ const CONFIRMATION_AUTHENTICATED_ATTRIBUTE: &str = "ConfirmationWasAuthenticated
 pub struct SubscribeRequest {
     pub topic_arn: String,
     pub protocol: String,
-    pub endpoint: String,
+    pub endpoint: Endpoint,
     pub attributes: Tags,
 }
 
@@ -56,13 +61,23 @@ const ARN_BYTES_MAX: usize = 512;
 
 impl SnsOps<'_> {
     /// Creates a subscription. Returns its ARN, and whether it is confirmed. `base_url` is the scheme and host for the
-    /// `SubscribeURL`, the link with which a webhook confirms its subscription.
+    /// links in a webhook's messages, such as the `SubscribeURL` with which it confirms its subscription.
     ///
     /// For a webhook, a second command queues the confirmation request. If only that command fails, the client's retry
     /// finds the pending subscription and queues the confirmation request again.
     pub async fn subscribe(self, request: &SubscribeRequest, base_url: String) -> Result<(String, bool), OpError> {
         let Self { node, caller } = self;
-        let subscription = identities::commit_edit(node, caller, |edit| self.add_subscription(edit, request)).await?;
+        let mut account_key = None;
+        if request.endpoint.authorization.is_some() {
+            self.require_authorised_topic(&node.linearizable_view(caller).await?, "sns:Subscribe", &request.topic_arn)?;
+            upgrade::require_data_format(node, caller, V15, "A password in an endpoint").await?;
+            account_key = Some(node.get_or_create_account_key(caller, caller.account).await?);
+        }
+
+        let subscription = identities::commit_edit(node, caller, |edit| {
+            self.add_subscription(edit, request, &base_url, account_key.as_ref())
+        })
+        .await?;
         if !subscription.is_confirmed {
             let view = node.linearizable_view(caller).await?;
             let queue = keys::queues::queue(caller.account, &subscription.queue)
@@ -84,17 +99,26 @@ impl SnsOps<'_> {
         Ok((format!("{}:{}", request.topic_arn, subscription.id), subscription.is_confirmed))
     }
 
+    /// `account_key` is present if the endpoint has a password.
     fn add_subscription(
         self,
         edit: &mut IdentityEdit<'_>,
         request: &SubscribeRequest,
+        base_url: &str,
+        account_key: Option<&UnwrappedAccountKey>,
     ) -> Result<Subscription, OpError> {
         let view = edit.view;
         let arn = &request.topic_arn;
         let mut topic = self.require_authorised_topic(view, "sns:Subscribe", arn)?;
-        let new_subscription = self.new_subscription(view, request)?;
-        let existing =
-            topic.subscriptions.iter().find(|candidate| self.protocol_and_endpoint(candidate).1 == request.endpoint);
+        let mut new_subscription = self.new_subscription(view, request)?;
+        if webhook::is_webhook_queue(&new_subscription.queue) {
+            request.endpoint.store(&mut new_subscription.attributes, edit.rng, account_key);
+            if edit.data_format >= V15 && base_url.len() <= ATTRIBUTE_BYTES_MAX {
+                attributes::set_attribute_value(&mut new_subscription.attributes, BASE_URL_ATTRIBUTE, base_url);
+            }
+        }
+
+        let existing = self.find_subscription(&topic, &request.endpoint, account_key)?;
         let mut subscription = existing.cloned().unwrap_or(new_subscription);
         for (name, value) in &request.attributes {
             self.apply_subscription_attribute(view, arn, &mut subscription, (name, value))?;
@@ -119,23 +143,45 @@ impl SnsOps<'_> {
         }
     }
 
+    /// Returns the subscription with this endpoint. A URL with another password is another endpoint.
+    fn find_subscription<'t>(
+        self,
+        topic: &'t Topic,
+        endpoint: &Endpoint,
+        account_key: Option<&UnwrappedAccountKey>,
+    ) -> Result<Option<&'t Subscription>, OpError> {
+        // Compare hashes, because their comparison takes constant time.
+        let hash = |endpoint: &Endpoint| endpoint.authorization.as_ref().map(|header| blake3::hash(header.as_bytes()));
+        for candidate in
+            topic.subscriptions.iter().filter(|candidate| self.protocol_and_endpoint(candidate).1 == endpoint.masked)
+        {
+            let stored = account_key.map(|key| Endpoint::load(&candidate.attributes, key)).transpose()?;
+            if stored.as_ref().and_then(hash) == hash(endpoint) {
+                return Ok(Some(candidate));
+            }
+        }
+
+        Ok(None)
+    }
+
     fn new_subscription(self, view: &IndexView, request: &SubscribeRequest) -> Result<Subscription, OpError> {
-        let SubscribeRequest { topic_arn, protocol, endpoint, .. } = request;
+        let SubscribeRequest { topic_arn, protocol, endpoint: Endpoint { address, masked, .. }, .. } = request;
         // Derive the subscription's id from the request id, so that every retry gets the same one. Include the topic
         // and the endpoint, because a webhook's confirmation token and signing secret are derived from the
         // subscription's id and must differ between endpoints.
         let mut id = MessageId([0; 16]);
         blake3::Hasher::new()
-            .update(format!("{} {topic_arn} {endpoint}", self.caller.request_id).as_bytes())
+            .update(format!("{} {topic_arn} {masked}", self.caller.request_id).as_bytes())
             .finalize_xof()
             .fill(&mut id.0);
+        let id = id.with_uuid_bits();
 
         let is_confirmed = protocol == "sqs";
-        let mut attributes = vec![(CONFIRMATION_AUTHENTICATED_ATTRIBUTE.to_owned(), is_confirmed.to_string())];
+        let attributes = vec![(CONFIRMATION_AUTHENTICATED_ATTRIBUTE.to_owned(), is_confirmed.to_string())];
         let queue = match protocol.as_str() {
-            "sqs" => self.authorise_delivery_to_queue(view, topic_arn, endpoint)?,
+            "sqs" => self.authorise_delivery_to_queue(view, topic_arn, address)?,
             "https" | "http" => {
-                if webhook::parse_allowed_uri(&self.node.settings.allowed_hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
+                if webhook::parse_allowed_uri(&self.node.settings.allowed_hosts(&WEBHOOK_HOSTS), address)?.scheme_str()
                     != Some(protocol.as_str())
                 {
                     return Err(invalid_parameter(format!(
@@ -143,7 +189,6 @@ impl SnsOps<'_> {
                     )));
                 }
 
-                attributes::set_attribute_value(&mut attributes, ENDPOINT_ATTRIBUTE, endpoint);
                 format!("{}{id}", webhook::QUEUE_PREFIX)
             }
             _ => return Err(invalid_parameter(format!("The protocol {protocol} is not supported. Use sqs or https."))),
@@ -152,7 +197,7 @@ impl SnsOps<'_> {
         Ok(Subscription { id, queue, is_confirmed, is_raw_delivery: false, dead_letter_queue: None, attributes })
     }
 
-    /// Checks that the topic may send to a queue, and returns the queue's name.
+    /// Checks that the topic may send to a queue, and returns the queue's name. The queue need not exist yet.
     pub(super) fn authorise_delivery_to_queue(
         self,
         view: &IndexView,
@@ -165,11 +210,15 @@ impl SnsOps<'_> {
         }
 
         let name = access::name_in_arn(node, caller.account, MessagingService::Sqs, queue_arn)?;
+        if !is_valid_queue_name_or_entry_id(name) {
+            return Err(invalid_parameter("The ARN does not end with the name of a standard queue."));
+        }
+
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?;
         let resource =
             queue.as_ref().map_or(access::MessagingResource::from_name(MessagingService::Sqs, name), Into::into);
         access::authorise_delivery(node, caller, NotifyingService::Sns, topic_arn, resource)?;
-        Ok(queue.ok_or_else(|| invalid_parameter(format!("The queue {name} does not exist. Create it first.")))?.name)
+        Ok(name.to_owned())
     }
 
     /// Returns the id of the subscription that a confirmation token belongs to. The token is sent to a webhook when it
@@ -318,6 +367,7 @@ impl SnsOps<'_> {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .chain(subscription.attributes.clone())
+            .filter(|(name, _)| ![AUTHORIZATION_ATTRIBUTE, BASE_URL_ATTRIBUTE].contains(&name.as_str()))
             .collect())
     }
 

@@ -1,7 +1,13 @@
 //! Creates, changes and deletes SNS topics, and publishes to them. Topics are changed through the same mechanism as the
 //! account's IAM identities.
 
-use super::{SnsOps, attributes, delete_webhook_queue, invalid_parameter, store_topic};
+use super::{
+    SnsOps,
+    attributes::{self, MESSAGE_SIZE_ATTRIBUTE},
+    delete_webhook_queue,
+    delivery_policy::TopicDeliveryPolicy,
+    invalid_parameter, store_topic,
+};
 use crate::{
     OpError,
     context::run_blocking,
@@ -10,7 +16,6 @@ use crate::{
         self,
         access::{self, AddPermissionParams, MessagingService, POLICY_ATTRIBUTE},
         content::MessageContent,
-        render::SUBJECT_ATTRIBUTE,
     },
 };
 use bulkhead_cell_index::{
@@ -21,8 +26,8 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::{
-    queues::{MESSAGE_BYTES_MAX, TOPICS_PER_ACCOUNT_MAX},
-    sns::TOPIC_NAME_BYTES_MAX,
+    queues::TOPICS_PER_ACCOUNT_MAX,
+    sns::{TOPIC_MESSAGE_BYTES_DEFAULT, TOPIC_NAME_BYTES_MAX},
 };
 use std::collections::BTreeMap;
 
@@ -61,7 +66,7 @@ impl SnsOps<'_> {
 
             attributes
                 .iter()
-                .try_for_each(|(name, value)| attributes::set_topic_attribute(edit.view, &mut topic, name, value))?;
+                .try_for_each(|(name, value)| attributes::set_topic_attribute(edit, &mut topic, name, value))?;
 
             match existing {
                 Some(existing) if existing == topic || edit.was_already_executed => Ok(()),
@@ -125,6 +130,7 @@ impl SnsOps<'_> {
         let confirmed_count = topic.subscriptions.iter().filter(|subscription| subscription.is_confirmed).count();
         let derived_attributes = [
             (POLICY_ATTRIBUTE, policy),
+            ("EffectiveDeliveryPolicy", TopicDeliveryPolicy::effective_json(&topic)?),
             ("TopicArn", arn.to_owned()),
             ("Owner", owner.to_string()),
             (
@@ -143,7 +149,7 @@ impl SnsOps<'_> {
 
     pub async fn set_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
         self.update_topic("sns:SetTopicAttributes", arn, |edit, topic| {
-            attributes::set_topic_attribute(edit.view, topic, name, value)
+            attributes::set_topic_attribute(edit, topic, name, value)
         })
         .await
     }
@@ -190,25 +196,26 @@ impl SnsOps<'_> {
         .await
     }
 
-    /// Builds a message for [`Self::publish`], and validates it.
-    pub fn build_message(mut content: MessageContent, subject: Option<String>) -> Result<MessageContent, OpError> {
-        content.validate(MESSAGE_BYTES_MAX)?;
-        if let Some(subject) = subject {
-            attributes::check_subject_or_display_name(SUBJECT_ATTRIBUTE, &subject)?;
-            content.system_attributes.insert(SUBJECT_ATTRIBUTE.to_owned(), subject);
-        }
-        Ok(content)
-    }
-
     /// Publishes the messages to the topic. One command stores every message for every confirmed subscription.
-    pub async fn publish(self, arn: &str, messages: Vec<MessageContent>) -> Result<Vec<MessageId>, OpError> {
+    /// `too_large_code` is the error code for messages that together exceed the topic's `MaximumMessageSize`.
+    pub async fn publish(
+        self,
+        arn: &str,
+        messages: Vec<MessageContent>,
+        too_large_code: &'static str,
+    ) -> Result<Vec<MessageId>, OpError> {
         let topic =
             self.require_authorised_topic(&self.node.linearizable_view(self.caller).await?, "sns:Publish", arn)?;
         let total_bytes: usize = messages.iter().map(MessageContent::size).sum();
-        if total_bytes > MESSAGE_BYTES_MAX {
-            let message =
-                format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes.");
-            return Err(OpError::Messaging { code: "BatchRequestTooLong", message });
+        let bytes_max = attributes::attribute_value(&topic.attributes, MESSAGE_SIZE_ATTRIBUTE)
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(TOPIC_MESSAGE_BYTES_DEFAULT);
+        if total_bytes > bytes_max {
+            let message = format!(
+                "The request has {total_bytes} bytes of messages and attributes. The topic's {MESSAGE_SIZE_ATTRIBUTE} \
+                 is {bytes_max}."
+            );
+            return Err(OpError::Messaging { code: too_large_code, message });
         }
 
         let messages: Vec<_> = messages.into_iter().map(|content| (content, None)).collect();

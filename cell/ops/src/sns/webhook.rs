@@ -7,8 +7,8 @@
 //! that only the endpoint ever sees it.
 
 use super::{
-    SnsOps,
-    attributes::{self, ENDPOINT_ATTRIBUTE},
+    Endpoint, SnsOps,
+    attributes::{self, BASE_URL_ATTRIBUTE},
     delivery_policy::DeliveryPolicy,
     invalid_parameter,
 };
@@ -19,7 +19,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
-    date::xml_date,
+    date::xml_date_with_millis,
     keys,
     queue::{
         Message, Queue,
@@ -34,11 +34,7 @@ use bulkhead_model::{
     AccountId, RequestId,
     settings::{Host, HostAllowlist, WEBHOOK_HOSTS},
 };
-use bulkhead_service::{
-    buffers::BufferSizePolicy,
-    client::{self, ClientError, Connector, Pool},
-    tls,
-};
+use bulkhead_service::client::{self, ClientError, ExternalClient};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use http::{Request, Uri, header};
@@ -53,6 +49,8 @@ use tokio::{
 pub(super) const QUEUE_PREFIX: &str = Queue::WEBHOOK_PREFIX;
 /// The attribute of a webhook's internal queue that holds the topic's name.
 pub(super) const TOPIC_ATTRIBUTE: &str = "Topic";
+/// The base of the `UnsubscribeURL` if the subscription does not record the host at which it was created.
+const UNKNOWN_BASE_URL: &str = "https://sns.invalid";
 
 /// Whether a queue of this name belongs to a webhook.
 pub fn is_webhook_queue(name: &str) -> bool {
@@ -71,13 +69,15 @@ pub(super) fn parse_allowed_uri(hosts: &HostAllowlist, url: &str) -> Result<Uri,
     let is_printable = url.len() <= ATTRIBUTE_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
     let (true, Some(host), Ok(uri)) = (is_printable, Host::from_url(url), url.parse::<Uri>()) else {
         return Err(invalid_parameter(format!(
-            "The endpoint must be a URL of at most {ATTRIBUTE_BYTES_MAX} ASCII characters, without a user name or \
-             password."
+            "The endpoint must be a URL of at most {ATTRIBUTE_BYTES_MAX} ASCII characters. Percent-encode special \
+             characters in a user name or password."
         )));
     };
 
     if !hosts.contains(&host) {
         let setting = WEBHOOK_HOSTS.name;
+        // If a password contains an unencoded slash, the beginning of the password is parsed as the host's port.
+        let host = if url.contains('@') { "this host".to_owned() } else { host.to_string() };
         return Err(invalid_parameter(format!(
             "Delivery to {host} is not allowed. An operator can allow it with `bulkhead setting set {setting}`."
         )));
@@ -98,12 +98,12 @@ pub struct DeliveryStats {
 #[derive(Clone)]
 pub struct WebhookSender {
     node: NodeContext,
-    https_connector: Arc<OnceCell<Connector>>,
+    https_client: Arc<OnceCell<ExternalClient>>,
 }
 
 impl WebhookSender {
     pub fn new(node: NodeContext) -> Self {
-        Self { node, https_connector: Arc::default() }
+        Self { node, https_client: Arc::default() }
     }
 
     /// Delivers the visible messages of a webhook's queue until none are left or [`WORKER_TIME_SLICE`] has passed.
@@ -118,7 +118,7 @@ impl WebhookSender {
         Box::pin(async move {
             let node = &self.node;
             let mut stats = DeliveryStats::default();
-            let connection_pool = OnceCell::new();
+            let client = OnceCell::new();
             let deadline = node.env.clock.now() + WORKER_TIME_SLICE;
             while node.env.clock.now() < deadline {
                 let caller = Caller::internal(
@@ -129,9 +129,8 @@ impl WebhookSender {
                 );
 
                 let webhook = Webhook::load(SnsOps { node, caller: &caller }, queue_name).await?;
-                let connection_pool =
-                    connection_pool.get_or_try_init(|| self.create_pool(webhook.url().starts_with("https:"))).await?;
-                if !webhook.deliver_batch(connection_pool, &mut stats).await? {
+                let client = client.get_or_try_init(|| self.create_client(&webhook.endpoint.address)).await?;
+                if !webhook.deliver_batch(client, &mut stats).await? {
                     break;
                 }
             }
@@ -140,21 +139,22 @@ impl WebhookSender {
         })
     }
 
-    async fn create_pool(&self, is_https: bool) -> Result<Pool<client::Body>, OpError> {
-        let create_tls_connector = || {
-            crate::context::run_blocking(&self.node, || match tls::client_config_with_system_roots() {
-                Ok(tls) => Ok(Connector::for_untrusted_hosts(Some(tls))),
-                Err(reason) => Err(OpError::Internal(format!("TLS certificates cannot be verified: {reason}"))),
-            })
+    /// Returns a client with connections of its own. The system's CAs are read only once.
+    async fn create_client(&self, url: &str) -> Result<ExternalClient, OpError> {
+        let is_https = url.starts_with("https:");
+        let url = url.to_owned();
+        let create = move || {
+            ExternalClient::for_untrusted_hosts(&url)
+                .map_err(|reason| OpError::Internal(format!("TLS certificates cannot be verified: {reason}")))
         };
 
-        let connector = if is_https {
-            self.https_connector.get_or_try_init(create_tls_connector).await?.clone()
+        let client = if is_https {
+            self.https_client.get_or_try_init(|| crate::context::run_blocking(&self.node, create)).await?.clone()
         } else {
-            Connector::for_untrusted_hosts(None)
+            create()?
         };
 
-        Ok(Pool::new(connector, Some(BufferSizePolicy::uniform(WEBHOOK_RESPONSE_HEAD_BYTES_MAX))))
+        Ok(client.with_header_limit(WEBHOOK_RESPONSE_HEAD_BYTES_MAX))
     }
 }
 
@@ -163,6 +163,7 @@ struct Webhook<'c> {
     queue: Queue,
     topic: Topic,
     subscription: Subscription,
+    endpoint: Endpoint,
     policy: DeliveryPolicy,
     account_key: UnwrappedAccountKey,
 }
@@ -186,19 +187,12 @@ impl<'c> Webhook<'c> {
             .clone();
         let policy = DeliveryPolicy::effective(&topic, &subscription)?;
         let account_key = node.get_or_create_account_key(caller, caller.account).await?;
-        Ok(Self { sns, queue, topic, subscription, policy, account_key })
-    }
-
-    fn url(&self) -> &str {
-        attributes::attribute_value(&self.subscription.attributes, ENDPOINT_ATTRIBUTE).unwrap_or_default()
+        let endpoint = Endpoint::load(&subscription.attributes, &account_key)?;
+        Ok(Self { sns, queue, topic, subscription, endpoint, policy, account_key })
     }
 
     /// Delivers one batch of messages. Returns whether the queue had a visible message.
-    async fn deliver_batch(
-        &self,
-        connection_pool: &Pool<client::Body>,
-        stats: &mut DeliveryStats,
-    ) -> Result<bool, OpError> {
+    async fn deliver_batch(&self, client: &ExternalClient, stats: &mut DeliveryStats) -> Result<bool, OpError> {
         let SnsOps { node, caller } = self.sns;
         let queue = &self.queue;
         let deliveries_per_second = self.policy.max_deliveries_per_second();
@@ -210,7 +204,7 @@ impl<'c> Webhook<'c> {
 
         let messages = queues::receive(node, caller, queue, options).await?;
         let next_batch_at = node.env.clock.now() + Duration::from_secs(messages.len() as u64) / deliveries_per_second;
-        let posts: Vec<_> = messages.iter().map(|(_, message)| self.post(connection_pool, message)).collect();
+        let posts: Vec<_> = messages.iter().map(|(_, message)| self.post(client, message)).collect();
         let results = join_all(posts).await;
         let mut delivered_receipts = Vec::new();
         let mut retry_delays = Vec::new();
@@ -263,16 +257,16 @@ impl<'c> Webhook<'c> {
     }
 
     /// Posts a message to the endpoint. The body of the response is not read, and a redirect is a failure.
-    async fn post(&self, connection_pool: &Pool<client::Body>, message: &Message) -> Result<(), String> {
+    async fn post(&self, client: &ExternalClient, message: &Message) -> Result<(), String> {
         if self.subscription.is_confirmed && message.topic_origin.is_none() {
             return Ok(());
         }
 
         let request = self.build_request(message).map_err(|error| error.to_string())?;
-        match timeout(WEBHOOK_TIMEOUT, connection_pool.request(request)).await {
+        match timeout(WEBHOOK_TIMEOUT, client.send(request)).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(()),
             Ok(Ok(response)) => Err(format!("the endpoint returned status {}", response.status())),
-            Ok(Err(error)) => Err(ClientError::from_pool(&error).to_string()),
+            Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(ClientError::TimedOut(WEBHOOK_TIMEOUT).to_string()),
         }
     }
@@ -280,8 +274,16 @@ impl<'c> Webhook<'c> {
     /// Builds the request, with the SNS headers and a signature that follows the Standard Webhooks specification.
     fn build_request(&self, message: &Message) -> Result<Request<client::Body>, OpError> {
         let node = self.sns.node;
-        let mut request = Request::post(parse_allowed_uri(&node.settings.allowed_hosts(&WEBHOOK_HOSTS), self.url())?);
-        let body = render::decrypt_and_format_message(node, &self.account_key, message)?.body;
+        let mut request =
+            Request::post(parse_allowed_uri(&node.settings.allowed_hosts(&WEBHOOK_HOSTS), &self.endpoint.address)?);
+        if let Some(authorization) = &self.endpoint.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+
+        let protocol = if self.endpoint.address.starts_with("https:") { "https" } else { "http" };
+        let base_url =
+            attributes::attribute_value(&self.subscription.attributes, BASE_URL_ATTRIBUTE).unwrap_or(UNKNOWN_BASE_URL);
+        let body = render::decrypt_and_format_message(node, &self.account_key, message, protocol, base_url)?.body;
         let (message_type, id, body) = match &message.topic_origin {
             Some(topic_origin) => ("Notification", topic_origin.sns_message_id, body),
             None => ("SubscriptionConfirmation", message.id, self.confirmation_body(message, &body)),
@@ -296,7 +298,6 @@ impl<'c> Webhook<'c> {
         let signature = hmac::sign(&key, format!("{}.{now}.{body}", message.id).as_bytes());
         request
             .header(header::CONTENT_TYPE, self.policy.content_type())
-            .header(header::USER_AGENT, "Bulkhead")
             .header("x-amz-sns-message-type", message_type)
             .header("x-amz-sns-message-id", id.to_string())
             .header("x-amz-sns-topic-arn", self.sns.arn(&self.topic.name))
@@ -318,7 +319,7 @@ impl<'c> Webhook<'c> {
             ("SubscribeURL", format!("{base_url}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}")),
             ("Token", token.to_string()),
             ("TopicArn", arn),
-            ("Timestamp", xml_date(message.sent_at)),
+            ("Timestamp", xml_date_with_millis(message.sent_at)),
         ];
 
         Value::from_iter(fields).to_string()

@@ -49,8 +49,10 @@ impl SqsOps<'_> {
 
         self.commit_edit(ConditionValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
             let existing = sqs.find_queue(edit.view, name)?;
-            let mut queue =
-                existing.clone().unwrap_or_else(|| Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.now));
+            let mut queue = existing.clone().unwrap_or_else(|| Queue {
+                message_bytes_max: sqs.message_bytes_max(),
+                ..Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.now)
+            });
             sqs.authorise(sqs.action, &queue)?;
             if !tags.is_empty() {
                 sqs.authorise("sqs:TagQueue", &queue)?;

@@ -1,11 +1,16 @@
 //! Sends, receives and deletes SQS messages. A request for a single message is handled as a batch with one entry, and
 //! each batch is committed as one command.
 
-use super::{SqsOps, receipt::ReceiptMacKey, sqs_error};
+use super::{SqsOps, receipt::ReceiptMacKey};
 use crate::{
     Caller, OpError,
     context::unexpected_response_error,
-    queues::{self, ReceiveOptions, content::MessageContent, render},
+    queues::{
+        self, ReceiveOptions,
+        content::MessageContent,
+        render::{self, SENDER_ATTRIBUTE},
+    },
+    sns::webhook::is_webhook_queue,
 };
 use bulkhead_cell_index::{
     command::CommandResponse,
@@ -14,7 +19,6 @@ use bulkhead_cell_index::{
         command::{QueueCommand, QueueResponse},
     },
 };
-use bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX;
 use bulkhead_model::RequestId;
 use bulkhead_policy::Key;
 use std::time::Duration;
@@ -38,19 +42,11 @@ impl SqsOps<'_> {
     ) -> Result<BatchEntries<MessageId>, OpError> {
         let Self { node, caller, .. } = *self;
         let queue = self.load_queue(name).await?;
-        let total_bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
-        if entries.len() > 1 && total_bytes > MESSAGE_BYTES_MAX {
-            return Err(sqs_error(
-                "BatchRequestTooLong",
-                format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes."),
-            ));
-        }
-
         let (messages, check_results) = check_each(entries, |(mut content, delay)| {
             content.validate(queue.message_bytes_max as usize)?;
-            content
-                .system_attributes
-                .extend(caller.requester.identity.condition_value(&Key::UserId).map(|id| ("SenderId".to_owned(), id)));
+            content.system_attributes.extend(
+                caller.requester.identity.condition_value(&Key::UserId).map(|id| (SENDER_ATTRIBUTE.to_owned(), id)),
+            );
             Ok((content, delay))
         });
 
@@ -69,7 +65,7 @@ impl SqsOps<'_> {
     }
 
     /// Receives messages. `None` selects the queue's default visibility timeout or wait time. `already_waited` is the
-    /// time that earlier attempts of the request have spent waiting.
+    /// time that earlier attempts of the request have spent waiting. `base_url` is the request's scheme and host.
     pub async fn receive_messages(
         &self,
         name: &str,
@@ -77,6 +73,7 @@ impl SqsOps<'_> {
         visibility_seconds: Option<u32>,
         wait_seconds: Option<u32>,
         already_waited: Duration,
+        base_url: &str,
     ) -> Result<Vec<ReceivedMessage>, OpError> {
         let Self { node, caller, .. } = *self;
         let queue = self.load_queue(name).await?;
@@ -93,10 +90,12 @@ impl SqsOps<'_> {
         .await?;
         let receipt_key = ReceiptMacKey::new(&account_key, &queue);
 
-        let to_received_message = |(receipt, message)| {
+        let to_received_message = |(receipt, message): (_, Message)| {
+            // A webhook's dead letter keeps the text that was meant for the webhook.
+            let protocol = if message.source_queue.as_deref().is_some_and(is_webhook_queue) { "https" } else { "sqs" };
             Ok(ReceivedMessage {
                 receipt_handle: receipt_key.encode_handle(receipt),
-                content: render::decrypt_and_format_message(node, &account_key, &message)?,
+                content: render::decrypt_and_format_message(node, &account_key, &message, protocol, base_url)?,
                 message,
             })
         };

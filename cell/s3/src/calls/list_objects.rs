@@ -1,9 +1,9 @@
 //! Handles the S3 ListObjects call. Also contains the code that it shares with ListObjectsV2 and ListObjectVersions.
 
 use super::shared::{ListParameters, write_checksum_algorithm_and_type, write_etag, write_owner};
-use crate::{context::RequestContext, error::Error, headers::REPORTED_RESTORE_EXPIRY, reply::Reply, xml::XmlWriter};
+use crate::{context::RequestContext, error::Error, reply::Reply, xml::XmlWriter};
 use bulkhead_cell_index::{date::xml_date, storage_class::StorageClass};
-use bulkhead_cell_ops::{Owner, list_objects};
+use bulkhead_cell_ops::{Owner, change_object::REPORTED_RESTORE_EXPIRY, list_objects};
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let list_parameters = ListParameters::from_query(&cx.head.query, "max-keys")?;

@@ -119,7 +119,8 @@ async fn execute(sns: SnsOps<'_>, request: Request, origin: String) -> Result<St
             sns.set_subscription_attribute(&arn, &name, &value).await.map(empty_result)?
         }
         Request::Publish(arn, content) => {
-            sns.publish(&arn, vec![content]).await?.iter().map(|id| text_xml("MessageId", &id.to_string())).collect()
+            let ids = sns.publish(&arn, vec![content], "InvalidParameter").await?;
+            ids.iter().map(|id| text_xml("MessageId", &id.to_string())).collect()
         }
         Request::PublishBatch(arn, entries) => publish_batch(sns, &arn, entries).await?,
     })
@@ -146,7 +147,7 @@ async fn publish_batch(
 
     let (ids, messages): (Vec<_>, _) = valid_entries.into_iter().unzip();
     let successful_entries = sns
-        .publish(arn, messages)
+        .publish(arn, messages, "BatchRequestTooLong")
         .await?
         .into_iter()
         .zip(ids)

@@ -4,8 +4,8 @@ use crate::messaging_parameters::Parameters;
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_ops::{
     OpError,
-    queues::content::MessageContent,
-    sns::{SnsOps, SubscribeRequest, invalid_parameter},
+    queues::content::{GROUP_ID_ATTRIBUTE, MessageContent},
+    sns::{Endpoint, SubscribeRequest, build_message, invalid_parameter},
 };
 use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 
@@ -63,7 +63,7 @@ impl Request {
             }
             "Subscribe" => {
                 let protocol = parameters.take_required("Protocol")?.to_ascii_lowercase();
-                let endpoint = parameters.take_required("Endpoint")?;
+                let endpoint = Endpoint::parse(&parameters.take_required("Endpoint")?)?;
                 let request = SubscribeRequest {
                     topic_arn: parameters.take_required("TopicArn")?,
                     protocol,
@@ -129,7 +129,7 @@ impl Request {
         } else if let Self::Untag(_, keys) = self {
             values.with(&Key::TagKeys, keys)
         } else if let Self::Subscribe { request, .. } = self {
-            values.with(&Key::SnsProtocol, [&request.protocol]).with(&Key::SnsEndpoint, [&request.endpoint])
+            values.with(&Key::SnsProtocol, [&request.protocol]).with(&Key::SnsEndpoint, [&request.endpoint.address])
         } else {
             values
         }
@@ -150,8 +150,15 @@ fn parse_message(parameters: &mut Parameters) -> Result<MessageContent, OpError>
     let body = parameters.take_required("Message")?;
     let subject = parameters.take_string("Subject")?;
     let attributes = parameters.take_message_attributes("MessageAttributes.entry")?;
+    let structure = parameters.take_string("MessageStructure")?;
+    let group = parameters.take_string(GROUP_ID_ATTRIBUTE)?.map(|id| (GROUP_ID_ATTRIBUTE.to_owned(), id));
+    if parameters.take_string("MessageDeduplicationId")?.is_some() {
+        return Err(invalid_parameter("MessageDeduplicationId is only for FIFO topics, which are not supported."));
+    }
+
     parameters.reject_unused()?;
-    SnsOps::build_message(MessageContent { body, attributes, ..MessageContent::default() }, subject)
+    let content = MessageContent { body, attributes, system_attributes: group.into_iter().collect() };
+    build_message(content, subject, structure.as_deref())
 }
 
 /// Fuzz target. The input is the form-encoded body of an SNS request.

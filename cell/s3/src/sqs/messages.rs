@@ -3,16 +3,21 @@
 use super::response::{failed_entry, json_map, json_object};
 use crate::messaging_parameters::{Parameters, missing_parameter};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_cell_limits::sqs::{
-    DELAY_SECONDS_RANGE, RECEIVED_MESSAGES_RANGE, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
+use bulkhead_cell_limits::{
+    queues::MESSAGE_BYTES_MAX,
+    sqs::{
+        DELAY_SECONDS_RANGE, RECEIVED_MESSAGES_RANGE, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE,
+        WAIT_SECONDS_RANGE,
+    },
 };
 use bulkhead_cell_ops::{
     OpError,
     queues::{
-        content::{MessageAttribute, MessageContent},
+        content::{GROUP_ID_ATTRIBUTE, MessageAttribute, MessageContent},
         message_validation::invalid_parameter,
+        render::SENDER_ATTRIBUTE,
     },
-    sqs::{BatchEntries, ReceivedMessage, SqsOps, fifo_unsupported},
+    sqs::{BatchEntries, ReceivedMessage, SqsOps, fifo_unsupported, sqs_error},
 };
 use md5::{Digest as _, Md5};
 use serde_json::Value;
@@ -113,13 +118,12 @@ impl<T> Batch<T> {
 }
 
 fn parse_new_message(parameters: &mut Parameters) -> Result<(MessageContent, Option<u32>), OpError> {
-    for name in ["MessageGroupId", "MessageDeduplicationId"] {
-        if parameters.take_string(name)?.is_some() {
-            return Err(fifo_unsupported(name));
-        }
+    if parameters.take_string("MessageDeduplicationId")?.is_some() {
+        return Err(fifo_unsupported("MessageDeduplicationId"));
     }
 
     let mut system_attributes = BTreeMap::new();
+    system_attributes.extend(parameters.take_string(GROUP_ID_ATTRIBUTE)?.map(|id| (GROUP_ID_ATTRIBUTE.to_owned(), id)));
     for (name, attribute) in parameters
         .take_message_attributes(parameters.name_for_encoding("MessageSystemAttributes", "MessageSystemAttribute"))?
     {
@@ -149,9 +153,17 @@ pub async fn run(
     queue_name: &str,
     operation: Operation,
     time_already_waited: Duration,
+    origin: &str,
 ) -> Result<Value, OpError> {
     match operation {
         Operation::Send(Batch { ids, entries }) => {
+            let total_bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
+            if ids.is_some() && total_bytes > MESSAGE_BYTES_MAX {
+                let message =
+                    format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX}.");
+                return Err(sqs_error("BatchRequestTooLong", message));
+            }
+
             let digests: Vec<_> = entries
                 .iter()
                 .map(|entry| entry.as_ref().map_or(Value::Null, |(content, _)| md5_digests(content)))
@@ -171,6 +183,7 @@ pub async fn run(
                     options.visibility_seconds,
                     options.wait_seconds,
                     time_already_waited,
+                    origin,
                 )
                 .await?;
 
@@ -210,7 +223,8 @@ fn message_to_json(
     options: &ReceiveOptions,
 ) -> Value {
     let system_attributes = [
-        ("SenderId", content.system_attributes.remove("SenderId")),
+        (SENDER_ATTRIBUTE, content.system_attributes.remove(SENDER_ATTRIBUTE)),
+        (GROUP_ID_ATTRIBUTE, content.system_attributes.remove(GROUP_ID_ATTRIBUTE)),
         (TRACE_HEADER_ATTRIBUTE, content.system_attributes.remove(TRACE_HEADER_ATTRIBUTE)),
         ("SentTimestamp", Some(message.sent_at.0.to_string())),
         ("ApproximateReceiveCount", Some(message.receive_count.to_string())),
@@ -260,14 +274,14 @@ fn attribute_to_json(attribute: MessageAttribute) -> Value {
 }
 
 fn md5_digests(content: &MessageContent) -> Value {
-    let system_attributes = content.system_attributes.iter().map(|(name, text)| {
+    let trace_header = content.system_attributes.get_key_value(TRACE_HEADER_ATTRIBUTE).map(|(name, text)| {
         (name.clone(), MessageAttribute { data_type: "String".into(), value: text.clone().into() })
     });
 
     json_object([
         ("MD5OfMessageBody", hex::encode(Md5::digest(&content.body)).into()),
         ("MD5OfMessageAttributes", attributes_md5(&content.attributes).into()),
-        ("MD5OfMessageSystemAttributes", attributes_md5(&system_attributes.collect()).into()),
+        ("MD5OfMessageSystemAttributes", attributes_md5(&trace_header.into_iter().collect()).into()),
     ])
 }
 

@@ -41,14 +41,14 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));
     let sqs = SqsOps::new(cx.node(), &caller, &permission).await?;
+    let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
+    let origin = format!("{scheme}://{}", cx.head.header_text("host")?.unwrap_or_default());
     let result = match operation {
         Operation::Messages(operation) => {
-            messages::run(&sqs, &target, operation, cx.earlier_attempts_wait_time).await?
+            messages::run(&sqs, &target, operation, cx.earlier_attempts_wait_time, &origin).await?
         }
         Operation::Queues(operation) => {
-            let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
-            let base_url =
-                format!("{scheme}://{}/{}", cx.head.header_text("host")?.unwrap_or_default(), caller.account);
+            let base_url = format!("{origin}/{}", caller.account);
             Box::pin(queues::run(&sqs, &target, operation, &base_url)).await?
         }
     };

@@ -36,7 +36,7 @@ pub fn error_reply(error: Error, head: &RequestHead, request_id: &str) -> Reply 
     let (json_error_type, code) = error_type_and_code(&error);
     let status = match json_error_type {
         "OverLimit" | "InvalidClientTokenId" => StatusCode::FORBIDDEN,
-        "ResourceNotFoundException" | "InvalidAddress" => StatusCode::NOT_FOUND,
+        "ResourceNotFoundException" => StatusCode::NOT_FOUND,
         _ => error.code.status(),
     };
 

@@ -70,7 +70,10 @@ pub(super) fn stored_events(test_index: &TestIndex) -> Vec<String> {
     {
         let MessageBody::Event(event) = message.body else { panic!("the queue should contain only events") };
         assert!(std::mem::replace(&mut last_sequencer, event.sequencer) < event.sequencer);
-        events.extend(event.object.map(|object| format!("{:?} {}", object.kind, object.key)));
+        events.extend(event.object.map(|object| match object.storage_class() {
+            Some(class) => format!("{:?} {} {}", object.kind, object.key, class.name()),
+            None => format!("{:?} {}", object.kind, object.key),
+        }));
     }
 
     events

@@ -324,7 +324,7 @@ fn large_messages_are_copied_from_busy_queue() {
     let mut source = index_with_queues();
     let mut target = target_cell();
     for id_byte in 0..3 {
-        let encrypted_body = vec![id_byte; 256 << 10].into();
+        let encrypted_body = vec![id_byte; 1 << 20].into();
         let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body }];
         let destination_queue = MessageDestination::Queue("work".into());
         let account_key_id = account_key(1, "root").id;

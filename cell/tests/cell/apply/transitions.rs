@@ -99,7 +99,10 @@ fn transition_changes_only_class_and_survives_rewind() {
         object(&test_index, "k"),
         Object { headers: object_before.headers.with_storage_class(COLD_STORAGE_CLASS), ..object_before }
     );
-    assert_eq!(stored_events(&test_index), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
+    assert_eq!(
+        stored_events(&test_index),
+        ["Transitioned k GLACIER", "RestoreRequested k", "RestoreCompleted k GLACIER"]
+    );
     assert_consistent(&test_index.store);
 }
 

@@ -153,10 +153,13 @@ async fn full_disks_reject_new_messages_and_let_consumers_empty_the_queue() {
 
     let sqs = sqs_for_caller(2).await;
     assert!(matches!(sqs.send_messages("jobs", message()).await, Err(OpError::DiskFull)));
-    let received = sqs.receive_messages("jobs", 10, Some(0), None, Duration::ZERO).await.expect("receives continue");
+    let received =
+        sqs.receive_messages("jobs", 10, Some(0), None, Duration::ZERO, "").await.expect("receives continue");
     let handles = received.into_iter().map(|message| Ok(message.receipt_handle)).collect();
     assert!(matches!(sqs.delete_messages("jobs", handles).await.as_deref(), Ok([Ok(())])));
-    assert!(sqs.receive_messages("jobs", 10, None, None, Duration::ZERO).await.expect("receives continue").is_empty());
+    assert!(
+        sqs.receive_messages("jobs", 10, None, None, Duration::ZERO, "").await.expect("receives continue").is_empty()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use crate::{
         command::{QueueRejection, Receipt},
     },
 };
-use bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX;
+use bulkhead_cell_limits::queues::RECEIVED_BYTES_MAX;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
@@ -52,7 +52,7 @@ pub(super) fn receive(
             received_bytes += bytes;
         }
 
-        Ok(messages.len() < max_messages as usize && received_bytes < MESSAGE_BYTES_MAX)
+        Ok(messages.len() < max_messages as usize && received_bytes < RECEIVED_BYTES_MAX)
     })?;
 
     Ok(messages)

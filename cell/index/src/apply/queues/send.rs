@@ -125,8 +125,8 @@ pub(in crate::apply) fn enqueue_event(
     };
     let is_within_quota = check_quota(transaction, account, EVENT_QUOTA_FACTOR)?.is_ok();
     let now = transaction.time();
-    let id =
-        derive_message_id(&account.value().to_be_bytes(), transaction.cell_state.queues.allocate_message_number(now));
+    let number = transaction.cell_state.queues.allocate_message_number(now);
+    let id = derive_message_id(transaction, &account.value().to_be_bytes(), number);
 
     for target in &targets {
         if is_within_quota {
@@ -236,7 +236,7 @@ fn enqueue_for_target(
         },
         // Give each subscription's copy its own id. Two copies can end up in the same dead-letter queue, where clients
         // expect different ids.
-        id: if topic_origin.is_some() { derive_message_id(&id.0, number) } else { id },
+        id: if topic_origin.is_some() { derive_message_id(transaction, &id.0, number) } else { id },
         sent_at: now,
         enqueued_at: now,
         receive_count: 0,
@@ -249,8 +249,9 @@ fn enqueue_for_target(
     enqueue(transaction, account, queue, number, &message)
 }
 
-fn derive_message_id(seed: &[u8], number: u64) -> MessageId {
-    MessageId(xxh3_128_with_seed(seed, number).to_be_bytes())
+fn derive_message_id(transaction: &Transaction<'_>, seed: &[u8], number: u64) -> MessageId {
+    let id = MessageId(xxh3_128_with_seed(seed, number).to_be_bytes());
+    if transaction.cell_format >= V15 { id.with_uuid_bits() } else { id }
 }
 
 fn count_dropped_message(

@@ -66,9 +66,12 @@ pub(in crate::apply) fn change_attributes(
     let (row, mut object) =
         row_and_object(object_ref, stored_version).ok_or(Rejection::IsDeleteMarker { version, is_current: false })?;
     if change == ObjectChange::RestoreObject {
-        for kind in [Kind::RestoreRequested, Kind::RestoreCompleted] {
-            transaction.record_event(object_ref.bucket, || ObjectEvent::for_object(kind, object_ref.key, &object));
-        }
+        let cell_format = transaction.cell_format;
+        let event = |kind| ObjectEvent::for_object(kind, object_ref.key, &object);
+        transaction.record_event(object_ref.bucket, || event(Kind::RestoreRequested));
+        transaction.record_event(object_ref.bucket, || {
+            event(Kind::RestoreCompleted).with_storage_class(object.headers.storage_class(), cell_format)
+        });
         return Ok(with_version_id(state.mode.versioning, &object, CommandResponse::Ok));
     }
 

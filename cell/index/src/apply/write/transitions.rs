@@ -66,7 +66,10 @@ fn transition(
     };
     let object = Object { headers: object.headers.with_storage_class(item.storage_class), ..object };
     transaction.put(row, &object);
-    transaction.record_event(bucket, || ObjectEvent::for_object(Kind::Transitioned, key, &object));
+    let cell_format = transaction.cell_format;
+    transaction.record_event(bucket, || {
+        ObjectEvent::for_object(Kind::Transitioned, key, &object).with_storage_class(item.storage_class, cell_format)
+    });
     Ok(LifecycleActionOutcome::Applied { freed_bytes: 0 })
 }
 
