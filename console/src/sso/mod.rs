@@ -18,6 +18,7 @@ use bulkhead_service::{
 use percent_encoding::percent_decode_str;
 use provider::Provider;
 use serde::Serialize;
+use std::{collections::BTreeMap, num::NonZeroU16};
 
 pub struct Providers {
     providers: Vec<Provider>,
@@ -42,6 +43,9 @@ struct CodeFlowParameters<'a> {
     client_id: &'a str,
     authorization_endpoint: String,
     scopes: &'a [String],
+    login_host: Option<&'a str>,
+    login_port: Option<NonZeroU16>,
+    refresh_parameters: Option<&'a BTreeMap<String, String>>,
 }
 
 impl Providers {
@@ -71,8 +75,17 @@ impl Providers {
     pub async fn code_flow_parameters(&self, encoded_name: &str) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
         let authorization_endpoint = provider.discovery_document().await?.authorization_endpoint;
-        let OidcProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
-        Ok(Json(CodeFlowParameters { issuer, client_id, authorization_endpoint, scopes }).into_response())
+        let config = &provider.config;
+        let parameters = CodeFlowParameters {
+            issuer: &config.issuer,
+            client_id: &config.client_id,
+            authorization_endpoint,
+            scopes: &config.scopes,
+            login_host: config.login_host.as_deref(),
+            login_port: config.login_port,
+            refresh_parameters: config.refresh_parameters.as_ref(),
+        };
+        Ok(Json(parameters).into_response())
     }
 
     /// Exchanges an authorization code or a refresh token for an ID token.

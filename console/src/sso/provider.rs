@@ -5,7 +5,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bulkhead_model::text::without_bom;
 use bulkhead_router::console::{OidcProviderConfig, Origin};
 use bulkhead_s3_client::QUERY_ENCODE_SET;
-use bulkhead_service::{client::ExternalClient, config::ConfigError, env::Clock, tls};
+use bulkhead_service::{client::ExternalClient, config::ConfigError, env::Clock};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use percent_encoding::utf8_percent_encode;
@@ -52,6 +52,9 @@ pub struct Tokens {
     id_token: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     refresh_token: Option<String>,
+    /// The lifetime of the refresh token in seconds. No standard defines this field, so its type may vary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refresh_expires_in: Option<serde_json::Value>,
 }
 
 #[derive(Deserialize)]
@@ -65,9 +68,7 @@ impl Provider {
         Ok(Self {
             config: config.clone(),
             client_secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
-            client: ExternalClient::new(
-                is_https(&config.issuer).then(tls::client_config_with_system_roots).transpose()?,
-            ),
+            client: ExternalClient::for_url(&config.issuer, None)?,
             clock,
             discovery_cache: Mutex::default(),
         })

@@ -48,7 +48,12 @@ async function signInTenant(person, destination) {
   const { account = "" } = destination;
   const roles = await listRoles(account, person);
   if (roles.length === 0) {
-    throw new Error(`No role in account ${account} trusts ${person.name}. Send the claims below to its administrator.`);
+    const areGroupsWithheld = !person.claims.groups && "groups" in Object(person.claims._claim_names);
+    const advice = areGroupsWithheld
+      ? "The identity provider left your groups out, probably because there are too many. Ask its administrator to " +
+        "send only the groups that Bulkhead uses."
+      : "Send the claims below to its administrator.";
+    throw new Error(`No role in account ${account} trusts ${person.name}. ${advice}`);
   }
   /** @param {Role} role */
   async function assume(role) {

@@ -34,7 +34,8 @@ export async function startAttempt(name, destination, forceLogin) {
     response_type: "code",
     client_id,
     redirect_uri: REDIRECT_URI,
-    scope: scopes.join(" "),
+    // The console never renews a session, so it does not request a refresh token.
+    scope: scopes.filter((scope) => scope !== "offline_access").join(" "),
     state,
     nonce,
     code_challenge: base64url(sha256(verifier)),
@@ -75,7 +76,8 @@ export async function finishAttempt(attempt, response) {
   const code = response.get("code");
   if (!code) {
     const reason = response.get("error_description") ?? response.get("error") ?? "no reason was given";
-    throw new Error(`${name} did not sign you in: ${reason}`);
+    const advice = response.get("error") === "invalid_scope" ? " (ask an operator to correct its scopes)" : "";
+    throw new Error(`${name} did not sign you in: ${reason}${advice}`);
   }
   /** @type {{id_token: string}} */
   const { id_token: idToken } = await sendJson(`/api/sso/${encode(name)}/token`, {

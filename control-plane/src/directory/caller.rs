@@ -6,6 +6,8 @@ use bulkhead_api::Role;
 pub const INTERNAL_CALLER: &str = "control-plane";
 /// The caller name for the admin token that is set in the control plane's configuration.
 pub const INITIAL_TOKEN_NAME: &str = "admin";
+/// The start of the caller name of a person whom single sign-on identifies only by the `sub` claim.
+pub const SSO_SUBJECT_PREFIX: &str = "sso:sub:";
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,6 +15,13 @@ pub struct Caller {
     /// The name of the token, host or person.
     pub name: String,
     pub role: Role,
+}
+
+/// Returns the part of a caller name that identifies the caller. In `sso:sub:SUBJECT:LABEL`, the label is only for
+/// readers, because people may be able to choose and change it.
+pub fn without_label(name: &str) -> &str {
+    let label = name.strip_prefix(SSO_SUBJECT_PREFIX).and_then(|rest| rest.find(':'));
+    label.map_or(name, |offset| &name[..SSO_SUBJECT_PREFIX.len() + offset])
 }
 
 tokio::task_local! {

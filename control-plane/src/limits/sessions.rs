@@ -10,6 +10,8 @@ pub const SESSION_LIFETIME_MINUTES_MAX: u64 = 24 * 60;
 pub const SESSION_GROUPS_MAX: usize = 8;
 /// The maximum size of the name that an ID token gives for a person. OpenID Connect sets the same limit for `sub`.
 pub const PERSON_NAME_BYTES_MAX: usize = 255;
+/// The length at which the user name that labels a person's `sub` in the audit log is truncated.
+pub const PERSON_LABEL_CHARACTERS_MAX: usize = 64;
 /// Size of the body of a sign-in request, which is read before the caller is authenticated.
 pub const SIGN_IN_BYTES_MAX: usize = 24 << 10;
 const _: () = assert!(IDENTITY_TOKEN_BYTES_MAX < SIGN_IN_BYTES_MAX);

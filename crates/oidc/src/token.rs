@@ -162,6 +162,12 @@ impl Claims {
         to_strings(self.raw.get(claim))
     }
 
+    /// Whether the issuer has left out a claim and refers to another source for it (section 5.6.2 of OpenID Connect
+    /// Core). Entra ID does this if a person has more than 200 groups. The other source is never contacted.
+    pub fn is_withheld(&self, claim: &str) -> bool {
+        self.values(claim).is_empty() && self.raw.get("_claim_names").is_some_and(|names| names.get(claim).is_some())
+    }
+
     /// All claims as strings, by name, for use in policy conditions. Claims that are JSON objects are omitted.
     pub fn string_claims(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         let claims = self.raw.iter().map(|(name, value)| (name.as_str(), to_strings(Some(value))));

@@ -7,7 +7,27 @@ use bulkhead_model::IpNetwork;
 use bulkhead_service::config::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    num::NonZeroU16,
+    path::PathBuf,
+};
+
+/// The parameters of an authorization request that `bulkhead login` sets itself, or that would replace those.
+const RESERVED_PARAMETERS: [&str; 11] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "request",
+    "request_uri",
+    "response_mode",
+    "response_type",
+    "scope",
+    "state",
+];
 
 /// The web console. Disabled if omitted.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -30,7 +50,8 @@ pub struct ConsoleConfig {
     #[schemars(with = "Vec<String>")]
     pub operator_networks: Vec<IpNetwork>,
     /// OpenID Connect providers to offer on the sign-in page. Each has a `name`, an `issuer` and a `client_id`, and
-    /// optionally `only`, `client_secret_file` and `scopes` (default: openid, profile and email).
+    /// optionally `only`, `client_secret_file`, `scopes` (default: openid, profile and email), `login_host`,
+    /// `login_port` and `refresh_parameters`.
     #[serde(default)]
     pub providers: Vec<OidcProviderConfig>,
 }
@@ -53,6 +74,13 @@ pub struct OidcProviderConfig {
     pub scopes: Vec<String>,
     /// Offer this provider only for `tenant` or only for `operator` sign-in. If omitted, it is offered for both.
     pub only: Option<ConsoleArea>,
+    /// Host in the redirect URI of `bulkhead login`: `127.0.0.1` (the default) or `localhost`.
+    pub login_host: Option<String>,
+    /// Port in the redirect URI of `bulkhead login`. Default: any free port.
+    pub login_port: Option<NonZeroU16>,
+    /// Parameters that `bulkhead login` adds to a tenant's authorization request to obtain a refresh token. Default:
+    /// `prompt = "consent"` if `scopes` includes `offline_access`.
+    pub refresh_parameters: Option<BTreeMap<String, String>>,
 }
 
 /// The part of the console that a user signs in to.
@@ -126,6 +154,14 @@ impl Validate for OidcProviderConfig {
         }
         if !self.scopes.iter().any(|scope| scope == "openid") {
             return Err("scopes must include \"openid\"".into());
+        }
+        if self.login_host.as_deref().is_some_and(|host| !["127.0.0.1", "localhost"].contains(&host)) {
+            return Err("login_host must be \"127.0.0.1\" or \"localhost\"".into());
+        }
+
+        let mut parameter_names = self.refresh_parameters.iter().flat_map(BTreeMap::keys);
+        if let Some(name) = parameter_names.find(|name| RESERVED_PARAMETERS.contains(&name.as_str())) {
+            return Err(format!("refresh_parameters must not contain {name:?}, because the sign-in depends on it"));
         }
         Ok(())
     }

@@ -211,7 +211,7 @@ journey("a role admits a single sign-on group until its sessions are revoked", a
   await person.goto("/#/sign-in");
   await person.getByLabel("Account ID").fill(root.id);
   await press(person, `Continue with ${provider.name}`);
-  await provider.logIn(person, "analyst");
+  await Provider.logIn(person, "analyst");
   await follow(person, "Access keys");
   await see(person, "You are signed in with a role");
   const s3 = s3With(await person.evaluate(() => JSON.parse(sessionStorage.tenant)));

@@ -48,7 +48,7 @@ async function singleSignOn(page, user, suffix = "") {
   // Playwright refuses the click if the page also offers the other area's provider.
   await see(page, `Continue with ${provider.name}${suffix}`);
   await page.getByRole("button", { name: "Continue with" }).click();
-  await provider.logIn(page, user);
+  await Provider.logIn(page, user);
 }
 
 async function assertNotStored(page, ...secrets) {
@@ -260,7 +260,7 @@ journey.variant("tenants sign in and work while the control plane is stopped", a
   await fleet.run("node", "stop", "control-plane-1");
   const methods = {
     key: () => enterKey(page, root),
-    sso: () => enter(page, { "Account ID": root.id }).then(() => provider.logIn(page, "analyst")),
+    sso: () => enter(page, { "Account ID": root.id }).then(() => Provider.logIn(page, "analyst")),
   };
   await page.goto("/");
   for (const [name, authenticate] of Object.entries(methods)) {

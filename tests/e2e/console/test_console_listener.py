@@ -172,6 +172,9 @@ def invalid_settings(site):
         (local + 'operator_networks = ["office"]', "must be an IP address"),
         (local + provider.replace("https", "http"), "must be an HTTPS URL"),
         (local + provider + 'scopes = ["email"]', "must include"),
+        (local + provider + 'login_host = "id.test"', "login_host must be"),
+        (local + provider + "login_port = 0", "nonzero"),
+        (local + provider + 'refresh_parameters = { redirect_uri = "https://id.test" }', "must not contain"),
         (local + provider * 2, "twice"),
     ]:
         command = [*router_command(site, f"[console]\n{settings}"), "--check"]

@@ -128,6 +128,9 @@ pub struct Provider {
     pub client_secret: Option<Reference>,
     pub only: Option<String>,
     pub scopes: Option<Vec<String>>,
+    pub login_host: Option<String>,
+    pub login_port: Option<u16>,
+    pub refresh_parameters: Option<BTreeMap<String, String>>,
 }
 
 /// The control plane's `[sso]`.

@@ -186,3 +186,16 @@ fn equivalent_policies_are_the_same() {
     assert!(is_same_policy(r#"{ "Statement": [{"Principal": {"AWS": ["{account}"]}}] }"#, Some(&current), &key));
     assert!(!is_same_policy(r#"{"Statement": {"Principal": "*"}}"#, Some(&current), &key));
 }
+
+#[test]
+fn login_keys_of_a_provider_are_applied_and_exported() {
+    let provider = "name = 'a'\nissuer = 'https://id.example.org'\nclient_id = 'b'\nlogin_host = 'localhost'\n\
+        login_port = 8250\nrefresh_parameters = {}";
+    let mut fixture = Fixture::new();
+    fixture.apply(&format!("{PRODUCTION}[[sign_on.providers]]\n{provider}")).expect("valid");
+
+    let providers = get(&fixture.hosts.overrides, "router.console.providers").expect("configured");
+    assert_eq!(providers[0].as_table(), Some(&provider.parse::<Table>().expect("valid")));
+    let exported = fixture.export(Table::new());
+    assert_eq!(fixture.apply(&exported), Ok(0), "{exported}");
+}

@@ -22,7 +22,8 @@ pub struct Redirect {
     state: String,
     pub code: Option<String>,
     pub iss: Option<String>,
-    pub error: Option<String>,
+    #[serde(rename = "error")]
+    pub error_code: Option<String>,
     pub error_description: Option<String>,
 }
 
@@ -52,8 +53,10 @@ impl RedirectListener {
         Ok(Self { server, redirects })
     }
 
-    pub fn redirect_uri(&self) -> String {
-        format!("http://{}/callback", self.server.address)
+    /// Returns the listener's URL. Some providers accept plain HTTP only with the name `localhost`.
+    pub fn redirect_uri(&self, use_localhost: bool) -> String {
+        let host = if use_localhost { "localhost" } else { "127.0.0.1" };
+        format!("http://{host}:{}/callback", self.server.address.port())
     }
 
     pub async fn wait(mut self) -> Result<Redirect, CliError> {

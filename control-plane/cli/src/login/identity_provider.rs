@@ -27,15 +27,25 @@ struct Provider {
     client_id: String,
     authorization_endpoint: String,
     scopes: Vec<String>,
+    login_host: Option<String>,
+    login_port: Option<u16>,
+    refresh_parameters: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
 pub struct Tokens {
     pub id_token: String,
     pub refresh_token: Option<String>,
+    refresh_expires_in: Option<serde_json::Value>,
 }
 
 impl Tokens {
+    /// Returns the lifetime of the refresh token in seconds, if the provider reports one. Keycloak reports zero for a
+    /// token that has no fixed lifetime.
+    pub fn refresh_token_seconds(&self) -> Option<u64> {
+        self.refresh_expires_in.as_ref()?.as_u64().filter(|seconds| *seconds > 0)
+    }
+
     /// Parses the claims of the ID token without verifying its signature.
     pub fn claims(&self) -> Result<Claims, CliError> {
         let invalid_token_error =
@@ -87,14 +97,15 @@ pub async fn sign_in(
     if options.operator {
         // Operator sessions are never renewed, so do not request a refresh token.
         provider.scopes.retain(|scope| scope != OFFLINE_ACCESS);
+        provider.refresh_parameters = None;
     }
 
     let random_string = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
     let state = random_string();
     let nonce = random_string();
     let code_verifier = random_string();
-    let listener = RedirectListener::start(env, options.port, state.clone()).await?;
-    let redirect_uri = listener.redirect_uri();
+    let listener = RedirectListener::start(env, options.port.or(provider.login_port), state.clone()).await?;
+    let redirect_uri = listener.redirect_uri(provider.login_host.as_deref() == Some("localhost"));
 
     let url = provider.authorization_url([
         ("redirect_uri", &redirect_uri),
@@ -144,7 +155,9 @@ impl Provider {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs([("response_type", "code"), ("code_challenge_method", "S256")]).extend_pairs(parameters);
         query.append_pair("client_id", &self.client_id).append_pair("scope", &self.scopes.join(" "));
-        if self.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
+        if let Some(refresh_parameters) = &self.refresh_parameters {
+            query.extend_pairs(refresh_parameters);
+        } else if self.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
             // Section 11 of OpenID Connect Core requires `prompt=consent` when a refresh token is requested.
             query.append_pair("prompt", "consent");
         }
@@ -157,8 +170,14 @@ impl Provider {
             return Err(CliError::Failed(format!("the sign-in was answered by a provider other than {}", self.issuer)));
         }
         redirect.code.ok_or_else(|| {
-            let reason = redirect.error_description.or(redirect.error).unwrap_or_else(|| "no reason was given".into());
-            CliError::Failed(format!("the identity provider refused the sign-in: {}", reason.escape_debug()))
+            let advice = if redirect.error_code.as_deref() == Some("invalid_scope") {
+                "\nAsk an operator to correct the provider's `scopes` in the console's configuration."
+            } else {
+                ""
+            };
+            let reason =
+                redirect.error_description.or(redirect.error_code).unwrap_or_else(|| "no reason was given".into());
+            CliError::Failed(format!("the identity provider refused the sign-in: {}{advice}", reason.escape_debug()))
         })
     }
 }

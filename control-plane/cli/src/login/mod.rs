@@ -38,7 +38,7 @@ pub struct Login {
     /// Identity provider to use, if the console has several.
     #[arg(long, value_name = "NAME")]
     provider: Option<String>,
-    /// Local port for the redirect from the identity provider. Default: any free port.
+    /// Local port for the provider's redirect. Default: its `login_port`, or any free port.
     #[arg(long)]
     port: Option<u16>,
     /// Print the sign-in URL without opening a browser.

@@ -48,7 +48,8 @@ pub async fn log_in(
 
     let role_name = choose("role", role, &roles.iter().map(|role| role.role_name.clone()).collect::<Vec<_>>())?;
     let role = roles.into_iter().find(|role| role.role_name == role_name).expect("chosen from these roles");
-    let renewable = tokens.refresh_token.is_some();
+    let refresh_token = usable_refresh_token(&tokens);
+    let renewable = refresh_token.is_some();
     let session_seconds = if renewable { RENEWABLE_SESSION_SECONDS } else { role.max_session_duration };
     let credentials = sts.assume_role(&role.arn, session_seconds).await;
     let credentials = credentials.map_err(|error| console.request_error("assume the role", &error))?;
@@ -57,7 +58,6 @@ pub async fn log_in(
     let summary = format!("Signed in to account {account} as {session_name} with the role {role_name}{expiry_note}.");
     let console = console.settings.clone();
     let role_arn = role.arn;
-    let refresh_token = tokens.refresh_token;
     let login =
         TenantLogin { console, provider, account, role: role_name, role_arn, session_name, refresh_token, credentials };
     store.lock().await?.save_tenant(&login)?;
@@ -73,6 +73,20 @@ pub async fn log_in(
     Ok(Output::new(format!("{text}credential_process = {credential_process_command}\n"), &report))
 }
 
+/// Returns the refresh token, unless it expires before the credentials that it would have to renew.
+fn usable_refresh_token(tokens: &Tokens) -> Option<String> {
+    let refresh_token = tokens.refresh_token.clone()?;
+    if let Some(seconds) = tokens.refresh_token_seconds().filter(|seconds| *seconds < RENEWABLE_SESSION_SECONDS.into())
+    {
+        eprintln!(
+            "This login will not be renewed, because the identity provider's refresh token lasts only {seconds} \
+             seconds. An operator can add offline_access to the provider's `scopes`."
+        );
+        return None;
+    }
+    Some(refresh_token)
+}
+
 /// Derives the role session name from the user's name, restricted to the characters and length that STS allows. The web
 /// console derives the same name.
 fn session_name(claims: &Claims) -> String {
@@ -85,11 +99,16 @@ fn session_name(claims: &Claims) -> String {
 }
 
 fn no_role_error(account: AccountId, claims: &Claims) -> CliError {
+    let advice = if claims.is_withheld("groups") {
+        "The identity provider left your groups out of the token, probably because there are too many. Ask its \
+         administrator to send only the groups that Bulkhead uses. These are"
+    } else {
+        "Ask the account's administrator to compare the trust policies with"
+    };
     let user_claims = claims.string_claims().filter(|(name, _)| !PROTOCOL_CLAIMS.contains(name));
     let lines: Vec<_> = user_claims.map(|(name, values)| format!("  {}: {values:?}", name.escape_debug())).collect();
     CliError::Failed(format!(
-        "no role of account {account} accepts you. Ask the account's administrator to compare the trust policies with \
-         the claims of your token:\n{}",
+        "no role of account {account} accepts you. {advice} the claims of your token:\n{}",
         lines.join("\n")
     ))
 }

@@ -60,7 +60,7 @@ impl Filter {
         Ok(Self {
             after: query.after,
             before: query.before.unwrap_or(u64::MAX),
-            caller: query.caller,
+            caller: query.caller.map(|name| directory::caller::without_label(&name).to_owned()),
             action_text: query.action_text.map(|action_text| action_text.to_lowercase()),
             account: account.transpose()?,
             from: parse_time("from", query.from, 0).map_err(HttpError::bad_request)?,
@@ -79,7 +79,7 @@ impl Filter {
                 .any(|text| text.contains(&id))
         };
 
-        self.caller.as_ref().is_none_or(|caller| *caller == record.caller)
+        self.caller.as_ref().is_none_or(|caller| caller == directory::caller::without_label(&record.caller))
             && self.action_text.as_ref().is_none_or(|action_text| {
                 // Ignore spaces in the search text, because the CLI displays the action `InviteHost` as `invite host`.
                 action_name(record).to_lowercase().contains(&action_text.replace(' ', ""))

@@ -2,7 +2,11 @@
 
 use crate::{
     context::Context,
-    directory::{caller::INITIAL_TOKEN_NAME, command::Command, read},
+    directory::{
+        caller::{INITIAL_TOKEN_NAME, without_label},
+        command::Command,
+        read,
+    },
     http::{
         access::token_digest,
         error::{ApiResult, HttpError},
@@ -73,7 +77,8 @@ pub async fn revoke(
     Path(name): Path<String>,
 ) -> Result<StatusCode, HttpError> {
     if name.starts_with(SSO_CALLER_PREFIX) {
-        return super::sessions::revoke(&cx, Restriction::AllOperatorSessions(name), REVOKED_SESSIONS_MAX).await;
+        let restriction = Restriction::AllOperatorSessions(without_label(&name).to_owned());
+        return super::sessions::revoke(&cx, restriction, REVOKED_SESSIONS_MAX).await;
     }
 
     if name == INITIAL_TOKEN_NAME && read::hosts::standalone_server(&cx.directory.linearizable_view().await?)?.is_some()

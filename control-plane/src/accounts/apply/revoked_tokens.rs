@@ -5,7 +5,7 @@
 //! revocation, and returns restrictions (records of withdrawn access) that undo the access granted by those changes.
 
 use crate::directory::{
-    caller::INITIAL_TOKEN_NAME,
+    caller::{INITIAL_TOKEN_NAME, without_label},
     change_set::ChangeSet,
     keys, read,
     record::{AccessKeyRecord, Account, AuditRecord, TokenRecord},
@@ -159,8 +159,8 @@ fn find_misuse(
 
     for (_, change) in audit_entries {
         let created_token = change.target.strip_prefix("token ").filter(|_| change.after.is_some());
-        let Some(&revoked_at) = revocation_times.get(&change.caller).filter(|revoked_at| **revoked_at < change.at)
-        else {
+        let caller = without_label(&change.caller);
+        let Some(&revoked_at) = revocation_times.get(caller).filter(|revoked_at| **revoked_at < change.at) else {
             // This change was not made by a revoked token. If it creates a new token with the name of a revoked one,
             // stop treating that name as revoked.
             revocation_times.retain(|name, revoked_at| created_token != Some(name) || change.at <= *revoked_at);
@@ -177,7 +177,7 @@ fn find_misuse(
         if let Some((account, restrictions)) = account_restrictions {
             misuse.restrictions_by_account.entry(account).or_default().extend(restrictions);
         }
-        misuse.token_names.insert(change.caller);
+        misuse.token_names.insert(caller.to_owned());
     }
 
     Ok(misuse)
@@ -290,6 +290,19 @@ mod tests {
         fixture.apply_ok(DisasterRecoveryCommand::Hold(HoldCommand::LiftHold));
 
         assert!(read::is_on_hold(&fixture.store).expect("readable"));
+    }
+
+    #[test]
+    fn misuse_by_a_revoked_person_is_found_whatever_their_label() {
+        let mut fixture = fixture();
+        fixture.caller = Some("sso:sub:1042:ana".into());
+        fixture.apply_ok(Command::UndeleteAccount { account: account_id(1) });
+
+        for (name, is_misused) in [("sso:sub:1042", true), ("sso:sub:104", false), ("sso:ana", false)] {
+            let mut revocation_times = BTreeMap::from([(name.to_owned(), Timestamp(10))]);
+            let misuse = find_misuse(&fixture.store, &mut revocation_times).expect("readable");
+            assert_eq!(misuse.token_names.contains(name), is_misused, "{name}");
+        }
     }
 
     #[test]

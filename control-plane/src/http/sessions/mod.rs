@@ -7,7 +7,7 @@
 pub mod sso;
 
 use super::error::HttpError;
-use crate::directory::caller::Caller;
+use crate::directory::caller::{Caller, without_label};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_api::{CreatedSession, Role};
 use bulkhead_model::{
@@ -125,7 +125,7 @@ impl Sessions {
 
         if revocations.get(&restriction_revoking_session(token)).is_some()
             || revocations
-                .get(&Restriction::AllOperatorSessions(name.clone()))
+                .get(&Restriction::AllOperatorSessions(without_label(&name).to_owned()))
                 .is_some_and(|entry| issued <= entry.imposed_at)
         {
             return Err(session_error("the session was revoked"));

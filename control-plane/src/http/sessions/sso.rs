@@ -3,9 +3,9 @@
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
 use crate::{
-    directory::caller::Caller,
+    directory::caller::{Caller, SSO_SUBJECT_PREFIX},
     http::error::HttpError,
-    limits::sessions::{PERSON_NAME_BYTES_MAX, SESSION_GROUPS_MAX},
+    limits::sessions::{PERSON_LABEL_CHARACTERS_MAX, PERSON_NAME_BYTES_MAX, SESSION_GROUPS_MAX},
 };
 use bulkhead_api::Role;
 use bulkhead_oidc::{AllowedHosts, Claims};
@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 
 /// The prefix of the caller name of a person who used single sign-on. No other caller name contains a colon.
 pub const SSO_CALLER_PREFIX: &str = "sso:";
-/// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
+/// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key, and `:`
+/// separates a subject from its label.
 const ESCAPED_CHARS: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
 const EMAIL_CLAIM: &str = "email";
 
@@ -101,11 +102,19 @@ impl SsoConfig {
         let claim = self.groups_claim.clone();
         let mut groups = claims.values(&claim);
         let Some(role) = self.highest_role(&groups) else {
-            let claim_state =
-                if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };
+            let explanation = if claims.is_withheld(&claim) {
+                "was left out of the ID token, probably because there are too many groups. Ask the identity \
+                 provider's administrator to send only the groups in sso.roles"
+                    .into()
+            } else if groups.is_empty() {
+                "is missing or empty. Ask an administrator to check that the identity provider puts this claim in ID \
+                 tokens, and that you are in a group in sso.roles"
+                    .into()
+            } else {
+                format!("contains {groups:?}. Ask an administrator to add you to a group in sso.roles")
+            };
             return Err(HttpError::forbidden(format!(
-                "no operator role is mapped to the groups of {name}: the claim {claim:?} {claim_state}. Ask an \
-                 administrator to add you to a group in sso.roles"
+                "no operator role is mapped to the groups of {name}: the claim {claim:?} {explanation}"
             )));
         };
 
@@ -130,9 +139,10 @@ impl SsoConfig {
 
     fn caller_name(&self, claims: &Claims) -> Result<String, HttpError> {
         let is_name_verified = self.name_claim != EMAIL_CLAIM || claims.values("email_verified") == ["true"];
-        let (name_prefix, name) = match claims.raw().get(&self.name_claim).and_then(|value| value.as_str()) {
-            Some(name) if is_name_verified && !name.is_empty() => ("", name),
-            Some(_) | None => ("sub:", claims.subject.as_str()),
+        let text = |claim: &str| claims.raw().get(claim)?.as_str().filter(|text| !text.is_empty());
+        let (prefix, name, label) = match text(&self.name_claim).filter(|_| is_name_verified) {
+            Some(name) => (SSO_CALLER_PREFIX, name, None),
+            None => (SSO_SUBJECT_PREFIX, claims.subject.as_str(), text("preferred_username")),
         };
 
         if name.len() > PERSON_NAME_BYTES_MAX {
@@ -140,6 +150,9 @@ impl SsoConfig {
                 "the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes"
             )));
         }
-        Ok(format!("{SSO_CALLER_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED_CHARS)))
+
+        let label = label.map(|label| label.chars().take(PERSON_LABEL_CHARACTERS_MAX).collect::<String>());
+        let suffix = label.map(|label| format!(":{}", utf8_percent_encode(&label, ESCAPED_CHARS))).unwrap_or_default();
+        Ok(format!("{prefix}{}{suffix}", utf8_percent_encode(name, ESCAPED_CHARS)))
     }
 }

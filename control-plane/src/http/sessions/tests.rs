@@ -135,11 +135,42 @@ async fn sso_user_gets_highest_role_of_their_groups_and_unambiguous_name() {
         (json!({ "aud": ["other", "console"], "azp": "console" }), "sso:analyst@example.org", Role::Operator),
         (json!({ "email_verified": false }), "sso:sub:1042", Role::Operator),
         (json!({ "email_verified": null }), "sso:sub:1042", Role::Operator),
+        (json!({ "preferred_username": "ana" }), "sso:analyst@example.org", Role::Operator),
+        (json!({ "email": null, "preferred_username": "ana" }), "sso:sub:1042:ana", Role::Operator),
+        (json!({ "email": null, "preferred_username": "" }), "sso:sub:1042", Role::Operator),
+        (json!({ "email": null, "sub": "1:2", "preferred_username": "a:/" }), "sso:sub:1%3A2:a%3A%2F", Role::Operator),
+        (
+            json!({ "email": null, "preferred_username": "é".repeat(300) }),
+            &format!("sso:sub:1042:{}", "%C3%A9".repeat(64)),
+            Role::Operator,
+        ),
         (json!({ "email": "sub:1042" }), "sso:sub%3A1042", Role::Operator),
         (json!({ "email": "host a/b\n" }), "sso:host%20a%2Fb%0A", Role::Operator),
     ] {
         let session = provider.sign_in(claim_overrides).await.expect(name);
         assert_eq!((session.name.as_str(), session.role), (name, role));
+    }
+}
+
+#[tokio::test]
+async fn revocation_of_a_person_ignores_user_names() {
+    let provider = TestIdentityProvider::start().await;
+    let sessions = provider.sessions_of_node("a", Some(provider.config.clone()));
+    for (subject, user_name, is_revoked) in [
+        ("1042", "ana", true),
+        ("1042", "renamed", true),
+        ("1042", "", true),
+        ("7", "ana", false),
+        ("7", "1042", false),
+        ("1042:ana", "", false),
+    ] {
+        let claims = json!({ "email_verified": false, "sub": subject, "preferred_username": user_name });
+        let session = provider.sign_in(claims).await.expect("signed in");
+        let mut revocations = Restrictions::default();
+        revocations.impose(Restriction::AllOperatorSessions("sso:sub:1042".into()), provider.env.clock.wall_time());
+
+        let result = sessions.authenticate(&session.token, &revocations, |_| Ok(None));
+        assert_eq!(result.is_err(), is_revoked, "{}", session.name);
     }
 }
 
@@ -159,6 +190,9 @@ async fn invalid_id_token_is_rejected_with_reason() {
         (&provider, json!({ "exp": 1 }), "expired"),
         (&provider, json!({ "groups": ["admin", "team-a"] }), r#"contains ["admin", "team-a"]"#),
         (&provider, json!({ "groups": null }), "is missing or empty"),
+        (&provider, json!({ "groups": null, "preferred_username": "on-call" }), "is missing or empty"),
+        (&provider, json!({ "groups": null, "_claim_names": { "groups": "src1" } }), "too many groups"),
+        (&provider, json!({ "groups": null, "_claim_names": { "address": "src1" } }), "is missing or empty"),
         (&provider, json!({ "email": "x".repeat(256) }), "exceeds 255 bytes"),
     ] {
         let failure = signer.sign_in(claim_overrides).await.map(drop).expect_err(reason);
