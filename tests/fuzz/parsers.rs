@@ -7,7 +7,7 @@ use bulkhead_fuzzing::Target;
 use std::sync::LazyLock;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
-    let targets: [&[Target]; 16] = [
+    let targets: [&[Target]; _] = [
         &bulkhead_archive::fuzz::TARGETS,
         &bulkhead_import::fuzz::TARGETS,
         &bulkhead_cell_chunks::fuzz::TARGETS,
@@ -25,6 +25,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         &bulkhead_router::fuzz::TARGETS,
         &bulkhead_s3::fuzz::TARGETS,
         &bulkhead_service::http::fuzz::TARGETS,
+        &bulkhead_worker::backups::repository::fuzz::TARGETS,
     ];
 
     let requested_name =

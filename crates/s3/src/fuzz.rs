@@ -1,15 +1,27 @@
-//! The fuzz target for the parsers of request addresses and queries.
+//! The fuzz targets for the parsers of request addresses and queries, and of the requests that a cell vouches for.
 
 use crate::{
     BucketAndKey, Call, Query, ResourceKind,
     address::{bucket_in_cell_endpoint_host, without_port},
     messaging,
+    minio::MinioPath,
+    vouched_request::{decode_head, encode_head},
 };
 use bulkhead_fuzzing::Target;
 use http::{HeaderMap, Method, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub const TARGETS: [Target; 1] = [("addresses", fuzz_addresses)];
+pub const TARGETS: [Target; 2] = [("addresses", fuzz_addresses), ("vouched_heads", fuzz_vouched_heads)];
+
+/// Checks that the signer's cell sees the same request as the router that has encoded it.
+fn fuzz_vouched_heads(input: &[u8]) {
+    let Some(head) = decode_head(input).filter(|head| head.uri.path().starts_with('/')) else { return };
+    let _ = MinioPath::parse(head.uri.path(), &Query::parse(head.uri.query().unwrap_or_default()));
+
+    let decoded = decode_head(&encode_head(&head)).expect("an encoded head can be decoded");
+    assert_eq!((&decoded.method, &decoded.headers), (&head.method, &head.headers));
+    assert_eq!((decoded.uri.path(), decoded.uri.query()), (head.uri.path(), head.uri.query()));
+}
 
 /// The input has the method, host, path, query and authorization header, each on its own line.
 fn fuzz_addresses(input: &[u8]) {

@@ -66,3 +66,8 @@ pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;
 /// How many chunks of a signed chain the control plane authenticates before it removes older chains. If a worker has
 /// altered 1% of the chunks, the chance that all of these are intact is below 1 in 20,000.
 pub const AUTHENTICATED_CHUNKS_MAX: usize = 1_000;
+
+/// Bounds on the size of a chain, and of the pages and packs of one index file. They are far above any real backup, and
+/// only keep arithmetic on a forged file from overflowing.
+pub const CHAIN_BYTES_MAX: u64 = 1 << 60;
+pub const INDEX_CONTENT_BYTES_MAX: u64 = 1 << 48;

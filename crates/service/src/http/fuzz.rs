@@ -1,9 +1,11 @@
-//! Fuzz targets for PROXY protocol headers, and for agreement between this crate and hyper on request boundaries.
+//! Fuzz targets for PROXY protocol headers, for the credentials of processes, and for agreement between this crate and
+//! hyper on request boundaries.
 
 use super::{
     framing::FramingTracker,
     proxy_protocol::{self, HeaderError},
 };
+use crate::{access::Identity, secret_file::SecretFile};
 use bulkhead_fuzzing::Target;
 use bytes::Bytes;
 use futures::{FutureExt as _, task::noop_waker_ref};
@@ -22,7 +24,25 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub const TARGETS: [Target; 2] = [("proxy_headers", fuzz_proxy_headers), ("requests", fuzz_request_framing)];
+pub const TARGETS: [Target; 3] = [
+    ("process_credentials", fuzz_process_credentials),
+    ("proxy_headers", fuzz_proxy_headers),
+    ("requests", fuzz_request_framing),
+];
+
+/// The input is an identity from a certificate, or the text of a file with a token or a key.
+fn fuzz_process_credentials(input: &[u8]) {
+    let Ok(text) = std::str::from_utf8(input) else { return };
+    if let Some(identity) = Identity::from_uri(text) {
+        assert_eq!(identity.to_uri(), text);
+    }
+
+    if let Ok(file) = SecretFile::parse(text) {
+        let _ = file.keys();
+        assert!(file.all().all(|value| !value.is_empty()), "an empty secret would be accepted");
+        assert_eq!(SecretFile::parse(&file.to_text()), Ok(file));
+    }
+}
 
 fn fuzz_proxy_headers(input: &[u8]) {
     let read = |mut bytes: &[u8]| {

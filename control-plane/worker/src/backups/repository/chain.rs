@@ -9,7 +9,9 @@ use super::{
     cipher::{ENCRYPTION_OVERHEAD_BYTES, RecordCipher},
     signatures::{self, BackupSignature},
 };
-use crate::limits::backups::{CONCURRENT_INDEX_FILE_READS, MISSING_FILES_REPORTED_MAX, READ_BYTES_MAX};
+use crate::limits::backups::{
+    CHAIN_BYTES_MAX, CONCURRENT_INDEX_FILE_READS, INDEX_CONTENT_BYTES_MAX, MISSING_FILES_REPORTED_MAX, READ_BYTES_MAX,
+};
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_transfer::{
@@ -55,6 +57,15 @@ pub struct IndexFileSummary {
 }
 
 impl IndexFileSummary {
+    /// Also rejects impossible sizes, because a worker has written them.
+    pub(super) fn decode(json: &[u8]) -> Option<Self> {
+        let summary: Self = serde_json::from_slice(json).ok()?;
+        let sizes = summary.page_sizes.iter().copied().chain(summary.pack_files.iter().map(|pack| pack.len));
+        let is_valid = sizes.fold(0, u64::saturating_add) <= INDEX_CONTENT_BYTES_MAX
+            && summary.pack_files.iter().all(|pack| pack.offset <= CHAIN_BYTES_MAX);
+        is_valid.then_some(summary)
+    }
+
     /// Returns the number of the next entry to read from the account's change feed. It is the first field encoded in
     /// `export_position`.
     pub fn next_feed_entry(&self) -> Option<u64> {
@@ -138,7 +149,7 @@ impl MetadataPage {
         Some(SignedPage::new(self.rows.clone(), self.inline_bodies.clone(), catalogue, &blobs, signatures.as_ref()?))
     }
 
-    fn decode(mut bytes: Bytes) -> Option<Self> {
+    pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
         let mut take = |len: usize| (len <= bytes.len()).then(|| bytes.split_to(len));
         let len = decode_length(&take(4)?)?;
         let header: PageHeader = serde_json::from_slice(&take(len)?).ok()?;
@@ -147,7 +158,8 @@ impl MetadataPage {
             .iter()
             .map(|(blob_id, len)| Some((*blob_id, take(*len)?)))
             .collect::<Option<_>>()?;
-        Some(Self { header, inline_bodies: bodies, rows: bytes })
+        let has_valid_offsets = header.blobs.iter().all(|(blob, offset)| blob.len.max(*offset) <= CHAIN_BYTES_MAX);
+        has_valid_offsets.then_some(Self { header, inline_bodies: bodies, rows: bytes })
     }
 }
 
@@ -252,7 +264,7 @@ impl Chain {
         let len =
             decode_length(&read_range(repository, &file, 0..4).await?).ok_or_else(|| damaged_error(&file))? as u64;
         let plaintext = self.read_record(repository, &file, 4..4 + len, &format!("index {number}")).await?;
-        let summary = serde_json::from_slice(&plaintext).map_err(|_| damaged_error(&file))?;
+        let summary = IndexFileSummary::decode(&plaintext).ok_or_else(|| damaged_error(&file))?;
         self.authenticate_summary(repository, &file, &summary)?;
         Ok((summary, 4 + len))
     }

@@ -15,6 +15,8 @@ mod bucket;
 mod chain;
 mod cipher;
 mod credentials;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod handle;
 mod history;
 mod listing;
