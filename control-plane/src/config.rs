@@ -291,6 +291,7 @@ roles = { storage-admins = "admin", on-call = "operator", support = "read-only" 
 [dns]
 zone = "accounts.example.org"
 name_servers = ["ns1.example.org", "ns2.example.org"]
+allow_acme_challenges = false
 acme_challenge_cname = "_acme-challenge.example.org"
 hand = 2
 ttl_seconds = 60

@@ -274,7 +274,7 @@ async fn start_inner(
 
     let admin = admin::routes(metrics, readiness_check, upstreams)
         .merge(routing::route_lookup::routes(Arc::clone(&table), token.clone()))
-        .merge(acme::delivery::routes(account_certificate, token.clone(), &transport));
+        .merge(acme::delivery::routes(account_certificate, Arc::clone(&table), token.clone(), &transport));
     let admin = serve(
         &env,
         config.admin,

@@ -242,11 +242,19 @@ impl ImportPage {
             {
                 Some(BucketRowType::Notifications | BucketRowType::Deduplication) => Some(V14),
                 Some(BucketRowType::Quota | BucketRowType::Import) => Some(V15),
+                Some(_) | None if is_queue_row && has_webhook_password(key, value.as_deref()) => Some(V15),
                 Some(_) | None => is_queue_row.then_some(V14),
             };
             value.as_ref().and_then(|value| value.first().copied()).max(row_type_format)
         })
     }
+}
+
+fn has_webhook_password(key: &[u8], value: Option<&[u8]>) -> bool {
+    let topic = value.filter(|_| AccountRowType::of(key) == Some(AccountRowType::Topic));
+    topic.is_some_and(|topic| {
+        crate::format::decode(topic).is_ok_and(|topic: crate::queue::topic::Topic| topic.has_password())
+    })
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -59,6 +59,9 @@ pub const FORM_BYTES_MAX: usize = 64 * 1024;
 pub const FORM_FIELDS_MAX: usize = 200;
 /// Timeout for reading the fields of a form, or a request to IAM or STS.
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A larger request with messages gets another [`FORM_TIMEOUT`] for each such amount.
+pub const BYTES_PER_FORM_TIMEOUT: usize = 1_600 << 10;
 /// Requests to IAM or STS and forms that are read concurrently. They need a limit because their signatures are verified
 /// only after they have been read.
 pub const CONCURRENT_UNVERIFIED_READS_MAX: usize = 64;

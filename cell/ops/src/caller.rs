@@ -99,7 +99,7 @@ impl ConditionValueSource for AuthorizationContext {
     }
 
     fn is_unknown(&self, key: &Key) -> bool {
-        self.caller_policies.attributes.is_unknown(key)
+        self.caller_policies.attributes.is_unknown(key) || self.condition_values.is_unknown(key)
     }
 }
 
@@ -110,6 +110,10 @@ impl ConditionValueSource for OverriddenConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let overrides = self.0.get(key);
         if overrides.is_empty() { self.1.condition_values.get(key) } else { overrides }
+    }
+
+    fn is_unknown(&self, key: &Key) -> bool {
+        self.1.condition_values.is_unknown(key)
     }
 }
 

@@ -199,6 +199,10 @@ impl RequestConditionValues {
 }
 
 impl ConditionValueSource for RequestConditionValues {
+    fn is_unknown(&self, key: &Key) -> bool {
+        self.web_identity.as_ref().is_some_and(|web_identity| web_identity.is_withheld(key))
+    }
+
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::RequestObjectTagKeys => self.object_tags().into_iter().map(|(key, _)| key.into()).collect(),

@@ -60,6 +60,7 @@ impl S3Api {
         }
 
         claims.push(("aud".to_owned(), vec![audience]));
+        claims.extend(token.claims.withheld().map(|name| (name.clone(), Vec::new())));
         let web_identity =
             Arc::new(WebIdentity { provider_arn: provider_arn(account, provider_name(&provider.issuer)), claims });
         cx.identity = Caller::WebIdentity(Arc::clone(&web_identity));

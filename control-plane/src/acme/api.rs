@@ -66,6 +66,9 @@ async fn set_dns_challenge(
              configuration"
         )));
     };
+    if !dns.allow_acme_challenges {
+        return Err(HttpError::bad_request("set dns.allow_acme_challenges in the control plane's configuration"));
+    }
     if dns.acme_challenge_cname.is_some() {
         return Err(HttpError::bad_request(
             "challenges are delegated to another ACME client; remove dns.acme_challenge_cname or \

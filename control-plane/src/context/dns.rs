@@ -21,6 +21,9 @@ pub struct DnsConfig {
     /// Host names of the `bulkhead-dns` servers, outside the zone. If set, account names resolve to cell endpoints.
     #[serde(default)]
     pub name_servers: Vec<String>,
+    /// Lets routers publish ACME challenges, and so obtain a certificate for all names in the zone.
+    #[serde(default)]
+    pub allow_acme_challenges: bool,
     /// Makes `_acme-challenge.ZONE` an alias of this name, at which another ACME client publishes its challenges.
     /// Routers then cannot obtain the zone's certificate.
     pub acme_challenge_cname: Option<String>,

@@ -478,6 +478,7 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
     let dns = DnsConfig {
         zone,
         name_servers: Vec::new(),
+        allow_acme_challenges: false,
         acme_challenge_cname: None,
         routers_per_account: 2,
         ttl_seconds: 60,

@@ -168,6 +168,12 @@ impl Claims {
         self.values(claim).is_empty() && self.raw.get("_claim_names").is_some_and(|names| names.get(claim).is_some())
     }
 
+    /// The names of the claims that are [withheld](Self::is_withheld).
+    pub fn withheld(&self) -> impl Iterator<Item = &String> {
+        let names = self.raw.get("_claim_names").and_then(Value::as_object).into_iter().flat_map(Map::keys);
+        names.filter(|name| self.is_withheld(name))
+    }
+
     /// All claims as strings, by name, for use in policy conditions. Claims that are JSON objects are omitted.
     pub fn string_claims(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         let claims = self.raw.iter().map(|(name, value)| (name.as_str(), to_strings(Some(value))));

@@ -10,7 +10,7 @@ pub struct WebIdentity {
     /// The ARN of the provider, which ends with its URL without `https://`.
     #[serde(rename = "provider")]
     pub provider_arn: String,
-    /// The claims by name. Some have several values.
+    /// The claims by name. Some have several values, and those that the provider has withheld have none.
     pub claims: Vec<(String, Vec<String>)>,
 }
 
@@ -47,12 +47,20 @@ impl WebIdentity {
 
     /// The values of a condition key such as `token.example.org:sub`.
     pub fn condition_values(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        let Key::Claim { issuer, claim } = key else { return Vec::new() };
+        self.values_of(key).into_iter().flatten().map(|value| value.as_str().into()).collect()
+    }
+
+    /// Whether the key refers to a claim that the provider has withheld.
+    pub fn is_withheld(&self, key: &Key) -> bool {
+        self.values_of(key).is_some_and(Vec::is_empty)
+    }
+
+    fn values_of(&self, key: &Key) -> Option<&Vec<String>> {
+        let Key::Claim { issuer, claim } = key else { return None };
         let own_issuer = self.issuer();
         let is_requested =
             |(name, _): &&(String, Vec<String>)| own_issuer.eq_ignore_ascii_case(issuer) && name == claim;
-        let entry = self.claims.iter().find(is_requested);
-        entry.into_iter().flat_map(|(_, values)| values).map(|value| value.as_str().into()).collect()
+        self.claims.iter().find(is_requested).map(|(_, values)| values)
     }
 
     /// Returns a copy without the claims that are available only to a role's trust policy.

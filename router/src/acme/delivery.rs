@@ -10,6 +10,7 @@ use super::{
 use crate::limits::{
     ACCOUNT_CERTIFICATE_INITIAL_POLL_INTERVAL, ACCOUNT_CERTIFICATE_POLL_INTERVAL, ACCOUNT_CERTIFICATE_TIMEOUT,
 };
+use crate::routing::SharedRoutingTable;
 use anyhow::Context as _;
 use axum::{Json, response::IntoResponse as _, routing::get};
 use bulkhead_model::Timestamp;
@@ -25,6 +26,7 @@ use http::{Method, request::Parts};
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 use tokio::sync::watch;
 
@@ -33,10 +35,19 @@ const PLACEHOLDER_NAME: &str = "no-account-certificate.invalid";
 
 /// The route for a router's admin listener. It returns the certificate and its key in PEM, or null if there is none.
 /// With mutual TLS, the machine token is not enough, because DNS servers also have it.
-pub fn routes(pem: watch::Receiver<Option<String>>, token: Token, transport: &TransportSecurity) -> axum::Router {
+pub fn routes(
+    pem: watch::Receiver<Option<String>>,
+    table: Arc<SharedRoutingTable>,
+    token: Token,
+    transport: &TransportSecurity,
+) -> axum::Router {
     let accepts_token = transport.mutual_tls().is_none();
     let get_pem = async move |head: Parts| {
-        if head.extensions.get::<MachineCaller>().is_some() || (accepts_token && token.is_presented_in(&head.headers)) {
+        // A cell that was written off or removed is no longer in the routing table.
+        let caller = head.extensions.get::<MachineCaller>();
+        let is_in_fleet =
+            caller.is_some_and(|caller| table.snapshot().cells.keys().any(|cell| caller.may_act_for(cell)));
+        if is_in_fleet || (accepts_token && token.is_presented_in(&head.headers)) {
             Json(pem.borrow().clone()).into_response()
         } else {
             auth::unauthorized()
@@ -45,9 +56,10 @@ pub fn routes(pem: watch::Receiver<Option<String>>, token: Token, transport: &Tr
     axum::Router::new().route(listed!(PATH), get(get_pem))
 }
 
-/// Whether an endpoint has yet to receive its first certificate of account names.
+/// Whether an endpoint has yet to receive its first certificate of account names, and has no other wildcard.
 pub fn serves_placeholder(tls: &PublicTls) -> bool {
-    tls.dns_names().iter().any(|name| name == PLACEHOLDER_NAME)
+    let names = tls.dns_names();
+    names.iter().any(|name| name == PLACEHOLDER_NAME) && !names.iter().any(|name| name.starts_with("*."))
 }
 
 /// A node's copy of the certificate of account names.

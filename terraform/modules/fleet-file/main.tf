@@ -41,7 +41,7 @@ locals {
     keys = replace(local.tables.console, "/(?m)^[ \\t]*(\\[console\\]|(enabled|port)\\s*=).*\\n/", "")
     providers = replace(
       replace(local.providers, "/(?m)^(\\[\\[?)sign_on\\./", "$${1}console."),
-      "/\\bclient_secret\\s*=\\s*${local.reference}/", "client_secret_file = \"${local.directory}/$1\""
+      "/\\bclient_secret(?:_file)?\\s*=\\s*${local.reference}/", "client_secret_file = \"${local.directory}/$1\""
     )
   }
 

@@ -244,6 +244,12 @@ def listed_roles_can_be_assumed(near, far, url, sign):
         assert {arn for arn in roles if outcome(exchange, RoleArn=arn, WebIdentityToken=token) == OK} == expected, (
             claims
         )
+
+    # If the provider withholds the groups, the person may be in any of them.
+    no_guests = role(near, Principal={"Federated": provider}, Condition={"StringNotEquals": {groups: "guests"}})
+    assert outcome(exchange, RoleArn=no_guests, WebIdentityToken=sign({})) == OK
+    assert outcome(exchange, RoleArn=no_guests, WebIdentityToken=sign({"_claim_names": {"groups": "src1"}})) == DENIED
+
     altered = f"{sign(both).rpartition('.')[0]}.{sign({}).rpartition('.')[2]}"
     for wrong in ({"token": altered}, {"token": "not a token"}, {"token": sign(both), "account": far}):
         assert outcome(listed, **wrong) == "InvalidIdentityToken", wrong

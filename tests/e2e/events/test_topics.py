@@ -212,6 +212,7 @@ def topics_keep_their_attributes_and_tags(site):
             for text in (
                 "m",
                 '["a", "b", "c", "d"]',
+                '{"default": ""}',
                 '{"sqs": "a"}',
                 '{"default": 1}',
                 '{"default": "a", "default": "b"}',

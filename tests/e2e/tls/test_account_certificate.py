@@ -65,7 +65,7 @@ def start_with_roles(fleet):
     address = x509.IPAddress(ip_address("127.0.0.1"))
     issue("ca.crt", "ca", ca_key.public_key(), x509.BasicConstraints(ca=True, path_length=None))
     issue("fleet.crt", "fleet", key.public_key(), x509.SubjectAlternativeName([address]))
-    roles = ("router", "dns", "node.c1")
+    roles = ("router", "dns", "node.c1", "node.removed")
     for role in roles:
         names = x509.SubjectAlternativeName([address, x509.UniformResourceIdentifier(f"urn:bulkhead:{role}:test")])
         issue(f"fleet.{role}.crt", role, key.public_key(), names)
@@ -121,14 +121,21 @@ def check_machine_token_neither_publishes_challenges_nor_reads_key(fleet, client
     def publish(role, zone=ZONE, value="a" * 43):
         return call_as(clients[role], api, "PUT", "/v1/dns/challenge", {"zone": zone, "value": value}, token)
 
-    assert [publish(role) for role in clients] == [204, 403, 403]
+    assert publish("router") == 400
+    config = Path(fleet.data, "control-plane.toml")
+    config.write_text(config.read_text().replace("[dns]\n", "[dns]\nallow_acme_challenges = true\n"))
+    fleet.control_plane("stop")
+    fleet.control_plane("start")
+    wait("the control plane", lambda: publish("router") == 204)
+
+    assert [publish(role) for role in clients] == [204, 403, 403, 403]
     assert [publish("router", zone="other.test"), publish("router", value="a"), publish("router", value=" " * 43)] == [400] * 3
 
     record = (REPOSITORY / "control-plane/src/acme/record.rs").read_text()
     path = "/v1/acme/" + re.search(r'DNS_CHALLENGE_ID: &str = "(.*)"', record)[1]
     assert call_as(clients["node.c1"], api, "PUT", path, {"seen": "a" * 43, "sealed": "b" * 43}, token) == 400
 
-    assert [call_as(tls, router, "GET", "/account-certificate", token=token) for tls in clients.values()] == [401, 401, 200]
+    assert [call_as(tls, router, "GET", "/account-certificate", token=token) for tls in clients.values()] == [401, 401, 200, 401]
 
 
 @pytest.mark.unstarted

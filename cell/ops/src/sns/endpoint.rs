@@ -7,13 +7,12 @@ use super::{
 };
 use crate::{OpError, encryption::UnwrappedAccountKey, queues::content::MessageContent};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_cell_index::version::Tags;
+use bulkhead_cell_index::{queue::topic::Subscription, version::Tags};
 use bulkhead_cell_limits::sns::ATTRIBUTE_BYTES_MAX;
 use bulkhead_service::env::Rng;
 use percent_encoding::percent_decode_str;
 
-/// The subscription attribute that holds the encrypted `Authorization` header. It is not shown to clients.
-pub(super) const AUTHORIZATION_ATTRIBUTE: &str = "BulkheadAuthorization";
+pub(super) const AUTHORIZATION_ATTRIBUTE: &str = Subscription::AUTHORIZATION_ATTRIBUTE;
 
 /// The `Endpoint` of a subscription. It does not implement `Debug`, because it can contain a password.
 pub struct Endpoint {

@@ -62,6 +62,9 @@ fn split_by_protocol(mut content: MessageContent) -> Result<MessageContent, OpEr
         }
     }
 
+    if content.protocol_texts().chain([&content.body]).any(|text| text.is_empty()) {
+        return Err(invalid_parameter("With MessageStructure, the text for a protocol must not be empty."));
+    }
     if let Some(code_point) =
         content.protocol_texts().chain([&content.body]).find_map(|text| first_forbidden_character(text))
     {

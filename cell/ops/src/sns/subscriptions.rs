@@ -218,6 +218,11 @@ impl SnsOps<'_> {
         let resource =
             queue.as_ref().map_or(access::MessagingResource::from_name(MessagingService::Sqs, name), Into::into);
         access::authorise_delivery(node, caller, NotifyingService::Sns, topic_arn, resource)?;
+
+        // Older formats do not apply the policy of a queue that is created later to its sources.
+        if queue.is_none() && node.index.replica().format_version() < V15 {
+            return Err(invalid_parameter(format!("The queue {name} does not exist. Create it first.")));
+        }
         Ok(name.to_owned())
     }
 

@@ -27,7 +27,7 @@ use super::{
     reply::Reply,
     xml::XmlWriter,
 };
-use bulkhead_cell_limits::{FORM_TIMEOUT, IAM_REQUEST_BYTES_MAX};
+use bulkhead_cell_limits::{BYTES_PER_FORM_TIMEOUT, FORM_TIMEOUT, IAM_REQUEST_BYTES_MAX};
 use bulkhead_cell_ops::{
     Caller, OpError,
     identities::{IdentityEdit, aws_managed::find_managed_policy, commit_edit},
@@ -176,7 +176,8 @@ pub async fn read_body(
     let bytes = match cx.body.take() {
         None => Bytes::new(),
         Some(body) => {
-            let result = tokio::time::timeout(FORM_TIMEOUT, collect_body(body, max_bytes)).await;
+            let timeout = FORM_TIMEOUT * u32::try_from(max_bytes.div_ceil(BYTES_PER_FORM_TIMEOUT)).unwrap_or(1).max(1);
+            let result = tokio::time::timeout(timeout, collect_body(body, max_bytes)).await;
             let body_bytes = result.map_err(|_| Error::from(Code::RequestTimeout))?;
             attach_reservation(
                 body_bytes.ok_or_else(|| Error::new(Code::MaxMessageLengthExceeded, "The request is too large."))?,
