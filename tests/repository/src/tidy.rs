@@ -47,7 +47,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     ("control-plane/hosting", &["api model service"]),
     ("control-plane/agent", &["api model service hosting worker"]),
     // Needs `raft-store` only to convert `StoreError` into `BackupError` for the control plane.
-    ("control-plane/worker", &["api model service raft-store transfer s3-client"]),
+    ("control-plane/worker", &["api fuzzing model service raft-store transfer s3-client"]),
     ("control-plane", &["api fuzzing model service raft-store transfer s3-client oidc hosting worker agent"]),
     (
         "control-plane/cli",
