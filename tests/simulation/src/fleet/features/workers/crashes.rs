@@ -74,7 +74,7 @@ pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     })
     .await;
 
-    crash_at_each_call_kind(fleet, &["RestoreSealed", "WriteChunk"], async || {
+    crash_at_each_call_kind(fleet, &["RestoreSigned", "WriteChunk"], async || {
         run_and_wait(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
         let event_index = fleet.history().events.len();
         fleet.history_mut().rollbacks.push(AccountRollback {
