@@ -272,7 +272,7 @@ def run(hosts, successor):
     assert_confined(copy_of(stolen), admin, near, far)
 
     admin.run("backup", "start", "far")
-    assert admin.json("backup", "list", "far")["points"][0]["chain"].endswith("-signed")
+    assert admin.json("backup", "list", "far")[0]["points"][0]["chain"].endswith("-signed")
     admin.run("control-plane", "backup", DIRECTORY / "snapshot")
     before_rotation = moment()
     old_control_host = copy_of(admin)
