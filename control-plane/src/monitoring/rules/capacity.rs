@@ -36,11 +36,16 @@ pub fn record_usage(history: &mut CapacityHistory, usage: &CapacityUsage, is_ref
     }
 
     history.refused_upload.take_if(|refused| refused.at.plus(REFUSED_UPLOAD_REPORT_DURATION) < now);
-    if is_refusing && usage.used.objects < usage.capacity.objects {
+    // A refusal can be reported late, after space has been freed, so also record a cell that has hardly any space.
+    if (is_refusing || has_hardly_any_space(usage)) && usage.used.objects < usage.capacity.objects {
         let free_bytes = usage.capacity.bytes.saturating_sub(usage.used.bytes);
         let free_bytes = history.refused_upload.map_or(free_bytes, |refused| refused.free_bytes.min(free_bytes));
         history.refused_upload = Some(RefusedUpload { at: now, free_bytes });
     }
+}
+
+fn has_hardly_any_space(CapacityUsage { used, capacity, .. }: &CapacityUsage) -> bool {
+    capacity.bytes.saturating_sub(used.bytes) < FULL_CELL_FREE_BYTES_MAX.min(capacity.bytes / 100)
 }
 
 /// Returns the dimension in which a cell is full. A cell rarely fills to the last byte, so it is also full if hardly
@@ -54,8 +59,7 @@ pub fn full_dimension(history: &CapacityHistory, usage: &CapacityUsage, is_refus
     let free_bytes = capacity.bytes.saturating_sub(used.bytes);
     let has_refused = is_refusing || history.refused_upload.is_some_and(|refused| free_bytes / 2 <= refused.free_bytes);
     // An upload that is larger than half of the cell says little about the cell.
-    let is_full =
-        free_bytes < FULL_CELL_FREE_BYTES_MAX.min(capacity.bytes / 100) || has_refused && free_bytes < used.bytes;
+    let is_full = has_hardly_any_space(usage) || has_refused && free_bytes < used.bytes;
     (is_full && capacity.bytes > 0).then_some(ResourceKind::Bytes)
 }
 
@@ -190,6 +194,15 @@ mod tests {
 
         record_usage(&mut history, &usage(998 * GIB), false, hour(1));
         assert_eq!(full_dimension(&history, &usage(998 * GIB), false), None);
+    }
+
+    #[test]
+    fn refusal_that_is_reported_after_space_was_freed_does_not_keep_the_cell_full() {
+        let mut history = CapacityHistory::default();
+        record_usage(&mut history, &usage(1_000 * GIB), false, hour(0));
+        record_usage(&mut history, &usage(990 * GIB), true, hour(0));
+
+        assert_eq!(full_dimension(&history, &usage(990 * GIB), false), None);
     }
 
     #[test]
