@@ -17,7 +17,8 @@ pub fn has_signed_chunks(headers: &HeaderMap) -> bool {
 }
 
 pub fn encode_head(head: &Parts) -> Vec<u8> {
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    // Unlike `as_str`, formatting turns the empty path of `http://HOST?QUERY` into a slash.
+    let target = head.uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     let mut bytes = format!("{}\n{target}", head.method).into_bytes();
     for (name, value) in &head.headers {
         for part in [b"\n", name.as_str().as_bytes(), b":", value.as_bytes()] {
