@@ -8,13 +8,18 @@ from urllib.request import urlopen
 import pytest
 from botocore.config import Config
 from support.errors import DENIED, error
-from support.fleet import DEADLINE_SECONDS, read
+from support.fleet import DEADLINE_SECONDS, read, wait
 from support.identities import accounts_in_two_cells, create_user
 from support.policies import allow, policy
 from support.sessions import connect, keys_of
 from support.tools import script
 
 pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+
+
+def wait_for_route(guest, bucket):
+    """A new bucket exists in its cell before the routers can direct other accounts to it."""
+    wait("the bucket's route", lambda: error(guest.s3.head_bucket, Bucket=bucket) != "404")
 
 
 def share_objects(owner, bucket, guest):
@@ -37,6 +42,7 @@ def test_an_account_uses_a_bucket_of_another_cell(fleet):
     bucket = "open-to-guests"
     location = {"Bucket": bucket, "Key": "some file"}
     owner.bucket(bucket)
+    wait_for_route(guest, bucket)
     assert error(guest.s3.put_object, **location, Body=b"shared") == DENIED
 
     share_objects(owner, bucket, guest)
@@ -63,6 +69,8 @@ def test_guest_copies_an_object_to_its_own_cell_and_back(fleet, size):
     owner.bucket(shared)
     guest.bucket(private)
     share_objects(owner, shared, guest)
+    wait_for_route(guest, shared)
+    wait_for_route(owner, private)
     body = os.urandom(size)
     attributes = {"ContentType": "text/x-shared", "Metadata": {"from": "owner"}}
     owner.s3.upload_fileobj(io.BytesIO(body), shared, "original", attributes)
