@@ -54,9 +54,12 @@ impl PortFinder {
         self.bind(address).map_err(|error| anyhow::anyhow!("cannot listen on {address}: {error}; change {option}"))
     }
 
-    /// Returns `address` if it is free, and otherwise any free port at its IP address.
+    /// Returns `address` if it is free. If it is taken or its port is 0, returns any free port at its IP address.
     fn prefer(&mut self, address: SocketAddr) -> anyhow::Result<SocketAddr> {
-        let result = self.bind(address).or_else(|_| self.bind_any_port(address.ip()));
+        let result = match address.port() {
+            0 => self.bind_any_port(address.ip()),
+            _ => self.bind(address).or_else(|_| self.bind_any_port(address.ip())),
+        };
         result.with_context(|| format!("cannot listen on {}", address.ip()))
     }
 
