@@ -218,7 +218,7 @@ pub enum Call {
     RecordReplicationOutcomes {
         bucket: u64,
         versions: Vec<crate::replication::VersionReplicationOutcome>,
-        /// What the destinations returned when they stored the versions. Older builds neither send nor read this.
+        /// The receipts that the destination cells issued for these versions. Older builds ignore this field.
         #[serde(deserialize_with = "default_if_missing")]
         receipts: std::collections::BTreeSet<u128>,
     },
