@@ -459,6 +459,25 @@ def failures_end_in_the_dead_letter_queue(site):
     assert dead.take()["Body"] == "no longer allowed" and len(hook.requests) == 3
 
 
+def dead_letters_keep_the_text_for_their_protocol(site):
+    texts = {name: f"for {name}" for name in ("default", "sqs", "http", "https")}
+    for protocol, origin in (("http", site.http), ("https", site.https)):
+        dead, later = Queue(site, f"dead-{protocol}"), Queue(site, f"later-{protocol}")
+        attributes = {"RawMessageDelivery": "true", "RedrivePolicy": dead.redrive, "DeliveryPolicy": retries(numRetries=0)}
+        hook = Hook(site, f"texts-{protocol}", origin=origin, **attributes).confirmed()
+        hook.status = 500
+        site.sns.publish(TopicArn=hook.topic, MessageStructure="json", Message=json.dumps(texts))
+        message = dead.take()
+        assert message["Body"] == hook.take().body.decode() == texts[protocol]
+
+        site.sns.delete_topic(TopicArn=hook.topic)
+        onwards = json.dumps({"deadLetterTargetArn": later.arn, "maxReceiveCount": 1})
+        site.sqs.set_queue_attributes(QueueUrl=dead.url, Attributes={"RedrivePolicy": onwards})
+        site.sqs.change_message_visibility(QueueUrl=dead.url, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=0)
+        assert not site.sqs.receive_message(QueueUrl=dead.url).get("Messages")
+        assert later.take()["Body"] == texts[protocol]
+
+
 def a_slow_endpoint_delays_no_other(site):
     slow = Hook(site, "slow").confirmed()
     defaults = {
@@ -510,6 +529,7 @@ CHECKS = (
     only_allowed_and_trusted_hosts_are_called,
     webhooks_get_messages_only_after_confirmation,
     passwords_reach_only_the_webhook,
+    dead_letters_keep_the_text_for_their_protocol,
     failures_end_in_the_dead_letter_queue,
     a_slow_endpoint_delays_no_other,
     retries_survive_a_crash_and_a_move,

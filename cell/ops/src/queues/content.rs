@@ -15,7 +15,8 @@ const SALT_BYTES: usize = 16;
 /// The name of a message's group in [`MessageContent::system_attributes`].
 pub const GROUP_ID_ATTRIBUTE: &str = "MessageGroupId";
 /// The protocols of subscriptions. A published message has a system attribute with a protocol's name if subscribers
-/// with that protocol get another text than the body.
+/// with that protocol get another text than the body. Such a message also records the protocol of each webhook, under
+/// the id of its subscription, because a dead letter can outlive the subscription.
 pub const PROTOCOLS: [&str; 3] = ["sqs", "https", "http"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,8 +18,9 @@ pub const SUBJECT_ATTRIBUTE: &str = "Subject";
 pub const SENDER_ATTRIBUTE: &str = "SenderId";
 
 /// Decrypts the message, or formats it if it is a bucket event. A message from a topic is wrapped in the JSON envelope
-/// of SNS, unless the subscription uses raw delivery. `protocol` selects the text of a message that has one for each
-/// protocol. `base_url` is the scheme and host of the envelope's `UnsubscribeURL`.
+/// of SNS, unless the subscription uses raw delivery. `protocol` is the consumer's, and selects the text of a message
+/// that has one for each protocol. A webhook's dead letter keeps the webhook's text instead. `base_url` is the scheme
+/// and host of the envelope's `UnsubscribeURL`.
 ///
 /// # Errors
 /// Fails with [`OpError::Internal`] if the message is damaged.
@@ -39,7 +40,9 @@ pub fn decrypt_and_format_message(
         }
     };
 
-    if let Some(text) = content.system_attributes.remove(protocol) {
+    let subscription_id = message.topic_origin.as_ref().map(|topic_origin| topic_origin.subscription_id.to_string());
+    let webhook_protocol = subscription_id.and_then(|id| content.system_attributes.remove(&id));
+    if let Some(text) = content.system_attributes.remove(webhook_protocol.as_deref().unwrap_or(protocol)) {
         content.body = text;
     }
 

@@ -408,7 +408,7 @@ impl SnsOps<'_> {
     }
 
     /// Returns the subscription's protocol and endpoint.
-    fn protocol_and_endpoint(self, subscription: &Subscription) -> (&'static str, String) {
+    pub(super) fn protocol_and_endpoint(self, subscription: &Subscription) -> (&'static str, String) {
         match attributes::attribute_value(&subscription.attributes, ENDPOINT_ATTRIBUTE) {
             Some(url) => (if url.starts_with("https:") { "https" } else { "http" }, url.to_owned()),
             None => ("sqs", access::arn(self.node, self.caller.account, MessagingService::Sqs, &subscription.queue)),

@@ -7,6 +7,7 @@ use super::{
     delete_webhook_queue,
     delivery_policy::TopicDeliveryPolicy,
     invalid_parameter, store_topic,
+    webhook::is_webhook_queue,
 };
 use crate::{
     OpError,
@@ -201,7 +202,7 @@ impl SnsOps<'_> {
     pub async fn publish(
         self,
         arn: &str,
-        messages: Vec<MessageContent>,
+        mut messages: Vec<MessageContent>,
         too_large_code: &'static str,
     ) -> Result<Vec<MessageId>, OpError> {
         let topic =
@@ -216,6 +217,13 @@ impl SnsOps<'_> {
                  is {bytes_max}."
             );
             return Err(OpError::Messaging { code: too_large_code, message });
+        }
+
+        for content in messages.iter_mut().filter(|content| content.protocol_texts().next().is_some()) {
+            for subscription in topic.subscriptions.iter().filter(|candidate| is_webhook_queue(&candidate.queue)) {
+                let (protocol, _) = self.protocol_and_endpoint(subscription);
+                content.system_attributes.insert(subscription.id.to_string(), protocol.to_owned());
+            }
         }
 
         let messages: Vec<_> = messages.into_iter().map(|content| (content, None)).collect();

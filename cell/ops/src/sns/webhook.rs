@@ -37,7 +37,7 @@ use bulkhead_model::{
 use bulkhead_service::client::{self, ClientError, ExternalClient};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use http::{Request, Uri, header};
+use http::{Request, StatusCode, Uri, header};
 use ring::hmac;
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
@@ -84,6 +84,18 @@ pub(super) fn parse_allowed_uri(hosts: &HostAllowlist, url: &str) -> Result<Uri,
     }
 
     Ok(uri)
+}
+
+/// Why a message was not delivered to a webhook.
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    /// No request could be built, for example because the endpoint's host is no longer allowed.
+    #[error(transparent)]
+    NotSent(#[from] OpError),
+    #[error(transparent)]
+    NoResponse(#[from] ClientError),
+    #[error("the endpoint returned status {0}")]
+    Rejected(StatusCode),
 }
 
 /// The results of delivery attempts.
@@ -257,18 +269,15 @@ impl<'c> Webhook<'c> {
     }
 
     /// Posts a message to the endpoint. The body of the response is not read, and a redirect is a failure.
-    async fn post(&self, client: &ExternalClient, message: &Message) -> Result<(), String> {
+    async fn post(&self, client: &ExternalClient, message: &Message) -> Result<(), DeliveryError> {
         if self.subscription.is_confirmed && message.topic_origin.is_none() {
             return Ok(());
         }
 
-        let request = self.build_request(message).map_err(|error| error.to_string())?;
-        match timeout(WEBHOOK_TIMEOUT, client.send(request)).await {
-            Ok(Ok(response)) if response.status().is_success() => Ok(()),
-            Ok(Ok(response)) => Err(format!("the endpoint returned status {}", response.status())),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(ClientError::TimedOut(WEBHOOK_TIMEOUT).to_string()),
-        }
+        let request = self.build_request(message)?;
+        let result = timeout(WEBHOOK_TIMEOUT, client.send(request)).await;
+        let status = result.map_err(|_| ClientError::TimedOut(WEBHOOK_TIMEOUT))??.status();
+        if status.is_success() { Ok(()) } else { Err(DeliveryError::Rejected(status)) }
     }
 
     /// Builds the request, with the SNS headers and a signature that follows the Standard Webhooks specification.

@@ -10,7 +10,6 @@ use crate::{
         content::MessageContent,
         render::{self, SENDER_ATTRIBUTE},
     },
-    sns::webhook::is_webhook_queue,
 };
 use bulkhead_cell_index::{
     command::CommandResponse,
@@ -91,11 +90,9 @@ impl SqsOps<'_> {
         let receipt_key = ReceiptMacKey::new(&account_key, &queue);
 
         let to_received_message = |(receipt, message): (_, Message)| {
-            // A webhook's dead letter keeps the text that was meant for the webhook.
-            let protocol = if message.source_queue.as_deref().is_some_and(is_webhook_queue) { "https" } else { "sqs" };
             Ok(ReceivedMessage {
                 receipt_handle: receipt_key.encode_handle(receipt),
-                content: render::decrypt_and_format_message(node, &account_key, &message, protocol, base_url)?,
+                content: render::decrypt_and_format_message(node, &account_key, &message, "sqs", base_url)?,
                 message,
             })
         };
