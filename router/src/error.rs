@@ -57,6 +57,8 @@ pub enum RouterError {
     MethodNotAllowed,
     #[error("Your proposed upload exceeds the maximum allowed size")]
     BodyTooLarge,
+    #[error("The request must not exceed {} bytes. Send smaller messages.", messaging::BODY_BYTES_MAX)]
+    MessageTooLarge,
     #[error("The cell that serves your account is not known at the moment. Please try again.")]
     UnknownCell,
     /// The routing table may be outdated, so a bucket or key that is missing from it may exist.
@@ -123,6 +125,7 @@ impl RouterError {
             | Self::UnknownBucket
             | Self::MethodNotAllowed
             | Self::BodyTooLarge
+            | Self::MessageTooLarge
             | Self::BodyStalled
             | Self::BodyIncomplete => ResponsibleParty::Client,
             Self::UnknownCell | Self::StaleTable | Self::NoRouter | Self::Overloaded | Self::ShuttingDown => {
@@ -148,7 +151,7 @@ impl RouterError {
             Self::MinioApi => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             Self::UnknownBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
-            Self::BodyTooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
+            Self::BodyTooLarge | Self::MessageTooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
             Self::BodyStalled => (StatusCode::BAD_REQUEST, "RequestTimeout"),
             Self::BodyIncomplete => (StatusCode::BAD_REQUEST, "IncompleteBody"),
             Self::UnknownCell

@@ -61,6 +61,10 @@ const _: () = assert!(RESENDABLE_BODY_BYTES_MAX as usize * 512 <= BUFFERED_BYTES
 pub const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
 /// The largest body of one request: a part of 5 GiB, plus its `aws-chunked` framing.
 pub const BODY_BYTES_MAX: u64 = (5 << 30) + (64 << 20);
+/// The body of an SQS or SNS request that is too large is read and discarded if it has at most this size, for at most
+/// this time.
+pub const OVERSIZED_MESSAGE_DISCARD_BYTES_MAX: u64 = 64 << 20;
+pub const OVERSIZED_MESSAGE_DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Parameters of adaptive throttling in the router. If a cell rejects an account's requests, the router forwards at
 /// most `THROTTLE_FACTOR` times the number that the cell recently accepted, plus `THROTTLE_EXTRA_REQUESTS`. The counts
@@ -243,8 +247,9 @@ pub const REQUESTS_PER_LOG_SAMPLE: u128 = 64;
 
 /// How long an ACME certificate authority (CA) may take to issue a TLS certificate.
 pub const ACME_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time from publishing a DNS challenge until the CA is asked to validate it.
-pub const ACME_DNS_PROPAGATION_DELAY: Duration = Duration::from_secs(10);
+/// The time from publishing a DNS challenge until the CA is asked to validate it. By then, every DNS server
+/// either serves the challenge or answers `SERVFAIL`, and its earlier answers have expired from caches.
+pub const ACME_DNS_PROPAGATION_DELAY: Duration = Duration::from_secs(15);
 /// How often a node asks a router for the certificate of account names, before and after it has received one, and the
 /// timeout of one request.
 pub const ACCOUNT_CERTIFICATE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -288,5 +293,8 @@ const _: () = assert!(ACME_STOP_GRACE.as_secs() < SHUTDOWN_TIMEOUT.as_secs());
 /// The validity of the self-signed certificate that is served until the first order succeeds. It is short enough that
 /// `bulkhead health` warns about its expiry.
 pub const ACME_SELF_SIGNED_VALIDITY: Duration = Duration::from_hours(24);
+/// The validity of a node's placeholder for the certificate of account names. It is long enough to cause no warning
+/// about its expiry, because `bulkhead health` reports the missing certificate instead.
+pub const ACCOUNT_CERTIFICATE_PLACEHOLDER_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 /// The maximum length, in characters, of a failed order's error message in the shared ACME state.
 pub const ACME_ERROR_CHARS_MAX: usize = 1_000;

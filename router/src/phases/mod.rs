@@ -9,6 +9,7 @@ pub mod identify;
 pub mod locate;
 mod minio;
 mod move_wait;
+mod oversized_message;
 pub mod record;
 pub mod response;
 mod unsigned_sts;
@@ -78,9 +79,10 @@ async fn run_phases(
     request: Request<RequestBody>,
     cx: &mut RequestContext,
 ) -> Result<NodeResponse, RouterError> {
-    let (head, body) = request.into_parts();
+    let (head, mut body) = request.into_parts();
     identify::run(router, &head, cx)?; // Finds the bucket and the access key.
     minio::run(router, &cx.identity)?; // Stops here for a health check.
+    oversized_message::run(&cx.identity, &head.headers, &mut body).await?; // Limits SQS and SNS requests.
     let body = unsigned_sts::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
     match &router.local_cell {
         None => locate::run(router, cx).await?, // Finds the account's cell and epoch.

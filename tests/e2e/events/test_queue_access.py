@@ -4,6 +4,7 @@ import http.client
 import json
 import re
 import select
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -102,9 +103,15 @@ def check_routing(owner, other):
     largest = as_json("SendMessage", QueueUrl=url, MessageBody="<" * (1 << 20))
     escaped = largest["body"].replace("<", r"\u003c")
     assert result(send(owner, "sqs", "/", escaped, largest["headers"])) == OK
-    # The server answers and closes the connection before it has read such a body, so only its beginning is sent.
-    too_long = largest["headers"] | {"Content-Length": str(len(escaped) + 100_000)}
-    assert result(send(owner, "sqs", "/", escaped[:10_000], too_long)) == "InvalidParameterValue;Sender"
+    for size in ((6208 << 10) + 1, 64 << 20):
+        too_long = escaped.ljust(size)
+        assert result(send(owner, "sqs", "/", too_long, largest["headers"])) == "InvalidParameterValue;Sender"
+        assert result(send(owner, "sns", "/", too_long, FORM)) == "InvalidParameter"
+    # The server does not wait for a body that is larger still, or whose client asks before sending it.
+    for headers in ({"Content-Length": str((64 << 20) + 1)}, {"Content-Length": str(7 << 20), "Expect": "100-continue"}):
+        connection = send(owner, "sqs", "/", escaped[:10_000], largest["headers"] | headers)
+        assert connection.sock.recv(12, socket.MSG_PEEK | socket.MSG_WAITALL) == b"HTTP/1.1 400"
+        assert result(connection) == "InvalidParameterValue;Sender"
 
     for wrong, expected in (
         ({"access_key_id": "A" * 20}, "InvalidClientTokenId"),
