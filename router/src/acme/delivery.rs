@@ -8,12 +8,13 @@ use super::{
     state::IssuedCertificate,
 };
 use crate::limits::{
-    ACCOUNT_CERTIFICATE_INITIAL_POLL_INTERVAL, ACCOUNT_CERTIFICATE_POLL_INTERVAL, ACCOUNT_CERTIFICATE_TIMEOUT,
+    ACCOUNT_CERTIFICATE_INITIAL_POLL_INTERVAL, ACCOUNT_CERTIFICATE_PLACEHOLDER_VALIDITY,
+    ACCOUNT_CERTIFICATE_POLL_INTERVAL, ACCOUNT_CERTIFICATE_TIMEOUT,
 };
 use crate::routing::SharedRoutingTable;
 use anyhow::Context as _;
 use axum::{Json, response::IntoResponse as _, routing::get};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, api::endpoint::PLACEHOLDER_CERTIFICATE_NAME};
 use bulkhead_service::{
     Env,
     access::MachineCaller,
@@ -31,7 +32,6 @@ use std::{
 use tokio::sync::watch;
 
 const PATH: &str = "/account-certificate";
-const PLACEHOLDER_NAME: &str = "no-account-certificate.invalid";
 
 /// The route for a router's admin listener. It returns the certificate and its key in PEM, or null if there is none.
 /// With mutual TLS, the machine token is not enough, because DNS servers also have it.
@@ -59,7 +59,7 @@ pub fn routes(
 /// Whether an endpoint has yet to receive its first certificate of account names, and has no other wildcard.
 pub fn serves_placeholder(tls: &PublicTls) -> bool {
     let names = tls.dns_names();
-    names.iter().any(|name| name == PLACEHOLDER_NAME) && !names.iter().any(|name| name.starts_with("*."))
+    names.iter().any(|name| name == PLACEHOLDER_CERTIFICATE_NAME) && !names.iter().any(|name| name.starts_with("*."))
 }
 
 /// A node's copy of the certificate of account names.
@@ -78,9 +78,11 @@ impl AccountCertificate {
     pub fn open(data_dir: &Path, env: Env) -> anyhow::Result<Self> {
         let file = data_dir.join("account-certificate.pem");
         let current = read_if_exists(&file)?.and_then(|pem| IssuedCertificate::parse(pem).ok());
-        let current = current.filter(|saved| saved.leaf().is_ok_and(|leaf| leaf.dns_names() != [PLACEHOLDER_NAME]));
+        let current =
+            current.filter(|saved| saved.leaf().is_ok_and(|leaf| leaf.dns_names() != [PLACEHOLDER_CERTIFICATE_NAME]));
         if current.is_none() {
-            write_if_changed(&file, &self_signed_pem(vec![PLACEHOLDER_NAME.into()], env.clock.machine_time())?)?;
+            let expires_at = env.clock.machine_time().plus(ACCOUNT_CERTIFICATE_PLACEHOLDER_VALIDITY);
+            write_if_changed(&file, &self_signed_pem(vec![PLACEHOLDER_CERTIFICATE_NAME.into()], expires_at)?)?;
         }
         Ok(Self { env, file, current })
     }

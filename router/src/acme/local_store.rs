@@ -72,7 +72,7 @@ impl LocalStore {
             None if state.certificate.is_some() => local_store.save(&state)?,
             None => {
                 durable_dir::create_durably(data_dir)?;
-                let pem = self_signed_pem(config.names.clone(), now)?;
+                let pem = self_signed_pem(config.names.clone(), now.plus(ACME_SELF_SIGNED_VALIDITY))?;
                 write_if_changed(&local_store.pem_file, &format!("{}0\n{pem}", local_store.pem_header_prefix))?;
             }
         }
@@ -91,10 +91,10 @@ impl LocalStore {
 }
 
 /// Returns a self-signed certificate and its key, to serve until a real one arrives.
-pub fn self_signed_pem(names: Vec<String>, now: Timestamp) -> anyhow::Result<String> {
+pub fn self_signed_pem(names: Vec<String>, expires_at: Timestamp) -> anyhow::Result<String> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(names)?;
-    params.not_after = SystemTime::from(now.plus(ACME_SELF_SIGNED_VALIDITY)).into();
+    params.not_after = SystemTime::from(expires_at).into();
     Ok(format!("{}\n{}", params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 

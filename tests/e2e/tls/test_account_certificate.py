@@ -16,6 +16,7 @@ from support.cell_endpoints import Node
 from support.fleet import read, wait
 from support.internal_calls import call_as
 from support.processes import tls_client
+from support.signals import count_in_logs, problems
 from support.tools import CLIENTS, REPOSITORY
 
 ZONE = "bulkhead.test"
@@ -153,6 +154,13 @@ def test_endpoints_get_and_renew_wildcard_certificate_from_pebble(fleet):
         endpoints = [Endpoint(fleet, number, port) for number in (1, 2, 3)]
         assert advertised() == []
 
+        def missing_certificate_is_reported():
+            return "certificate of account names" in json.dumps(problems(fleet).get("endpoint-fails"))
+
+        wait("the missing certificate in the health report", missing_certificate_is_reported)
+        assert "account-certificate.pem" not in fleet.run("health", "--json", check=False).stdout
+        assert not count_in_logs(fleet, "account-certificate.pem expires")
+
         def shared_serial():
             certificates = [endpoint.verified_certificate(name, ca.root) for endpoint in endpoints]
             serials = {certificate and certificate["serialNumber"] for certificate in certificates}
@@ -161,6 +169,7 @@ def test_endpoints_get_and_renew_wildcard_certificate_from_pebble(fleet):
         enable_acme(site, ca)
         first = wait("the certificate on all nodes", shared_serial)
         assert endpoints[0].verified_certificate(name, ca.root)["subjectAltName"] == (("DNS", f"*.{ZONE}"),)
+        wait("the warning to end", lambda: not missing_certificate_is_reported())
         url = f"https://{name}:{port}"
         wait("the account's name to be advertised", lambda: advertised() == [url])
         assert f"{url} (use path-style requests)" in fleet.run("account", "show", account.id).stdout

@@ -2,9 +2,10 @@
 
 use super::{DetectedProblem, warning};
 use bulkhead_api::health::ProblemKind;
-use bulkhead_model::api::endpoint::EndpointStatus;
+use bulkhead_model::api::endpoint::{EndpointStatus, PLACEHOLDER_CERTIFICATE_NAME};
 
-/// Reports an endpoint that is not listening or cannot reach a router.
+/// Reports an endpoint that is not listening, cannot reach a router, or still waits for the certificate of account
+/// names.
 pub fn check_endpoint(status: &EndpointStatus) -> Option<DetectedProblem> {
     let (description, impact, remediation) = match (&status.problem, &status.relay_problem) {
         (Some(reason), _) => (
@@ -16,6 +17,11 @@ pub fn check_endpoint(status: &EndpointStatus) -> Option<DetectedProblem> {
             format!("its endpoint cannot reach a router: {reason}"),
             "requests fail at this node if they involve another cell or an account with a standby",
             "allow the node to reach the routers' admin port",
+        ),
+        (None, None) if status.certificate_names.iter().flatten().any(|name| name == PLACEHOLDER_CERTIFICATE_NAME) => (
+            "its endpoint has not received the certificate of account names from the routers".to_owned(),
+            "HTTPS requests to account names fail at this node, unless another of its certificates covers them",
+            "check that the routers have s3_tls.acme.account_zone, and look in their logs for a failed order",
         ),
         (None, None) => return None,
     };

@@ -15,6 +15,8 @@ pub const ENDPOINT_STATUS_PATH: &str = "/_bulkhead/endpoint";
 pub const ROUTE_LOOKUP_PATH: &str = "/v1/routing/lookup";
 /// The path at which the control plane accepts a [`FreshnessMarkerLookup`].
 pub const FRESHNESS_MARKER_PATH: &str = "/v1/routing/checkpoint";
+/// The only name in the self-signed certificate that a node serves until it has the certificate of account names.
+pub const PLACEHOLDER_CERTIFICATE_NAME: &str = "no-account-certificate.invalid";
 
 /// The state of one node's part of the cell endpoint: its HTTP and HTTPS listeners for S3 clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
