@@ -3,7 +3,7 @@
 use crate::{limits::ADDRESS_TTL_SECONDS, node_tracker::NodeTracker, zone::CurrentZone};
 use bulkhead_model::AccountId;
 use bulkhead_router::routing::SharedRoutingTable;
-use bulkhead_service::env::Rng;
+use bulkhead_service::env::{Clock, Rng};
 use hickory_proto::{
     op::Query,
     rr::{DNSClass, RData, Record, RecordType},
@@ -28,6 +28,7 @@ pub struct Authority {
     pub zone: CurrentZone,
     pub routing_table: Arc<SharedRoutingTable>,
     pub node_tracker: Arc<NodeTracker>,
+    pub clock: Clock,
     pub rng: Rng,
 }
 
@@ -57,6 +58,9 @@ impl Authority {
 
         let is_child_of_origin = query.name.iter().count() == zone.origin.iter().count() + 1;
         if is_child_of_origin && account_label.eq_ignore_ascii_case(b"_acme-challenge") {
+            if zone.may_have_outdated_acme_challenge(self.clock.now()) {
+                return LookupResult::CannotAnswer;
+            }
             return match zone.acme_challenge(query) {
                 Some(record) => LookupResult::Records(vec![record]),
                 None => LookupResult::NoData { soa: soa() },

@@ -52,6 +52,7 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
         zone: zone.clone(),
         routing_table: Arc::clone(&routing_table),
         node_tracker,
+        clock: env.clock.clone(),
         rng: env.rng.clone(),
     });
     for &address in &config.listen {

@@ -20,9 +20,11 @@ pub const NS_TTL_SECONDS: u32 = 3600;
 /// The pause between two requests to the control plane for the DNS zone.
 pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub const ACME_CHALLENGE_TTL_SECONDS: u32 = SOA_TTL_SECONDS;
-// A new challenge must reach this server, and earlier answers must expire, before the CA is asked to look it up.
+/// The ACME challenge is served only for this long after the zone was requested from the control plane.
+pub const ACME_CHALLENGE_AGE_MAX: Duration = Duration::from_secs(9);
+// Every answer with an earlier challenge, or with none, must expire before the CA is asked to look up a new one.
 const _: () = assert!(
-    ZONE_POLL_INTERVAL.as_secs() + (ACME_CHALLENGE_TTL_SECONDS as u64)
+    ACME_CHALLENGE_AGE_MAX.as_secs() + (ACME_CHALLENGE_TTL_SECONDS as u64)
         < bulkhead_router::limits::ACME_DNS_PROPAGATION_DELAY.as_secs()
 );
 /// The pause between two requests for the zone while no zone is known yet.

@@ -123,10 +123,10 @@ impl TestFleet {
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         let definition =
             DnsZone { zone: "zone.test".into(), name_servers, acme_challenge: None, acme_challenge_cname: None };
-        zone.set(Zone::new(&definition).expect("a zone"));
+        zone.set(Zone::new(&definition, None).expect("a zone"));
 
-        let fleet =
-            Self { authority: Authority { zone, routing_table: table, node_tracker, rng: env.rng }, simulated_nodes };
+        let authority = Authority { zone, routing_table: table, node_tracker, clock: env.clock, rng: env.rng };
+        let fleet = Self { authority, simulated_nodes };
         fleet.apply_routing_change(RoutingChange::Account {
             account: account(),
             route: AccountRoute { cell: cell_id(1), epoch: Epoch(1) },
@@ -255,7 +255,7 @@ async fn acme_challenge_is_served_as_text_or_alias() {
             acme_challenge: value.map(Into::into),
             acme_challenge_cname: target.map(Into::into),
         };
-        fleet.authority.zone.set(Zone::new(&definition).expect("a zone"));
+        fleet.authority.zone.set(Zone::new(&definition, Some(fleet.authority.clock.now())).expect("a zone"));
 
         let answers = [RecordType::TXT, RecordType::A].map(|record_type| {
             let response = fleet.query("_ACME-challenge.zone.test.", record_type);
@@ -267,6 +267,32 @@ async fn acme_challenge_is_served_as_text_or_alias() {
 
         let subdomain = fleet.query("a._acme-challenge.zone.test.", RecordType::TXT);
         assert_eq!(subdomain.metadata.response_code, ResponseCode::NXDomain);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_acme_challenge_is_not_served() {
+    let fleet = TestFleet::new(1, 3);
+    let response_code = || fleet.query("_acme-challenge.zone.test.", RecordType::TXT).metadata.response_code;
+    for (value, target, expected) in [
+        (None, None, ResponseCode::ServFail),
+        (Some("Digest"), None, ResponseCode::ServFail),
+        (None, Some("_acme-challenge.other.test"), ResponseCode::NoError),
+    ] {
+        let definition = DnsZone {
+            zone: "zone.test".into(),
+            name_servers: vec!["ns.test".into()],
+            acme_challenge: value.map(Into::into),
+            acme_challenge_cname: target.map(Into::into),
+        };
+        fleet.authority.zone.set(Zone::new(&definition, None).expect("a zone"));
+        assert_eq!(response_code(), expected, "a saved zone");
+
+        fleet.authority.zone.set(Zone::new(&definition, Some(fleet.authority.clock.now())).expect("a zone"));
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(response_code(), ResponseCode::NoError);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(response_code(), expected);
     }
 }
 

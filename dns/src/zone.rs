@@ -2,8 +2,8 @@
 //! after a restart.
 
 use crate::limits::{
-    ACME_CHALLENGE_TTL_SECONDS, NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL,
-    ZONE_REQUEST_TIMEOUT,
+    ACME_CHALLENGE_AGE_MAX, ACME_CHALLENGE_TTL_SECONDS, NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL,
+    ZONE_POLL_INTERVAL, ZONE_REQUEST_TIMEOUT,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_model::api::control_plane::DnsZone;
@@ -22,6 +22,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use tokio::time::Instant;
 
 const ZONE_FILE: &str = "zone.json";
 
@@ -34,10 +35,12 @@ pub struct Zone {
     name_servers: Vec<Name>,
     /// The TXT or CNAME record at `_acme-challenge.ZONE`.
     acme_challenge: Option<RData>,
+    /// When the zone was requested from the control plane. `None` if it was read from disk.
+    requested_at: Option<Instant>,
 }
 
 impl Zone {
-    pub fn new(definition: &DnsZone) -> anyhow::Result<Self> {
+    pub fn new(definition: &DnsZone, requested_at: Option<Instant>) -> anyhow::Result<Self> {
         ensure!(!definition.name_servers.is_empty(), "the zone has no name servers");
         let parse = |name: &String| Name::from_ascii(format!("{name}."));
         let origin = parse(&definition.zone)?;
@@ -47,7 +50,15 @@ impl Zone {
             (None, Some(value)) => Some(RData::TXT(TXT::try_new([value.as_bytes()].into_iter())?)),
             (None, None) => None,
         };
-        Ok(Self { contact_mailbox: origin.prepend_label("hostmaster")?, origin, name_servers, acme_challenge })
+        let contact_mailbox = origin.prepend_label("hostmaster")?;
+        Ok(Self { origin, contact_mailbox, name_servers, acme_challenge, requested_at })
+    }
+
+    /// Whether a router may have published another challenge, and may soon ask the CA to look it up. A CNAME record is
+    /// part of the configuration, and stays valid.
+    pub fn may_have_outdated_acme_challenge(&self, now: Instant) -> bool {
+        !matches!(self.acme_challenge, Some(RData::CNAME(_)))
+            && self.requested_at.is_none_or(|requested_at| requested_at + ACME_CHALLENGE_AGE_MAX < now)
     }
 
     /// The record that answers a query for `_acme-challenge.ZONE`. A CNAME record answers queries of every type.
@@ -135,9 +146,10 @@ impl CurrentZone {
         data_dir: &Path,
         saved_definition: Option<&DnsZone>,
     ) -> anyhow::Result<DnsZone> {
+        let requested_at = env.clock.now();
         let definition =
             control_plane.call_json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_REQUEST_TIMEOUT).await?;
-        self.set(Zone::new(&definition)?);
+        self.set(Zone::new(&definition, Some(requested_at))?);
         if saved_definition != Some(&definition) {
             let dir = data_dir.to_owned();
             let json = serde_json::to_vec(&definition)?;
@@ -160,6 +172,6 @@ impl CurrentZone {
 fn read_saved_zone(file: &Path) -> anyhow::Result<Option<Zone>> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read_result => Zone::new(&serde_json::from_slice(&read_result?)?).map(Some),
+        read_result => Zone::new(&serde_json::from_slice(&read_result?)?, None).map(Some),
     }
 }
