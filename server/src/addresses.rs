@@ -160,6 +160,16 @@ mod tests {
     }
 
     #[test]
+    fn internal_port_stays_reserved_until_a_first_start_listens() {
+        let address = PortFinder::default().internal(None, None).expect("free ports").api;
+
+        // Unlike a listener, this socket does not set SO_REUSEADDR.
+        let other_socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        assert_eq!(other_socket.bind(address).map_err(|error| error.kind()), Err(std::io::ErrorKind::AddrInUse));
+        TcpListener::bind(address).expect("the server can listen");
+    }
+
+    #[test]
     fn fleet_address_cannot_change_once_hosts_depend_on_it() {
         let [first, second] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().ok());
         assert_eq!(fleet_address(None, first).expect("remembered"), first);
