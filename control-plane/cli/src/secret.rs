@@ -29,7 +29,7 @@ pub enum Command {
         /// Secrets to replace, as shown by `bulkhead secret list`.
         #[arg(value_name = "NAME", required_unless_present = "all")]
         names: Vec<SecretName>,
-        /// Replace all secrets that the fleet uses.
+        /// Replace all secrets that the fleet uses. Exits with status 1 if some must be replaced by hand.
         #[arg(long, conflicts_with = "names")]
         all: bool,
         #[command(flatten)]
@@ -45,22 +45,24 @@ impl Command {
 
         let (manual, automatic): (Vec<_>, Vec<_>) = secrets
             .secrets
-            .iter()
+            .into_iter()
             .filter(|secret| all && secret.is_in_use)
             .partition(|secret| secret.manual_procedure.is_some());
         names.extend(automatic.iter().map(|secret| secret.name));
 
         let mut secrets = api.call_with_body(rotation::ROTATE, &RotateSecrets { names: names.clone() }).await?;
-        let Some(started) = secrets.rotation.clone().filter(|_| wait.wait == 0) else {
+        let mut text = if let Some(started) = secrets.rotation.as_ref().filter(|_| wait.wait == 0) {
+            format!("{}. To follow it, run `bulkhead secret list`.\n", describe_progress(started))
+        } else {
             let names = secrets.rotation.as_ref().map_or(names, |rotation| rotation.names.clone());
             secrets = wait_for_end(options, &secrets, wait).await?;
-            let text = describe_result(&names, &manual, &secrets);
-            return Ok(Output::new(text, &secrets).with_exit_status((!manual.is_empty()).into()));
+            describe_result(&names, &secrets)
         };
-        Ok(Output::new(
-            format!("{}. To follow it, run `bulkhead secret list`.\n", describe_progress(&started)),
-            &secrets,
-        ))
+
+        for SecretInfo { name, manual_procedure, .. } in &manual {
+            text += &format!("Not rotated: {name}; {}.\n", manual_procedure.as_deref().unwrap_or_default());
+        }
+        Ok(Output::new(text, &secrets).with_exit_status((!manual.is_empty()).into()))
     }
 }
 
@@ -127,11 +129,8 @@ fn describe_progress(rotation: &RotationStatus) -> String {
     }
 }
 
-fn describe_result(names: &[SecretName], manual: &[&SecretInfo], secrets: &Secrets) -> String {
+fn describe_result(names: &[SecretName], secrets: &Secrets) -> String {
     let mut text = format!("Rotated {}.\n", names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
-    for SecretInfo { name, manual_procedure, .. } in manual {
-        text += &format!("Not rotated: {name}; {}.\n", manual_procedure.as_deref().unwrap_or_default());
-    }
     if names.contains(&SecretName::Ca) {
         text += "Certificates that you issued yourself, such as those of Prometheus or a DNS server, must be issued again.\n";
     }

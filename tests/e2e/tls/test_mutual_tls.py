@@ -175,3 +175,13 @@ def test_tokens_and_cell_key_are_replaced_by_editing_their_files(fleet, account)
     assert call_as(operator, node.addresses["admin"], "GET", "/admin/v1/status", token=old_admin_token) == 401
     fleet.run("account", "move", account.id, "--to", account.other_cell())
     account.assert_holds("kept", bodies)
+
+
+def test_rotating_all_secrets_fails_if_some_must_be_replaced_by_hand(fleet):
+    wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
+    for options in ([], ["--wait", 0]):
+        result = fleet.run("secret", "rotate", "--all", *options, check=False)
+        assert result.returncode == 1 and "Not rotated: ca;" in result.stdout, result.output
+
+    rows = {line.split()[0]: line for line in fleet.run("secret", "list").stdout.splitlines() if line}
+    assert all(rows[name].split()[1:4] == ["-", "by", "hand"] for name in ("ca", "cell-keys", "internal-tokens", "admin-token"))
