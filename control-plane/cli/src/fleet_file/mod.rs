@@ -49,10 +49,20 @@ pub struct Apply {
     /// Show the changes without making them.
     #[arg(long)]
     dry_run: bool,
+    /// Only check the file and the files that it refers to. Needs no control plane.
+    #[arg(long, conflicts_with = "dry_run")]
+    check: bool,
 }
 
 impl Apply {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        if self.check {
+            // The console's TLS may come from outside the file, as it does on AWS.
+            let overrides = "router.console.plain_http = true".parse().expect("valid TOML");
+            validate_for(&self.file, &CurrentHosts { overrides, ..CurrentHosts::unconfigured() })?;
+            return Ok(Output::message(format!("Found no errors in {}.", self.file.display())));
+        }
+
         let (api, mut plan) = read_and_plan(options, &self.file, self.dry_run).await?;
         if plan.outdates_recovery_file {
             plan.warnings.push(RECOVERY_FILE_REMINDER.to_owned());
@@ -69,9 +79,12 @@ impl Apply {
 
 /// Checks a file for a new fleet on hosts, with its secrets and certificates. Needs no control plane.
 pub fn validate(file: &Path) -> Result<(), CliError> {
+    validate_for(file, &CurrentHosts::unconfigured())
+}
+
+fn validate_for(file: &Path, hosts: &CurrentHosts) -> Result<(), CliError> {
     let (source, file) = Source::read(file)?;
-    let hosts = CurrentHosts::unconfigured();
-    let mut files = HostFiles::new(&source, &hosts);
+    let mut files = HostFiles::new(&source, hosts);
     overrides::merge(&file, &mut files)?;
     if let Some(section) = &file.backups {
         backups::desired_target(&source, section, None, Some(&mut files))?;
