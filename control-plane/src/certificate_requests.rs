@@ -3,12 +3,13 @@
 //! A machine proves its role with a token that only that role has: a node with its cell's admin token, and a router or
 //! a worker with the token of all routers or workers. The token is never sent. It authenticates both the request and
 //! the response, which is how a new machine learns the CA. A certificate is valid only for the address that requested
-//! it.
+//! it. The directory records each key first, so that it can be [revoked](crate::directory::apply::enrolled_keys).
 
 use crate::{
     certificate_authority,
     config::EnrolmentConfig,
     context::Context,
+    directory::{command::enrolled_keys::EnrolledKeyCommand, record::enrolled_keys::EnrolledKey},
     http::{
         error::{ApiResult, HttpError},
         extract::JsonBody,
@@ -22,9 +23,13 @@ use axum::{
     routing::post,
 };
 use bulkhead_service::{access::Role, auth::Token, config::read_token, http::ClientAddress};
-use ring::hmac::{self, HMAC_SHA256};
+use rcgen::{KeyPair, SigningKey as _};
+use ring::{
+    hmac::{self, HMAC_SHA256},
+    signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 pub const PATH: &str = "/v1/certificate-requests";
 
@@ -34,15 +39,45 @@ pub struct CertificateRequest {
     pub address: IpAddr,
     /// An uncompressed P-256 point, in hex.
     pub public_key: String,
+    /// Proves that the machine has the private key. Otherwise it could have another machine's key revoked with its own.
+    signature: String,
+}
+
+impl CertificateRequest {
+    /// # Errors
+    /// Fails if the key cannot sign.
+    pub fn new(role: &Role, address: IpAddr, key: &KeyPair) -> Result<Self, rcgen::Error> {
+        let public_key = hex::encode(key.public_key_raw());
+        let request = Self { role: role.to_string(), address, public_key, signature: String::new() };
+        Ok(Self { signature: hex::encode(key.sign(request.signed_text().as_bytes())?), ..request })
+    }
+
+    fn signed_text(&self) -> String {
+        format!("bulkhead certificate request v1 {} {}", self.role, self.address)
+    }
+
+    /// Returns the public key if the request was signed with its private key.
+    fn proven_key(&self) -> Option<Vec<u8>> {
+        let key = hex::decode(&self.public_key).ok()?;
+        let signature = hex::decode(&self.signature).ok()?;
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &key).verify(self.signed_text().as_bytes(), &signature).ok()?;
+        Some(key)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct IssuedCertificate {
-    /// Repeats the request's key, so that an earlier response cannot be replayed.
-    pub public_key: String,
+    /// Repeats the request's signature, which is never the same twice, so that an earlier response cannot be replayed.
+    request_signature: String,
     pub certificate: String,
     /// The certificates of all trusted CAs.
     pub ca: String,
+}
+
+impl IssuedCertificate {
+    pub fn answers(&self, request: &CertificateRequest) -> bool {
+        self.request_signature == request.signature
+    }
 }
 
 /// A message in JSON, and its MAC.
@@ -88,9 +123,10 @@ async fn issue(
     Extension(ClientAddress(client)): Extension<ClientAddress>,
     JsonBody(request): JsonBody<Authenticated>,
 ) -> ApiResult<Authenticated> {
-    let CertificateRequest { role, address, public_key } =
+    let message: CertificateRequest =
         serde_json::from_str(&request.message).map_err(|error| HttpError::bad_request(error.to_string()))?;
-    let role: Role = role.parse().map_err(HttpError::bad_request)?;
+    let address = message.address;
+    let role: Role = message.role.parse().map_err(HttpError::bad_request)?;
     machines::check_cell_exists(&issuer.cx.directory.linearizable_view().await?, &role, PATH)?;
 
     let mut tokens = issuer.token_of(&role).await?.values().into_iter();
@@ -100,8 +136,10 @@ async fn issue(
         return Err(HttpError::forbidden(format!("{} cannot request a certificate for {address}", client.ip())));
     }
 
+    let key = message.proven_key().ok_or_else(|| HttpError::bad_request("the request is not signed with its key"))?;
     let (ca_key, ca) = issuer.read_authority().await?;
-    let key = hex::decode(&public_key).map_err(|_| HttpError::bad_request("public_key is not hex"))?;
+    issuer.record_key(&role, &message).await?;
+
     let subject = (&*address.to_string(), role.clone());
     let days = REQUESTED_CERTIFICATE_VALIDITY_DAYS;
     let certificate =
@@ -109,10 +147,24 @@ async fn issue(
             .map_err(HttpError::execution_failed)?;
 
     tracing::info!(%role, %address, "issued a certificate");
-    Ok(Json(Authenticated::new(&IssuedCertificate { public_key, certificate, ca }, &token)))
+    Ok(Json(Authenticated::new(&IssuedCertificate { request_signature: message.signature, certificate, ca }, &token)))
 }
 
 impl Issuer {
+    async fn record_key(&self, role: &Role, request: &CertificateRequest) -> Result<(), HttpError> {
+        // The extra day allows for differences between clocks.
+        let lifetime = Duration::from_hours(24) * (REQUESTED_CERTIFICATE_VALIDITY_DAYS + 1);
+        let key = EnrolledKey {
+            address: request.address,
+            cell: if let Role::Node(cell) = role { Some(cell.clone()) } else { None },
+            expires_at: self.cx.env.clock.wall_time().plus(lifetime),
+        };
+
+        let digest = certificate_authority::host_key_digest(&request.public_key);
+        self.cx.directory.propose(EnrolledKeyCommand::EnrolKey { digest, key }).await?;
+        Ok(())
+    }
+
     async fn token_of(&self, role: &Role) -> Result<Token, HttpError> {
         let token = match role {
             Role::Node(cell) => self.cx.cell_admin.fetch_admin_token(cell).await.map_err(|error| error.to_string()),
@@ -142,5 +194,22 @@ impl Issuer {
         let (certificates, keys): (Vec<_>, Vec<_>) = blocks.into_iter().partition(|block| block.tag() == "CERTIFICATE");
         let key = keys.first().ok_or_else(|| error("it contains no key".into()))?;
         Ok((pem::encode(key), pem::encode_many(&certificates)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_proves_only_its_own_key_and_address() {
+        let key = KeyPair::generate().expect("a key");
+        let request = || CertificateRequest::new(&Role::Router, [10, 0, 0, 1].into(), &key).expect("signed");
+        assert_eq!(request().proven_key().as_deref(), Some(key.public_key_raw()));
+        assert_ne!(request().signature, request().signature);
+
+        let public_key = hex::encode(KeyPair::generate().expect("a key").public_key_raw());
+        assert_eq!(CertificateRequest { public_key, ..request() }.proven_key(), None);
+        assert_eq!(CertificateRequest { address: [10, 0, 0, 2].into(), ..request() }.proven_key(), None);
     }
 }

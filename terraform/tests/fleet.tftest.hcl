@@ -181,7 +181,7 @@ run "the_control_plane_gets_the_token_of_the_workers" {
   }
 
   assert {
-    condition     = length(module.worker) == 1 && alltrue([for script in module.control_plane.user_data : strcontains(script, ">/etc/bulkhead/worker.token")])
+    condition     = length(module.worker) == 1 && alltrue([for script in module.control_plane.user_data : strcontains(script, "'worker.token=arn:")])
     error_message = "Every node accepts the workers."
   }
 }
@@ -208,7 +208,7 @@ run "with_a_router_token_the_control_plane_issues_the_certificates" {
   }
   assert {
     condition = alltrue([
-      for script in module.control_plane.user_data : strcontains(script, "/etc/bulkhead control-plane") && !strcontains(script, "text >/etc/bulkhead/machine.token")
+      for script in module.control_plane.user_data : strcontains(script, "/etc/bulkhead control-plane") && !strcontains(script, "'machine.token=arn:")
     ])
     error_message = "The control plane has its role, and fetches no machine token."
   }

@@ -1,5 +1,5 @@
 //! Supervises the single server on a machine created by Terraform, and switches its build during rollouts. The control
-//! plane selects the build in the desired state that it sends.
+//! plane selects the build in the desired state that it sends, which also lists the revoked keys.
 //!
 //! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the
 //! supervisor does.
@@ -13,7 +13,7 @@ use bulkhead_hosting::{
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, StopMode},
     process_record::ProcessRole,
-    protocol::{HasMeasurements as _, ServerDesiredState, ServerReport, SupervisedServer},
+    protocol::{HasMeasurements as _, ServerDesiredState, ServerReport, SupervisedServer, revoked_keys_digest},
     restart_backoff::RestartBackoff,
 };
 use bulkhead_model::{CellId, HostName, NodeId};
@@ -88,6 +88,8 @@ struct Supervisor {
     process_manager: ProcessManager,
     /// `None` until the control plane has responded for the first time.
     desired_state: Mutex<Option<ServerDesiredState>>,
+    tls: Option<TlsConfig>,
+    stored_revocations_digest: Mutex<Option<String>>,
     env: Env,
 }
 
@@ -120,6 +122,8 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
             client: Client::new(Some(&token), transport.client_config()),
             host_dir,
         },
+        tls: server_config.tls,
+        stored_revocations_digest: Mutex::default(),
         server,
         config_file,
         control_plane_addresses,
@@ -254,6 +258,7 @@ impl Supervisor {
             last_started_build: process.as_ref().and_then(|process| process.program_dir_name()).map(str::to_owned),
             last_stopped_instance: process.and_then(|process| process.last_stopped_instance),
             installed_builds: builds::list(host_dir)?,
+            revoked_keys_digest: self.stored_revocations_digest.lock().clone(),
             last_desired_state_etag: None,
         })
     }
@@ -277,7 +282,10 @@ impl Supervisor {
         let mut save_result = Ok(());
         let on_response = |mut desired_state: ServerDesiredState| {
             let new_etag = desired_state.desired_state_etag.take();
-            save_result = self.save_desired_state(desired_state).map(|()| *desired_state_etag = new_etag);
+            // A failure of either step must not prevent the other.
+            let revocation_result = self.store_revoked_keys(&std::mem::take(&mut desired_state.revoked_keys));
+            save_result =
+                self.save_desired_state(desired_state).and(revocation_result).map(|()| *desired_state_etag = new_etag);
         };
 
         if let Some(Err(error)) =
@@ -294,6 +302,13 @@ impl Supervisor {
         }
 
         Ok(save_result?)
+    }
+
+    fn store_revoked_keys(&self, digests: &[String]) -> Result<(), HostError> {
+        let Some(tls) = &self.tls else { return Ok(()) };
+        host_dir::add_revoked_keys(tls, digests)?;
+        *self.stored_revocations_digest.lock() = revoked_keys_digest(digests);
+        Ok(())
     }
 
     fn save_desired_state(&self, desired_state: ServerDesiredState) -> Result<(), HostError> {

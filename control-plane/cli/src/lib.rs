@@ -271,7 +271,7 @@ enum Command {
     Blueprint(blueprint::Command),
     /// Issue and renew certificates for mutual TLS.
     ///
-    /// Only `request` needs a running control plane.
+    /// Only `request` and `revoke` need a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead tls authority --out fleet-ca")]
     Tls(tls::TlsCommand),
     /// Show the status of the control plane.
@@ -401,7 +401,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Node(command) => command.run(options).await,
         Command::Disk(command) => command.run(options).await,
         Command::Blueprint(command) => command.run(options).await,
-        Command::Tls(command) => command.run().await,
+        Command::Tls(command) => command.run(options).await,
         Command::ControlPlane(command) => command.run(options).await,
         Command::Rollout(command) => command.run(&options.connect()?).await,
         Command::Backup(command) => command.run(&options.connect()?).await,

@@ -104,3 +104,6 @@ pub const IMPORT_KEY_VALIDITY: Duration = Duration::from_secs(30 * 24 * 60 * 60)
 pub const IMPORT_JSON_FINDINGS_MAX: usize = 1_000;
 /// How often `bulkhead import` redraws its progress bar.
 pub const IMPORT_REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long `tls revoke` waits for the other machines to confirm a revocation.
+pub const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -136,19 +136,9 @@ impl HostDir {
         write_json(&self.file_path("orders.json"), desired_state)
     }
 
-    /// Makes the host's processes refuse these keys too. Keys are never removed, because a recovered directory may not
-    /// know all of them.
+    /// Makes the host's processes refuse these keys too.
     pub fn add_revoked_keys(&self, digests: &[String]) -> Result<(), HostError> {
-        let file = self.mutual_tls_files().revoked_keys_file();
-        let text = read_text(&file)?.unwrap_or_default();
-        let listed: BTreeSet<_> = text.lines().collect();
-        let added: Vec<_> = digests.iter().map(String::as_str).filter(|digest| !listed.contains(digest)).collect();
-        if added.is_empty() {
-            return Ok(());
-        }
-
-        let lines: Vec<_> = text.lines().chain(added).collect();
-        files::write_atomically(&file, &(lines.join("\n") + "\n"))
+        add_revoked_keys(&self.mutual_tls_files(), digests)
     }
 
     /// Returns the most recently received addresses of the control plane.
@@ -220,6 +210,26 @@ pub fn write_json<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError>
 pub fn tls_files(data_dir: &Path) -> TlsConfig {
     let file = |name: &str| data_dir.join("tls").join(name);
     TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }
+}
+
+/// Makes the processes that use `tls` refuse these keys too. Keys are never removed, because a recovered directory may
+/// not know all of them. The file may be a link, in case the CA's directory is read-only.
+pub fn add_revoked_keys(tls: &TlsConfig, digests: &[String]) -> Result<(), HostError> {
+    let mut file = tls.revoked_keys_file();
+    if file.is_symlink() {
+        let target = fs::read_link(&file).map_err(io_error_at(&file))?;
+        file.set_file_name(target);
+    }
+
+    let text = read_text(&file)?.unwrap_or_default();
+    let listed: BTreeSet<_> = text.lines().collect();
+    let added: Vec<_> = digests.iter().map(String::as_str).filter(|digest| !listed.contains(digest)).collect();
+    if added.is_empty() {
+        return Ok(());
+    }
+
+    let lines: Vec<_> = text.lines().chain(added).collect();
+    files::write_atomically(&file, &(lines.join("\n") + "\n"))
 }
 
 #[cfg(test)]

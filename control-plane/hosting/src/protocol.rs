@@ -523,6 +523,9 @@ pub struct ServerReport {
     pub last_stopped_instance: Option<ProcessInstance>,
     #[serde(rename = "builds")]
     pub installed_builds: Vec<String>,
+    /// Identifies the revoked keys that the supervisor last stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revoked_keys_digest: Option<String>,
     /// The ETag of the last desired state that the supervisor received. If the desired state is still the same, the
     /// control plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -545,6 +548,9 @@ pub struct ServerDesiredState {
     pub next_build: Option<String>,
     #[serde(rename = "on_trial")]
     pub trial_build: Option<String>,
+    /// As in [`HostDesiredState::revoked_keys`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked_keys: Vec<String>,
     /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]

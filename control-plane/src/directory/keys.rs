@@ -146,6 +146,8 @@ pub const REMOVED_HOST_PREFIX: &str = "removed-host/";
 /// Prefixes of the keys of [`removed_roles`] and [`host_replacement`]. Since directory format 13.
 pub const REMOVED_ROLES_PREFIX: &str = "removed-roles/";
 pub const HOST_REPLACEMENT_PREFIX: &str = "host-replacement/";
+/// Prefix of the keys of [`enrolled_key`]. Since directory format 13.
+pub const ENROLLED_KEY_PREFIX: &str = "enrolled-key/";
 /// The key in [`META`] of [`super::record::hosts::HighestRetiredNodeId`]. Since directory format 13.
 pub const RETIRED_NODE_ID_KEY: &[u8] = b"retired-node-id";
 /// The keys in [`META`] of the records of [`super::record::host_config`]. Since directory format 13.
@@ -161,7 +163,7 @@ pub const WORKER_PREFIX: &str = "worker/";
 pub const STALLED_REPLICATION_KEY: &[u8] = b"stalled-replication";
 
 const fn family(index: u8, name: &'static str) -> StateColumnFamily {
-    StateColumnFamily { index, name, has_large_values: false }
+    StateColumnFamily { index, name, has_large_values: false, is_listed: false }
 }
 
 /// Key of an account's record.
@@ -337,6 +339,11 @@ pub fn invitation(digest: &str) -> Vec<u8> {
 /// Key in [`META`] of a removed host, by the digest of its token.
 pub fn removed_host(digest: &str) -> Vec<u8> {
     format!("{REMOVED_HOST_PREFIX}{digest}").into()
+}
+
+/// Key of the record of the TLS key with this digest.
+pub fn enrolled_key(digest: &str) -> Vec<u8> {
+    format!("{ENROLLED_KEY_PREFIX}{digest}").into()
 }
 
 /// Key of a routing change.

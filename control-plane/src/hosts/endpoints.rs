@@ -30,6 +30,15 @@ pub const REVOKE: Endpoint<(), Host, 1> =
     Endpoint::post("/v1/hosts/{host}/revoke", "Make the fleet refuse the host's token and certificate permanently.")
         .require_admin()
         .with_query_params(&[("force", "if true, revoke the host even if a cell cannot do without it")]);
+pub const REVOKE_MACHINE: Endpoint<(), (), 1> = Endpoint::post(
+    "/v1/machines/{address}/revocation",
+    "Make the fleet refuse the certificates of a machine that Terraform created.",
+)
+.require_admin()
+.with_status(204)
+.with_query_params(&[("force", "if true, revoke a node even if its cell cannot do without it")]);
+pub const MACHINE_REVOCATION: Endpoint<(), RevocationProgress, 1> =
+    Endpoint::get("/v1/machines/{address}/revocation", "List the other machines that may lack a revocation.");
 pub const ADD_ROLE: Endpoint<(), Host, 2> =
     Endpoint::post("/v1/hosts/{host}/roles/{role}", "Give a host the role control-plane, router or worker.")
         .require_admin();
@@ -87,4 +96,11 @@ pub struct ReplaceHostRequest {
     /// How long the token is valid.
     #[serde(rename = "seconds")]
     pub lifetime_seconds: u64,
+}
+
+/// The processes that have not confirmed that they refuse all revoked machines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RevocationProgress {
+    pub pending: Vec<String>,
+    pub unreachable: Vec<String>,
 }

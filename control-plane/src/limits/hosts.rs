@@ -37,6 +37,10 @@ const _: () = assert!(
         < bulkhead_model::restrictions::HOST_KEY_REVOCATION_RETENTION.as_secs()
 );
 
+/// The maximum number of keys with a valid certificate from `bulkhead tls request`, in all and for one address.
+pub const ENROLLED_KEYS_MAX: usize = HOSTS_MAX;
+pub const ENROLLED_KEYS_PER_ADDRESS_MAX: usize = 32;
+
 /// How often the control plane checks whether a host's desired state (the processes and builds that it should run) has
 /// changed while that host's long poll is waiting.
 pub const DESIRED_STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);

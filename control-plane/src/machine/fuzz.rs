@@ -6,6 +6,7 @@ use crate::{
     directory::{
         command::{
             CommandEnvelope, CommandOutcome, DisasterRecoveryCommand,
+            enrolled_keys::EnrolledKeyCommand,
             host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
@@ -19,6 +20,7 @@ use crate::{
             TokenRecord,
             backups::{BackupConfig, RestoreRecord, TargetChecks},
             disaster_recovery::WrittenOffAccount,
+            enrolled_keys::EnrolledKey,
             fleet::FleetRecord,
             generation::VersionGeneration,
             host_config::EncryptedHostConfig,
@@ -59,6 +61,7 @@ pub fn directory_records(input: &[u8]) {
         CommandEnvelope<PlacementCommand>, CommandEnvelope<RequestCellForPurpose>, CommandEnvelope<ConfigureHosts>,
         CommandEnvelope<RegisterStandaloneServer>,
         KeyClaim, CommandEnvelope<CustomKeyCommand>,
+        EnrolledKey, CommandEnvelope<EnrolledKeyCommand>,
         Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
     }
 }

@@ -27,10 +27,11 @@ use crate::{
         apply::{lifecycle, replacements},
     },
     directory::{
-        apply::{generation, idempotent_requests, operations, tombstones},
+        apply::{enrolled_keys, generation, idempotent_requests, operations, tombstones},
         change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{
             self, Command, CommandEnvelope, CommandOutcome, CommandResult, DirectoryCommand, DisasterRecoveryCommand,
+            enrolled_keys::EnrolledKeyCommand,
             host_config::ConfigureHosts,
             hosts::HostCommand,
             placement::{PlacementCommand, RequestCellForPurpose},
@@ -105,6 +106,7 @@ impl StateMachine for DirectoryMachine {
             RequestCellForPurpose::TAG => {
                 decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
             }
+            EnrolledKeyCommand::TAG => decode_and_apply(format_version, view, command, enrolled_keys::run),
             UpdateSecrets::TAG => decode_and_apply(format_version, view, command, rotation::apply::update),
             ConfigureHosts::TAG => decode_and_apply(format_version, view, command, host_config::apply::configure_hosts),
             RegisterStandaloneServer::TAG => {

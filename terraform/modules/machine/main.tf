@@ -26,8 +26,9 @@ locals {
       source     = "s3://${local.bucket[0]}/${local.binary}"
       sha256     = var.build.sha256
       tools      = { for name, tool in local.tools : name => { source = "s3://${tool.object}", sha256 = tool.sha256 } }
-      secrets    = var.secrets
 
+      secrets               = file("${path.module}/secrets.sh")
+      secrets_arguments     = join(" ", ["'${var.region}' /etc/bulkhead"], [for name, arn in var.secrets : "'${name}=${arn}'"])
       final_steps           = lookup(var.final_steps, key, "")
       certificate           = file("${path.module}/${local.requests_certificate ? "request-certificate.sh" : "certificate.sh"}")
       certificate_arguments = local.certificate_arguments

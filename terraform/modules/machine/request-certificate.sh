@@ -6,6 +6,8 @@ set -euo pipefail
 umask 077
 new=$(mktemp -d "$4/new.XXXXXX")
 trap 'rm -rf "$new"' EXIT
+# A renewal keeps the key.
+[ ! -e "$4/tls.pem" ] || cp "$4/tls.pem" "$new"
 # In a new fleet, the control plane may still be starting.
 for attempt in $(seq 60); do
   bulkhead tls request --role "$1" --role-token-file "$4/$2" --address "$3" --from "$5" --out "$new" && break

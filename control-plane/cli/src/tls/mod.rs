@@ -2,11 +2,12 @@
 
 mod renew;
 mod request;
+mod revoke;
 
 #[cfg(any(test, fuzzing))]
 pub use renew::fuzz;
 
-use super::{CliError, Output};
+use super::{CliError, GlobalOptions, Output};
 use crate::limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS};
 use bulkhead_control_plane::certificate_authority;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
@@ -30,13 +31,20 @@ pub enum TlsCommand {
     #[command(after_help = "Example: bulkhead tls request --role router --role-token-file router.token \
                       --address 10.64.0.11 --from 10.64.33.10:9004 --out tls")]
     Request(request::Request),
+    /// Make the fleet refuse a router, worker or node on AWS.
+    ///
+    /// The other machines close their connections with it, and its address gets no new certificate. This cannot be
+    /// undone. For hosts, use `bulkhead host revoke`.
+    #[command(after_help = "Example: bulkhead tls revoke 10.64.0.11")]
+    Revoke(revoke::Revoke),
 }
 
 impl TlsCommand {
-    pub async fn run(self) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::WithCaKey(command) => command.run(&Clock::system()),
             Self::Request(request) => request.run().await,
+            Self::Revoke(revoke) => revoke.run(&options.connect()?).await,
         }
     }
 }

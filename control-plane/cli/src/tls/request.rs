@@ -5,7 +5,10 @@ use bulkhead_control_plane::{
     certificate_requests::{self, Authenticated, CertificateRequest, IssuedCertificate},
     limits::TOKEN_COMMAND_TIMEOUT,
 };
-use bulkhead_hosting::files::{create_private_dir, write_atomically};
+use bulkhead_hosting::{
+    files::{create_private_dir, write_atomically},
+    host_dir::read_text,
+};
 use bulkhead_service::{access::Role, client::Client, config::read_token};
 use clap::Args;
 use http::Method;
@@ -29,7 +32,8 @@ pub struct Request {
     /// Enrolment addresses of the control plane nodes, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', required = true)]
     from: Vec<SocketAddr>,
-    /// Directory to write ca.pem and tls.pem to. The latter holds the certificate and its key.
+    /// Directory to write ca.pem and tls.pem to. The latter holds the certificate and its key, which is kept if
+    /// the file exists.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -38,9 +42,8 @@ impl Request {
     pub async fn run(self) -> Result<Output, CliError> {
         let token = read_token(&self.role_token_file).map_err(|error| CliError::Failed(error.to_string()))?;
         let token = token.current_value();
-        let key = KeyPair::generate()?;
-        let public_key = hex::encode(key.public_key_raw());
-        let request = CertificateRequest { role: self.role.to_string(), address: self.address, public_key };
+        let key = self.existing_or_new_key()?;
+        let request = CertificateRequest::new(&self.role, self.address, &key)?;
         let body = Authenticated::new(&request, &token);
 
         let client = Client::new(None, None);
@@ -55,12 +58,21 @@ impl Request {
                 2 * TOKEN_COMMAND_TIMEOUT,
             );
             match call.await.map(|response| response.open::<IssuedCertificate>(&token)) {
-                Ok(Some(issued)) if issued.public_key == request.public_key => return self.save(&issued, &key),
+                Ok(Some(issued)) if issued.answers(&request) => return self.save(&issued, &key),
                 Ok(_) => errors.push(format!("{address}: the response is not from this fleet's control plane")),
                 Err(error) => errors.push(format!("{address}: {error}")),
             }
         }
         Err(CliError::Failed(format!("cannot get a certificate:\n{}", errors.join("\n"))))
+    }
+
+    /// A renewal keeps the key, so that a machine has only one to revoke.
+    fn existing_or_new_key(&self) -> Result<KeyPair, CliError> {
+        let text = read_text(&self.out.join("tls.pem"))?.unwrap_or_default();
+        Ok(match text.find("-----BEGIN PRIVATE KEY-----") {
+            Some(start) => KeyPair::from_pem(text.split_at(start).1)?,
+            None => KeyPair::generate()?,
+        })
     }
 
     fn save(&self, issued: &IssuedCertificate, key: &KeyPair) -> Result<Output, CliError> {

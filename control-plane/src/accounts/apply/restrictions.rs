@@ -14,6 +14,7 @@ use crate::{
     accounts::command::MergeRestrictions,
     certificate_authority::host_key_digest,
     directory::{
+        apply::enrolled_keys,
         change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         format::{self, V13},
@@ -148,6 +149,10 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
         {
             changes_by_account.entry(account).or_default().extend(restriction_changes);
         }
+    }
+
+    for digest in enrolled_keys::remove_departed_nodes(changes)? {
+        changes_by_account.entry(None).or_default().push((Restriction::RevokedHostKey(digest), true));
     }
 
     for (account, restriction_changes) in changes_by_account {

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub mod disaster;
+pub mod enrolled_keys;
 mod envelope;
 pub mod hold;
 pub mod host_config;

@@ -3,6 +3,7 @@
 use super::{get, is_token_revoked, parse_text_id, restrictions, scan_prefix};
 use crate::directory::{
     keys,
+    record::enrolled_keys::EnrolledKey,
     record::hosts::{HighestRetiredNodeId, HostRecord, HostReplacement, RemovedHost, RemovedRoles, WorkerRole},
 };
 use bulkhead_model::{HostName, NodeId, restrictions::Restriction};
@@ -71,12 +72,17 @@ pub fn is_revoked(view: &dyn StateReader, token_digest: &str) -> Result<bool, St
     Ok(removed_host(view, token_digest)?.is_some() || is_token_revoked(view, token_digest)?)
 }
 
-/// Returns the digests of the keys of removed and revoked hosts, in ascending order.
+/// Returns the digests of the keys of removed and revoked machines, in ascending order.
 pub fn revoked_keys(view: &dyn StateReader) -> Result<Vec<String>, StoreError> {
     let digest = |restriction: &Restriction| {
         if let Restriction::RevokedHostKey(digest) = restriction { Some(digest.clone()) } else { None }
     };
     Ok(restrictions(view, None)?.imposed().filter_map(digest).collect())
+}
+
+/// Returns the keys of the machines that are not hosts, each with its digest.
+pub fn enrolled_keys(view: &dyn StateReader) -> Result<Vec<(String, EnrolledKey)>, StoreError> {
+    scan_prefix(view, keys::ENROLLED_KEY_PREFIX, |key_suffix| parse_text_id("an enrolled key", key_suffix))
 }
 
 pub fn removed_hosts(view: &dyn StateReader) -> Result<Vec<(String, RemovedHost)>, StoreError> {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod backups;
 pub mod disaster_recovery;
+pub mod enrolled_keys;
 pub mod expelled;
 pub mod fleet;
 pub mod generation;

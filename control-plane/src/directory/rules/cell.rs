@@ -200,6 +200,11 @@ pub mod v1 {
     }
 }
 
+/// Whether one of the node's listeners has this address.
+pub fn has_address(node: &CellNode, address: std::net::IpAddr) -> bool {
+    [node.s3, node.admin, node.peer].iter().any(|listener| listener.ip() == address)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

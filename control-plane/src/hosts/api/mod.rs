@@ -53,6 +53,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REMOVE, remove)
         .add(endpoints::REPLACE, replace)
         .add(endpoints::REVOKE, revocation::revoke)
+        .add(endpoints::REVOKE_MACHINE, revocation::revoke_machine)
+        .add(endpoints::MACHINE_REVOCATION, revocation::machine_progress)
         .add(endpoints::ADD_ROLE, roles::add)
         .add(endpoints::REMOVE_ROLE, roles::remove)
         .add(endpoints::DRAIN, drain)

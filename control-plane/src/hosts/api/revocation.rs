@@ -1,25 +1,35 @@
-//! The handler that revokes a host.
+//! The handlers that revoke a host, or a machine that Terraform created.
 
-use super::{propose, require_format_13, require_host_provisioner, show};
+use super::{propose, require_format_13, require_host_provisioner, show, supervisors::require_supervisors};
 use crate::{
     cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::Context,
-    directory::{command::hosts::HostCommand, read},
+    directory::{
+        command::{enrolled_keys::EnrolledKeyCommand, hosts::HostCommand},
+        read,
+        record::Cell,
+        rules::cell::has_address,
+    },
+    hosts::endpoints::RevocationProgress,
     http::{
         error::{ApiResult, HttpError},
         extract::{self, QueryParams},
     },
-    provision::restart_safety::is_in_service,
+    provision::{restart_safety::is_in_service, rollout_provisioner::RolloutProvisioner as _},
 };
-use axum::extract::{Path, State};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
 use bulkhead_hosting::{
     protocol::{Host, NodeRef, ports},
     readiness::is_ready,
 };
-use bulkhead_model::HostName;
+use bulkhead_model::{Az, CellId, HostName};
 use futures::future::join_all;
+use http::StatusCode;
 use serde::Deserialize;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -69,16 +79,66 @@ async fn check_cells_can_do_without(cx: &Context, name: &HostName) -> Result<(),
     for NodeRef { cell: id, node: own_node, .. } in host.nodes_desired_to_run() {
         let cell = cx.directory.local_cell(id)?.filter(is_in_service);
         let Some(cell) = cell.filter(|cell| cell.nodes.iter().any(|node| node.node == own_node.node)) else { continue };
-
-        let reports = fetch_chunk_reports(&cx.cell_admin, id, &cell.nodes).await;
-        let has_other_azs = cell.nodes.iter().any(|node| node.az != host.az);
-        if !has_other_azs || !reports.is_ok_and(|reports| can_stop_az(None, &host.az, &reports)) {
-            return Err(HttpError::conflict(format!(
-                "cell {id} could lose its majority or its last copy of some data without host {name}, because a node \
-                 in another AZ is down or is still being repaired; see `bulkhead health`. If the host is lost anyway, \
-                 add --force"
-            )));
-        }
+        check_cell_can_do_without(cx, id, &cell, &host.az, &format!("host {name}")).await?;
     }
     Ok(())
+}
+
+async fn check_cell_can_do_without(
+    cx: &Context,
+    id: &CellId,
+    cell: &Cell,
+    az: &Az,
+    machine: &str,
+) -> Result<(), HttpError> {
+    let reports = fetch_chunk_reports(&cx.cell_admin, id, &cell.nodes).await;
+    let has_other_azs = cell.nodes.iter().any(|node| node.az != *az);
+    if !has_other_azs || !reports.is_ok_and(|reports| can_stop_az(None, az, &reports)) {
+        return Err(HttpError::conflict(format!(
+            "cell {id} could lose its majority or its last copy of some data without {machine}, because a node in \
+             another AZ is down or is still being repaired; see `bulkhead health`. If it is lost anyway, add --force"
+        )));
+    }
+    Ok(())
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, HttpError> {
+    text.parse().map_err(|_| HttpError::bad_request(format!("{text:?} is not an IP address")))
+}
+
+pub(super) async fn revoke_machine(
+    State(cx): State<Context>,
+    Path(raw_address): Path<String>,
+    QueryParams(RevokeQuery { force }): QueryParams<RevokeQuery>,
+) -> Result<StatusCode, HttpError> {
+    let address = parse_address(&raw_address)?;
+    require_supervisors(&cx)?;
+    require_format_13(&cx, "revoking a machine")?;
+
+    let cells = read::cells(&cx.directory.linearizable_view().await?)?;
+    for (id, cell) in cells.iter().filter(|(_, cell)| !force && is_in_service(cell)) {
+        if let Some(node) = cell.nodes.iter().find(|node| has_address(node, address)) {
+            check_cell_can_do_without(&cx, id, cell, &node.az, &format!("node {id}-{}", node.node)).await?;
+        }
+    }
+
+    cx.directory.propose(EnrolledKeyCommand::RevokeMachine { address }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn machine_progress(
+    State(cx): State<Context>,
+    Path(raw_address): Path<String>,
+) -> ApiResult<RevocationProgress> {
+    let supervisors = require_supervisors(&cx)?;
+    drop(cx.directory.linearizable_view().await?);
+
+    let mut progress = RevocationProgress { pending: Vec::new(), unreachable: Vec::new() };
+    if !supervisors.has_waited_for_first_reports() {
+        progress.pending.push("the routers, which have not reported yet".into());
+    }
+    for (name, is_reporting) in supervisors.lacking_revocations(parse_address(&raw_address)?)? {
+        if is_reporting { progress.pending.push(name) } else { progress.unreachable.push(name) }
+    }
+    Ok(Json(progress))
 }

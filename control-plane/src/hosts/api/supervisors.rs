@@ -19,7 +19,7 @@ use axum::{
 use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer};
 use bulkhead_service::access::Role;
 
-fn require_supervisors(cx: &Context) -> Result<&Supervisors, HttpError> {
+pub(super) fn require_supervisors(cx: &Context) -> Result<&Supervisors, HttpError> {
     cx.provisioner
         .supervisors()
         .ok_or_else(|| HttpError::not_found("supervisors exist only in fleets provisioned with Terraform"))

@@ -112,6 +112,16 @@ fn add_rotation(lines: &mut GoldenLines) {
     lines.add_command("UpdateSecrets", crate::rotation::command::UpdateSecrets { history, rotation: Some(rotation) });
 }
 
+fn add_enrolled_keys(lines: &mut GoldenLines) {
+    use crate::directory::{command::enrolled_keys::EnrolledKeyCommand, record::enrolled_keys::EnrolledKey};
+
+    let address = [10, 0, 0, 1].into();
+    let key = EnrolledKey { address, cell: Some(super::sample_cell_id()), expires_at: Timestamp(2) };
+    lines.add("EnrolledKey", &key);
+    lines.add_command("EnrolKey", EnrolledKeyCommand::EnrolKey { digest: "d".into(), key });
+    lines.add_command("RevokeMachine", EnrolledKeyCommand::RevokeMachine { address });
+}
+
 #[test]
 fn directory_format_13_host_encodings_are_stable() {
     let mut lines = GoldenLines::default();
@@ -140,5 +150,6 @@ fn directory_format_13_host_encodings_are_stable() {
     lines.add_command("DeleteTargetCheck", BackupCommand::DeleteTargetCheck(TargetChecker::Worker("w".into())));
     add_standalone_server(&mut lines);
     add_rotation(&mut lines);
+    add_enrolled_keys(&mut lines);
     lines.assert_matches(include_str!("v13_hosts.txt"));
 }

@@ -1,5 +1,5 @@
 //! Carries out rollouts on machines created by Terraform. Each machine runs a supervisor process, which reports its
-//! status and fetches its desired state (the build to run, and whether it may restart).
+//! status and fetches its desired state (the build to run, whether it may restart, and the revoked keys).
 
 use crate::{
     directory::{
@@ -15,10 +15,10 @@ use crate::{
     },
 };
 use async_trait::async_trait;
-use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer, node_name};
+use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer, node_name, revoked_keys_digest};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
-use std::path::PathBuf;
+use std::{net::IpAddr, path::PathBuf};
 
 pub struct Supervisors {
     /// The directory of this machine's supervisor.
@@ -54,7 +54,7 @@ fn desired_state(server: &SupervisedServer, rollout: &BuildRollout) -> ServerDes
         may_restart: rollout.is_restarting(&name),
         next_build: rollout.is_in_progress().then(|| rollout.build.clone()),
         trial_build: rollout.trial_build().map(str::to_owned),
-        desired_state_etag: None,
+        ..ServerDesiredState::default()
     }
 }
 
@@ -69,7 +69,20 @@ impl Supervisors {
     }
 
     pub fn desired_state(&self, server: &SupervisedServer) -> Result<ServerDesiredState, ProvisionError> {
-        Ok(self.long_poll.rollout()?.map(|rollout| desired_state(server, &rollout)).unwrap_or_default())
+        let builds = self.long_poll.rollout()?.map(|rollout| desired_state(server, &rollout)).unwrap_or_default();
+        Ok(ServerDesiredState { revoked_keys: read::hosts::revoked_keys(&self.directory.local_view())?, ..builds })
+    }
+
+    /// Returns the processes that have not confirmed all revoked keys, each with whether it is reporting. Omits the
+    /// processes at the address `except`.
+    pub fn lacking_revocations(&self, except: IpAddr) -> Result<Vec<(String, bool)>, ProvisionError> {
+        let digest = revoked_keys_digest(&read::hosts::revoked_keys(&self.directory.local_view())?);
+        let others = self.processes("")?.into_iter().filter(|process| process.admin_address.ip() != except);
+        let lacking = others.filter_map(|process| match self.reports.get(&process.name) {
+            Some(report) if report.revoked_keys_digest == digest => None,
+            report => Some((process.name, report.is_some())),
+        });
+        Ok(lacking.collect())
     }
 
     /// Waits until the ETag of the server's desired state differs from `known_etag`, or until the next report is due.
@@ -232,6 +245,7 @@ mod tests {
             last_started_build: None,
             last_stopped_instance: None,
             installed_builds: builds,
+            revoked_keys_digest: None,
             last_desired_state_etag: None,
         });
 
