@@ -56,6 +56,10 @@ pub const PENDING_IMPORTS_PER_ACCOUNT_MAX: usize = 64;
 /// The maximum number of pages and batches among one account's pending imports. It is large enough that two workers
 /// that copy the same account do not evict each other's entries.
 pub const PENDING_PAGES_PER_ACCOUNT_MAX: usize = 2 * (bulkhead_transfer::limits::BATCHES_PER_PASS_MAX + 1);
+/// The most scans of backup chains that a node keeps, and how long it keeps an unused one. A scan is unused while the
+/// chunks of one object arrive, which can take hours.
+pub const CHAIN_SCANS_MAX: usize = 64;
+pub const CHAIN_SCAN_IDLE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Destination buckets in the replication rules of one bucket.
 pub const REPLICATION_DESTINATIONS_MAX: usize = 16;
 /// Replication queues that a cell lists at once. One response has at most [`QUEUED_VERSIONS_PER_CALL`] versions, and

@@ -17,6 +17,7 @@ pub const KINDS: &[TaskKind] = &[
     TaskKind::for_task::<backups::task::WriteBackup>(),
     TaskKind::for_task::<backups::task::VerifyChain>(),
     TaskKind::for_task::<backups::task::ReadBackChain>(),
+    TaskKind::for_task::<backups::task::AuthenticateChain>(),
     TaskKind::for_task::<backups::task::RestoreAccount>(),
     TaskKind::for_task::<backups::task::RestoreObjects>(),
     TaskKind::for_task::<backups::task::RestoreLockedObjects>(),

@@ -325,6 +325,12 @@ pub enum Call {
         page: crate::signing::SignedPage,
         lost_blobs: Vec<u128>,
     },
+    Scan(crate::chain_scan::ScanCall),
+    /// Fails if `ExportWithDigests` would fail, but returns none of the account's data.
+    CheckExport {
+        feed_consumer: String,
+        position: Bytes,
+    },
 }
 
 impl Call {
@@ -373,6 +379,8 @@ impl Call {
             | Self::ExportBackupSealed { .. }
             | Self::RestoreSealed { .. }
             | Self::RestoreSigned { .. }
+            | Self::Scan(_)
+            | Self::CheckExport { .. }
             | Self::LegacyRestoreObject { .. }
             | Self::RestoreObject(_)
             | Self::ObjectLock(_)

@@ -11,6 +11,7 @@
 pub mod backup;
 pub mod call;
 mod cell_client;
+pub mod chain_scan;
 pub mod copier;
 pub mod copy_deletion;
 pub mod damage;
@@ -23,6 +24,7 @@ pub mod page_batch;
 pub mod presence;
 pub mod replication;
 pub mod response;
+pub mod signed_digests;
 pub mod signing;
 pub mod standby;
 pub mod terms;

@@ -82,6 +82,12 @@ pub const IMPORT_SESSION_STEP_BITS: u32 = 21;
 /// Cutover attempts before a move fails.
 pub const CUTOVER_ATTEMPTS_MAX: u64 = 10;
 
+/// The most keys that a restore of objects may select. Its worker and one node need about 25 bytes of memory for each.
+pub const RESTORE_KEYS_MAX: usize = 10_000_000;
+/// How many chunks of a signed chain a cell authenticates before older chains are removed. If a worker has altered 1%
+/// of the chunks, the chance that all of these are intact is below 1 in 20,000.
+pub const SAMPLED_CHUNKS_MAX: usize = 1_000;
+
 /// While a cell is busy with tenant requests, a transfer pauses for this multiple of the time that it has just worked.
 pub const BUSY_PAUSE_FACTOR: u32 = 4;
 pub const BUSY_PAUSE_MAX: Duration = Duration::from_secs(5);

@@ -44,6 +44,10 @@ pub fn digest(message: &impl Serialize) -> u128 {
     shorten(&blake3::hash(&call::encode(message)))
 }
 
+pub(crate) fn mac(key: &[u8; 32], message: &impl Serialize) -> u128 {
+    shorten(&blake3::keyed_hash(key, &call::encode(message)))
+}
+
 fn shorten(hash: &blake3::Hash) -> u128 {
     u128::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
@@ -143,6 +147,6 @@ impl ChainKey {
     }
 
     fn sign(&self, message: &impl Serialize) -> u128 {
-        shorten(&blake3::keyed_hash(&self.0, &call::encode(message)))
+        mac(&self.0, message)
     }
 }

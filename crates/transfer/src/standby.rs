@@ -6,7 +6,9 @@ use crate::{
     AccountPresence, CellClient, PresenceCommand, Throttle,
     call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, PresenceCommandParams, TransferFailure},
     copy_deletion::{self, DiscardProof},
-    import_session, transfer,
+    import_session,
+    signed_digests::{DigestKey, DigestSigner, DigestStatement, SignedDigests, WithSignedDigests},
+    transfer,
 };
 use bulkhead_model::Epoch;
 use serde::{Deserialize, Serialize};
@@ -60,6 +62,9 @@ pub struct StandbyDigests {
     /// Describes the first difference to the operator.
     #[serde(rename = "detail")]
     difference: Option<String>,
+    /// What the primary and the standby have signed, if the job's terms ask for that.
+    #[serde(default)]
+    pub signed: Option<Box<[SignedDigests; 2]>>,
 }
 
 impl StandbyDigests {
@@ -68,7 +73,18 @@ impl StandbyDigests {
             xxhash_rust::xxh3::xxh3_128(&call::encode(&(account_digests.account, &account_digests.buckets)))
                 .to_be_bytes()
         };
-        Self { primary_hash: hash(primary), copy_hash: hash(copy), difference: primary.first_difference(copy) }
+        let difference = primary.first_difference(copy);
+        Self { primary_hash: hash(primary), copy_hash: hash(copy), difference, signed: None }
+    }
+
+    /// Returns the primary's statement if both cells have signed their digests at the same position, and their
+    /// statements agree with [`Self::first_difference`].
+    pub fn authenticate(&self, key: &DigestKey) -> Option<&DigestStatement> {
+        let [primary, copy] = self.signed.as_deref()?;
+        let primary = key.open(DigestSigner::Primary, primary)?;
+        let copy = key.open(DigestSigner::Standby, copy)?;
+        let is_reported_correctly = (primary.hash == copy.hash) == self.first_difference().is_none();
+        (primary.position == copy.position && is_reported_correctly).then_some(primary)
     }
 
     pub fn first_difference(&self) -> Option<&str> {
@@ -103,11 +119,12 @@ pub async fn update(
         primary
             .call(&Call::Export { feed_consumer: copy.feed_consumer_name(), position })
             .await
-            .map(|exported: ExportedPage| (exported, None))
+            .map(|exported: ExportedPage| WithSignedDigests { response: (exported, None), signed: None })
     };
 
-    let (exported, primary_digests): (ExportedPage, Option<AccountDigests>) =
+    let export: WithSignedDigests<(ExportedPage, Option<AccountDigests>)> =
         import_session::make_transient_if_copy_advanced(response, copy, status.import_step).await?;
+    let (exported, primary_digests) = export.response;
     // Treat import failures as transient, so that the standby is kept. A standby that accepts no more pages, for
     // example in a full cell, is still better than none.
     let copy_outcome =
@@ -126,7 +143,9 @@ pub async fn update(
         && primary.call::<bool>(&Call::AdvanceDigests).await? & copy.call::<bool>(&Call::AdvanceDigests).await?
     {
         let Some(primary_digests) = primary_digests else { return Ok(outcome) };
-        let digests = StandbyDigests::new(&primary_digests, &copy.call(&Call::GetDigests).await?);
+        let copy_digests: WithSignedDigests<AccountDigests> = copy.call(&Call::GetDigests).await?;
+        let signed = export.signed.zip(copy_digests.signed).map(|pair| Box::new(pair.into()));
+        let digests = StandbyDigests { signed, ..StandbyDigests::new(&primary_digests, &copy_digests.response) };
         // Discard the digests if another worker has imported a page in the meantime, because they would be from
         // different positions.
         let current_status = copy.status().await?;
@@ -137,6 +156,21 @@ pub async fn update(
     }
 
     Ok(outcome)
+}
+
+/// Asks the two cells whether the standby can still be updated and compared, without transferring any of its data.
+///
+/// # Errors
+/// [`TransferFailure::Permanent`] in the cases in which [`update`] fails permanently.
+pub async fn check_can_update(primary: &CellClient, copy: &CellClient) -> Result<(), TransferFailure> {
+    let AccountStatus { position, import_step, .. } = copy.status().await?;
+    let response = primary.call::<()>(&Call::CheckExport { feed_consumer: copy.feed_consumer_name(), position }).await;
+    import_session::make_transient_if_copy_advanced(response, copy, import_step).await?;
+
+    if primary.call::<bool>(&Call::AdvanceDigests).await? & copy.call::<bool>(&Call::AdvanceDigests).await? {
+        copy.call::<AccountDigests>(&Call::GetDigests).await?;
+    }
+    Ok(())
 }
 
 /// Writes a test chunk and reads it back, to check that even an idle standby can accept writes.

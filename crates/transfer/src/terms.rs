@@ -2,7 +2,11 @@
 //!
 //! They are encrypted for the cell, and are part of the ticket. A call with the admin token has them in a header.
 
-use crate::backup::BackupKey;
+use crate::{
+    backup::BackupKey,
+    chain_scan::ScanTerms,
+    signed_digests::{DigestKey, DigestSigner},
+};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +21,8 @@ pub enum JobTerms {
     ReplicaReceipts,
     /// The cell records this time of the failover in the unsent writes that it exports.
     UnsentWrites { failed_over_at: Option<Timestamp> },
+    /// The cell signs its digests, so that the control plane can check the worker's comparison.
+    SignedDigests(DigestKey, DigestSigner),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,13 +31,13 @@ pub enum ChainPurpose {
     Write { account_digest: u128 },
     /// The job restores the whole account, repairs chunks, or verifies the chain.
     Read,
-    /// The job restores only these objects, and keeps those that were written at `started_at` or later.
-    RestoreObjects { bucket: String, prefix: String, is_single_key: bool, started_at: Timestamp },
+    /// The job restores objects or authenticates the chain, in a [scan](crate::chain_scan).
+    Scan(ScanTerms),
 }
 
 impl JobTerms {
     /// Whether the worker itself must know signatures and receipts. Older builds do not.
     pub fn need_support_from_worker(&self) -> bool {
-        matches!(self, Self::SignedChain { .. } | Self::ReplicaReceipts)
+        matches!(self, Self::SignedChain { .. } | Self::ReplicaReceipts | Self::SignedDigests(..))
     }
 }

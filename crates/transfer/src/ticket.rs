@@ -10,6 +10,7 @@
 use crate::{
     backup::{BackupKey, ObjectLockCall},
     call::{self, Call, TransferFailure},
+    chain_scan::ScanCall,
     damage::DamageCall,
     page_batch::{ExportPages, ImportPages, StagePages},
     terms::JobTerms,
@@ -91,6 +92,7 @@ pub enum TicketGrant {
     SendFromExpelledNode {
         node: NodeId,
     },
+    AuthenticateBackup,
 }
 
 impl TicketGrant {
@@ -153,6 +155,7 @@ impl TicketGrant {
                 unsent_writes::UnsentWriteCall::FilterMissing(_) | unsent_writes::UnsentWriteCall::Store { .. },
             ) => *self == Self::ReceiveUnsentWrites,
             Call::Damage(call) => self.allows_damage_call(call),
+            Call::Scan(call) => self.allows_scan_call(call),
             // These calls take a backup key in plaintext. A worker could pass a key of its own choice and then decrypt
             // the account's secrets.
             Call::ExportBackup { .. } | Call::Restore { .. } => false,
@@ -173,6 +176,7 @@ impl TicketGrant {
             | Call::AwaitEndpointUploads { .. }
             | Call::ExportSample
             | Call::VerifySample { .. }
+            | Call::CheckExport { .. }
             | Call::CheckReadable { .. }
             | Call::GetInventory
             | Call::ReplicationSources { .. }
@@ -194,6 +198,18 @@ impl TicketGrant {
                 matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
             }
             ObjectLockCall::CheckSupported { .. } => false,
+        }
+    }
+
+    fn allows_scan_call(&self, call: &ScanCall) -> bool {
+        match call {
+            ScanCall::Start | ScanCall::Page(_) | ScanCall::Chunk(..) => {
+                matches!(
+                    self,
+                    Self::AuthenticateBackup | Self::RestoreObjects { .. } | Self::RestoreLockedObjects { .. }
+                )
+            }
+            ScanCall::Finish { .. } => false,
         }
     }
 

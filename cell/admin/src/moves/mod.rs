@@ -15,6 +15,7 @@ mod backup;
 #[cfg(test)]
 mod backup_tests;
 mod batch;
+mod chain_scans;
 pub mod damage;
 pub mod digests;
 mod discard;
@@ -33,6 +34,7 @@ pub mod replication_sources;
 mod restore_object;
 mod secrets;
 mod signed_chains;
+mod signed_digests;
 mod spill;
 pub mod standby;
 #[cfg(test)]
@@ -105,6 +107,7 @@ pub struct TransferService {
     shared_secrets_by_peer: Arc<Mutex<key_pair::SharedSecrets>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
+    chain_scans: Arc<chain_scans::ChainScans>,
     pub(crate) referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
     received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites,
     /// The private key for transfers out of an expelled node. Created on first use.
@@ -139,6 +142,7 @@ impl TransferService {
             shared_secrets_by_peer: Arc::default(),
             exported_blobs: Arc::default(),
             pending_imports: Arc::default(),
+            chain_scans: Arc::default(),
             referencing_object_search: Arc::default(),
             expelled_node_key: Arc::default(),
         }
@@ -203,9 +207,7 @@ impl TransferService {
                 encode_response(self.remove_feed_consumer(account, feed_consumer).await)
             }
             Call::AdvanceDigests => encode_response(self.advance_digests(account).await),
-            Call::Export { feed_consumer, position } => encode_response(
-                self.export(account, feed_consumer, &position, false).await.map(|(exported, _)| exported),
-            ),
+            Call::Export { feed_consumer, position } => self.export(account, feed_consumer, &position).await,
             Call::Import { start_epoch, step, page } => {
                 encode_response(self.import(account, (start_epoch, step), &page).await)
             }
@@ -221,7 +223,7 @@ impl TransferService {
             Call::VerifySample { page } => encode_response(self.verify_sample_page(account, &page).await),
             Call::AwaitUploads { epoch } => self.await_uploads(account, epoch).await,
             Call::AwaitEndpointUploads { epoch } => self.await_endpoint_uploads(account, epoch).await,
-            Call::GetDigests => encode_response(self.compute_digests(account).await),
+            Call::GetDigests => encode_response(self.compute_and_sign_digests(account).await),
             Call::CheckReadable { from } => {
                 encode_response(self.check_readable(account, from).await.map(|result| (result.next, result.bytes)))
             }
@@ -243,8 +245,9 @@ impl TransferService {
             }
             Call::IsCopyIncompleteOrRestored => encode_response(self.is_copy_incomplete_or_restored(account).await),
             Call::ExportWithDigests { feed_consumer, position } => {
-                encode_response(self.export(account, feed_consumer, &position, true).await)
+                encode_response(self.export_with_digests(account, feed_consumer, &position).await)
             }
+            Call::CheckExport { feed_consumer, position } => self.check_export(account, feed_consumer, &position).await,
             Call::GetLag { position } => encode_response(self.copy_lag(account, &position).await),
             Call::WriteAndReadCanary(chunk) => encode_response(self.write_and_read_canary(account, chunk).await),
             Call::GetInventory => encode_response(self.account_inventory(account).await),
@@ -288,6 +291,7 @@ impl TransferService {
                 encode_response(self.update_replication_statuses(BucketId(bucket), versions, receipts).await)
             }
             Call::Undo(call) => self.handle_undo_call(account, call).await,
+            Call::Scan(call) => self.handle_scan_call(account, call).await,
         }
     }
 
@@ -344,11 +348,6 @@ impl TransferService {
         if let Err(error) = self.node.traffic.report(&self.node.index, &self.node.env).await {
             tracing::warn!(%error, "cannot report recent requests before a move");
         }
-    }
-
-    async fn compute_digests(&self, account: AccountId) -> Result<AccountDigests, TransferError> {
-        let cell_key = self.node.cell_key.clone();
-        Ok(self.run_linearizable_read(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
     }
 
     fn deadline(&self) -> Instant {
@@ -431,15 +430,13 @@ impl TransferService {
         Ok(incomplete_buckets.is_empty())
     }
 
-    async fn export(
-        &self,
-        account: AccountId,
-        feed_consumer: String,
-        position: &[u8],
-        with_digests: bool,
-    ) -> Result<(ExportedPage, Option<AccountDigests>), TransferError> {
-        let next_page = self.export_next_page(account, feed_consumer, (position, position), with_digests).await?;
-        Ok((self.to_signed_page(&next_page), next_page.digests))
+    async fn export(&self, account: AccountId, feed_consumer: String, position: &[u8]) -> Bytes {
+        let next_page = self.export_next_page(account, feed_consumer, (position, position), false).await;
+        encode_response(next_page.map(|next_page| self.to_signed_page(&next_page)))
+    }
+
+    async fn check_export(&self, account: AccountId, feed_consumer: String, position: &[u8]) -> Bytes {
+        encode_response(self.export_next_page(account, feed_consumer, (position, position), true).await.map(drop))
     }
 
     /// Exports the page after `position`, with secrets encrypted for transit. `committed_position` is the position up

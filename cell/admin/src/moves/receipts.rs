@@ -89,6 +89,8 @@ impl TransferService {
         import_id: u64,
     ) -> Result<WithReceipt<AccountStatus>, TransferError> {
         let receipt = self.pending_imports.replica_receipt(account, import_id)?;
-        Ok(WithReceipt { response: self.commit_import(account, import_id).await?, receipt })
+        let response = self.commit_import(account, import_id).await?;
+        self.chain_scans.record_commit(account, import_id);
+        Ok(WithReceipt { response, receipt })
     }
 }

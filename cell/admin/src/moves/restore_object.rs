@@ -89,13 +89,29 @@ impl TransferService {
         account: AccountId,
         request: RestoreObject,
     ) -> Result<RestoreObjectOutcome, TransferError> {
-        self.restore_with_options(
-            account,
-            request,
-            LockHandling::Discard,
-            self.node.index.replica().format_version() >= V14,
-        )
-        .await
+        let can_share_blobs = self.node.index.replica().format_version() >= V14;
+        self.restore_if_selected(account, request, LockHandling::Discard, can_share_blobs).await
+    }
+
+    /// If the object is from a signed chain, restores it only if the job's scan has selected it, and counts it there.
+    async fn restore_if_selected(
+        &self,
+        account: AccountId,
+        mut request: RestoreObject,
+        lock_handling: LockHandling,
+        can_share_blobs: bool,
+    ) -> Result<RestoreObjectOutcome, TransferError> {
+        let scan = self.scan_of_job(account)?;
+        let signature = request.signature.unwrap_or_default();
+        if let Some(scan) = &scan {
+            request.verify_cursor = scan.lock().verify_cursor(signature)?;
+        }
+
+        let outcome = self.restore_with_options(account, request, lock_handling, can_share_blobs).await?;
+        if let Some(scan) = scan {
+            scan.lock().record_outcome(signature, &outcome);
+        }
+        Ok(outcome)
     }
 
     pub(super) async fn handle_object_lock_call(&self, account: AccountId, call: ObjectLockCall) -> Bytes {
@@ -113,7 +129,7 @@ impl TransferService {
         request: RestoreObject,
     ) -> Result<RestoreObjectOutcome, TransferError> {
         self.check_lock_support(account, &request.bucket).await?;
-        self.restore_with_options(account, request, LockHandling::Preserve, true).await
+        self.restore_if_selected(account, request, LockHandling::Preserve, true).await
     }
 
     async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), TransferError> {

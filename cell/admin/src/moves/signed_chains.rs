@@ -7,6 +7,7 @@ use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     backup::{BackupKey, BackupPage, ObjectLockCall, RestoreObject},
     call::{self, Call, ImportReceipt, TransferFailure},
+    chain_scan::ScanTerms,
     damage::DamageCall,
     signing::{ChainKey, SignedPage},
     terms::{ChainPurpose, JobTerms},
@@ -72,15 +73,13 @@ impl TransferService {
 }
 
 fn authenticate_object(key: &ChainKey, purpose: &ChainPurpose, request: &RestoreObject) -> Result<(), TransferError> {
-    let ChainPurpose::RestoreObjects { bucket, prefix, is_single_key, started_at } = purpose else {
+    let ChainPurpose::Scan(ScanTerms { restore: Some((filter, started_at)), .. }) = purpose else {
         return Err(TicketError::NotGranted.into());
     };
-
-    let is_selected = if *is_single_key { request.key == *prefix } else { request.key.starts_with(prefix) };
-    if !is_selected || request.started_at != *started_at {
+    if request.started_at != *started_at {
         return Err(TicketError::NotGranted.into());
     }
 
-    let signature = key.object_signature(bucket, &request.key, &request.object, request.inline_body.as_ref());
+    let signature = key.object_signature(&filter.bucket, &request.key, &request.object, request.inline_body.as_ref());
     if request.signature == Some(signature) { Ok(()) } else { Err(altered_backup_error()) }
 }

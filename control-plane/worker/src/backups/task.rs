@@ -147,6 +147,25 @@ impl Task for ReadBackChain {
     }
 }
 
+/// Sends a signed chain's pages, and a sample of its chunks, to a cell that authenticates them.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AuthenticateChain(pub ChainHandle);
+
+impl Task for AuthenticateChain {
+    const KIND: &'static str = "authenticate-backup";
+    const RUNS_WITHOUT_LEADER: bool = false;
+    type Report = Report<()>;
+
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<()> {
+        Box::pin(async move {
+            let [cell_client] = task_context.cell_clients()?;
+            let (repository, chain) = self.0.open(&task_context.env).await.map_err(to_declined_error)?;
+            let result = chain.authenticate_in_cell(&repository, cell_client).await;
+            Ok(Report { state: (), result, missing_files: repository.missing_files() })
+        })
+    }
+}
+
 /// Restores a backup chain into the account's copy that started at `copy_epoch`. Stops before a page (batch of
 /// metadata) with damaged blobs, because the control plane must first record which objects are skipped.
 #[derive(Clone, Serialize, Deserialize)]

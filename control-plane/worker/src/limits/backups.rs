@@ -45,9 +45,8 @@ pub const DUE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest pause before a backup is retried. The control plane always waits this long after a failed backup.
 pub const BACKUP_RETRY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The number of objects that a restore stores concurrently, and the number of distinct keys that it tracks in memory.
+/// The number of objects that a restore stores concurrently.
 pub const CONCURRENT_OBJECT_RESTORES: usize = 8;
-pub const RESTORE_KEYS_MAX: usize = 10_000_000;
 /// The maximum number of skipped items that a restore lists by name.
 pub const SKIPPED_ITEMS_LISTED_MAX: usize = 100;
 /// The longest configurable interval between backups, and the maximum of the backup settings that are given in days.
@@ -62,10 +61,6 @@ pub const AUDIT_FILE_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(AUDIT_FILE_BYTES_MAX <= READ_BYTES_MAX);
 /// The number of those files in each folder. It determines their paths, so it must never change.
 pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;
-
-/// How many chunks of a signed chain the control plane authenticates before it removes older chains. If a worker has
-/// altered 1% of the chunks, the chance that all of these are intact is below 1 in 20,000.
-pub const AUTHENTICATED_CHUNKS_MAX: usize = 1_000;
 
 /// Bounds on the size of a chain, and of the pages and packs of one index file. They are far above any real backup, and
 /// only keep arithmetic on a forged file from overflowing.

@@ -6,6 +6,7 @@ use bulkhead_model::AccountId;
 use bulkhead_transfer::{
     PresenceCommand,
     call::{self, Call},
+    chain_scan::ScanCall,
     damage::DamageCall,
     undo::UndoCall,
     unsent_writes,
@@ -121,6 +122,7 @@ fn carries_data(call: &Call) -> bool {
             | Call::RestoreSealed { .. }
             | Call::RestoreSigned { .. }
             | Call::RestoreObject(_)
+            | Call::Scan(ScanCall::Page(_) | ScanCall::Chunk(..))
             | Call::ObjectLock(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
             | Call::ReadQueue { .. }
             | Call::StoreReplica { .. }

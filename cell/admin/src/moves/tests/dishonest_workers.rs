@@ -16,12 +16,15 @@ use bulkhead_service::env::Rng;
 use bulkhead_transfer::{
     CellClient,
     backup::{BackupKey, BackupPage, RestoreObject, RestoreObjectOutcome},
-    call::{AccountStatus, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
+    call::{AccountDigests, AccountStatus, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
+    chain_scan::{ObjectFilter, ScanCall, ScanResponse, ScanResult, ScanTerms, ScannedPage},
     copy_deletion::RESTORE_FEED_CONSUMER,
     damage::DamageCall,
     page_batch::{ImportPages, ImportedPages},
     replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
+    signed_digests::{DigestKey, DigestSigner, WithSignedDigests},
     signing::SignedPage,
+    standby::StandbyDigests,
     terms::{ChainPurpose, JobTerms},
     ticket::{SealedBackupKey, TicketClaims, TicketError, TicketGrant},
 };
@@ -140,48 +143,228 @@ async fn account_is_restored_only_from_signed_pages_in_their_order() {
     assert!(target.has_object_with_body("later", &random_body(3, 10)).await);
 }
 
+const RESTORE_STARTED_AT: Timestamp = Timestamp(u64::MAX);
+
+/// A scan of a chain with two pages. The first has `large` and `small`, and the second has a newer `small`.
+struct ScanFixture {
+    cell: TestCell,
+    pages: [BackupPage; 2],
+    chunks: Vec<Chunk>,
+}
+
+impl ScanFixture {
+    async fn new() -> Self {
+        let (cell, _target) = TestCell::start_pair().await;
+        let (first, _, chunks) = cell.signed_backup_page(Bytes::new()).await;
+        cell.put("small", random_body(3, 10)).await;
+        let (second, ..) = cell.signed_backup_page(first.exported.position.clone()).await;
+        Self { cell, pages: [first, second], chunks }
+    }
+
+    /// Starts a restore of this bucket and prefix, or a scan that samples chunks.
+    async fn start(&self, selection: Option<(&str, &str)>) -> CellClient {
+        let restore = selection.map(|(bucket, prefix)| {
+            (ObjectFilter { bucket: bucket.into(), prefix: prefix.into(), is_single_key: false }, RESTORE_STARTED_AT)
+        });
+        let terms = ScanTerms { id: 7, end_position: self.pages[1].exported.position.to_vec(), restore };
+        let grant = TicketGrant::RestoreObjects { bucket: BUCKET.into() };
+        let client = self.cell.chain_client(grant, ChainPurpose::Scan(terms)).await;
+        client.call::<()>(&Call::Scan(ScanCall::Start)).await.expect("granted");
+        client
+    }
+
+    fn page(&self, index: usize) -> ScannedPage {
+        let page = self.pages[index].clone();
+        ScannedPage {
+            rows: page.exported.page.expect("rows"),
+            inline_bodies: page.inline_bodies,
+            catalogue: page.catalogue,
+            blobs: page.blobs.into_iter().map(|blob| (blob, 0)).collect(),
+            signatures: page.signatures.expect("signatures"),
+        }
+    }
+
+    fn request(&self, page_index: usize, key: &str) -> RestoreObject {
+        let page = self.page(page_index);
+        let objects = &page.catalogue.buckets[0].objects;
+        let index = objects.iter().position(|(candidate, _)| candidate == key).expect("in the page");
+        RestoreObject {
+            bucket: BUCKET.into(),
+            key: key.into(),
+            object: objects[index].1.clone().expect("a current object"),
+            inline_body: (key == "small").then(|| page.inline_bodies[0].1.clone()),
+            started_at: RESTORE_STARTED_AT,
+            verify_cursor: 0,
+            sealed_backup_key: None,
+            signature: Some(page.signatures.objects[0][index]),
+        }
+    }
+
+    async fn finish(&self) -> Option<ScanResult> {
+        self.cell.call_ok(Call::Scan(ScanCall::Finish { id: 7 })).await
+    }
+}
+
+async fn send_page(client: &CellClient, page: ScannedPage) -> ScanResponse {
+    client.call(&Call::Scan(ScanCall::Page(Box::new(page)))).await.expect("the next page")
+}
+
+fn restore_call(request: RestoreObject) -> Call {
+    Call::RestoreObject(Box::new(request))
+}
+
 #[tokio::test]
 async fn object_is_restored_only_if_it_is_signed_and_selected() {
-    let (cell, _target) = TestCell::start_pair().await;
-    let (page, ..) = cell.signed_backup_page(Bytes::new()).await;
-    cell.put("small", random_body(3, 10)).await;
+    let fixture = ScanFixture::new().await;
+    fixture.cell.put("small", random_body(5, 10)).await;
+    let request = fixture.request(1, "small");
 
-    let started_at = Timestamp(u64::MAX);
-    let client_for = async |bucket: &str, prefix: &str| {
-        let purpose = ChainPurpose::RestoreObjects {
-            bucket: bucket.into(),
-            prefix: prefix.into(),
-            is_single_key: false,
-            started_at,
-        };
-        cell.chain_client(TicketGrant::RestoreObjects { bucket: BUCKET.into() }, purpose).await
-    };
-    let (key, object) = page.catalogue.buckets[0].objects[1].clone();
-    let request = RestoreObject {
-        bucket: BUCKET.into(),
-        key,
-        object: object.expect("a current object"),
-        inline_body: Some(page.inline_bodies[0].1.clone()),
-        started_at,
-        verify_cursor: 0,
-        sealed_backup_key: None,
-        signature: page.signatures.map(|signatures| signatures.objects[0][1]),
-    };
-    let restore = |request| Call::RestoreObject(Box::new(request));
+    assert_altered(&fixture.start(Some(("other", ""))).await, &restore_call(request.clone())).await;
+    let client = fixture.start(Some((BUCKET, "large"))).await;
+    send_page(&client, fixture.page(1)).await;
+    assert_rejected(&client, &restore_call(request.clone()), "does not expect this object").await;
 
-    let client = client_for(BUCKET, "").await;
-    assert_altered(&client, &restore(RestoreObject { key: "public".into(), ..request.clone() })).await;
-    assert_altered(&client, &restore(RestoreObject { inline_body: Some(random_body(4, 116)), ..request.clone() }))
-        .await;
-    assert_altered(&client, &restore(RestoreObject { signature: None, ..request.clone() })).await;
-    assert_altered(&client_for("other", "").await, &restore(request.clone())).await;
-    assert_rejected(&client_for(BUCKET, "large").await, &restore(request.clone()), TicketError::NotGranted).await;
-    let with_other_time = restore(RestoreObject { started_at: Timestamp(u64::MAX - 1), ..request.clone() });
+    let client = fixture.start(Some((BUCKET, ""))).await;
+    send_page(&client, fixture.page(1)).await;
+    for altered in [
+        RestoreObject { key: "public".into(), ..request.clone() },
+        RestoreObject { inline_body: Some(random_body(4, 26)), ..request.clone() },
+        RestoreObject { signature: None, ..request.clone() },
+    ] {
+        assert_altered(&client, &restore_call(altered)).await;
+    }
+    let with_other_time = restore_call(RestoreObject { started_at: Timestamp(u64::MAX - 1), ..request.clone() });
     assert_rejected(&client, &with_other_time, TicketError::NotGranted).await;
-    assert!(cell.has_object_with_body("small", &random_body(3, 10)).await);
+    assert!(fixture.cell.has_object_with_body("small", &random_body(5, 10)).await);
 
-    client.call::<RestoreObjectOutcome>(&restore(request)).await.expect("authentic");
-    assert!(cell.has_object_with_body("small", &random_body(2, 100)).await);
+    client.call::<RestoreObjectOutcome>(&restore_call(request)).await.expect("authentic");
+    assert!(fixture.cell.has_object_with_body("small", &random_body(3, 10)).await);
+}
+
+#[tokio::test]
+async fn restore_rejects_an_older_version_from_the_same_chain() {
+    let fixture = ScanFixture::new().await;
+    let client = fixture.start(Some((BUCKET, ""))).await;
+
+    let older_page_first = Call::Scan(ScanCall::Page(Box::new(fixture.page(0))));
+    assert_rejected(&client, &older_page_first, "expects another page").await;
+    let without_newer_version = ScannedPage { catalogue: Default::default(), ..fixture.page(1) };
+    assert_eq!(send_page(&client, without_newer_version).await, ScanResponse::Altered);
+
+    for index in [1, 0] {
+        send_page(&client, fixture.page(index)).await;
+        assert_rejected(&client, &restore_call(fixture.request(0, "small")), "does not expect this object").await;
+    }
+    assert!(fixture.cell.has_object_with_body("small", &random_body(3, 10)).await);
+}
+
+#[tokio::test]
+async fn cell_counts_the_objects_that_a_restore_leaves_out() {
+    let fixture = ScanFixture::new().await;
+    let restore_small_object = async || {
+        let client = fixture.start(Some((BUCKET, ""))).await;
+        send_page(&client, fixture.page(1)).await;
+        client.call::<RestoreObjectOutcome>(&restore_call(fixture.request(1, "small"))).await.expect("selected");
+        client
+    };
+
+    restore_small_object().await;
+    assert_eq!(fixture.finish().await, None, "a page was left out");
+
+    // The worker starts to restore the large object, but sends no chunks.
+    fixture.cell.put("large", random_body(6, 10)).await;
+    let client = restore_small_object().await;
+    send_page(&client, fixture.page(0)).await;
+    let request = fixture.request(0, "large");
+    client.call::<RestoreObjectOutcome>(&restore_call(request.clone())).await.expect("selected");
+    let only_small = ScanResult { restored_objects: 1, restored_bytes: 10, skipped_objects: 1 };
+    assert_eq!(fixture.finish().await, Some(only_small));
+
+    let client = restore_small_object().await;
+    send_page(&client, fixture.page(0)).await;
+    let response = client.call(&restore_call(request)).await;
+    let Ok(RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id, .. })) = response else {
+        panic!("the object was overwritten: {response:?}");
+    };
+    for (index, chunk) in (0..).zip(fixture.chunks.clone()) {
+        client.call::<()>(&Call::WriteChunk { import_id, blob_index: 0, index, chunk }).await.expect("authentic");
+    }
+    client.call::<AccountStatus>(&Call::CommitImport { import_id }).await.expect("all chunks are stored");
+    let both = ScanResult { restored_objects: 2, restored_bytes: LARGE_OBJECT_BYTES as u64 + 10, skipped_objects: 0 };
+    assert_eq!(fixture.finish().await, Some(both));
+}
+
+#[tokio::test]
+async fn worker_cannot_skip_the_damaged_part_of_an_existing_object() {
+    let fixture = ScanFixture::new().await;
+    fixture.cell.corrupt_first_chunk();
+    let client = fixture.start(Some((BUCKET, "large"))).await;
+    for index in [1, 0] {
+        send_page(&client, fixture.page(index)).await;
+    }
+
+    let request = RestoreObject { verify_cursor: LARGE_OBJECT_BYTES as u64 - 1, ..fixture.request(0, "large") };
+    assert_rejected(&client, &restore_call(request), "its copy is damaged").await;
+}
+
+#[tokio::test]
+async fn chain_is_confirmed_only_with_all_sampled_chunks() {
+    let fixture = ScanFixture::new().await;
+    for sent_chunks in [2, 3] {
+        let client = fixture.start(None).await;
+        send_page(&client, fixture.page(1)).await;
+        let ScanResponse::Authentic(wanted) = send_page(&client, fixture.page(0)).await else { panic!("altered") };
+        assert_eq!(wanted.len(), 3);
+
+        let send = async |index: usize, chunk| client.call(&Call::Scan(ScanCall::Chunk(wanted[index], chunk))).await;
+        assert_eq!(send(2, with_other_bytes(&fixture.chunks[2])).await, Ok(ScanResponse::Altered));
+        for index in 0..sent_chunks {
+            assert_eq!(send(index, fixture.chunks[index].clone()).await, Ok(ScanResponse::Authentic(Vec::new())));
+        }
+        assert_eq!(fixture.finish().await.is_some(), sent_chunks == 3);
+    }
+}
+
+#[tokio::test]
+async fn comparison_is_authentic_only_if_both_cells_signed_it_at_one_position() {
+    let (source, target) = TestCell::start_pair().await;
+    target.catch_up(&source).await;
+    let key = DigestKey([3; 32]);
+    let primary = source.client_with_terms(export_grant(), JobTerms::SignedDigests(key, DigestSigner::Primary)).await;
+    let standby = target.client_with_terms(IMPORT_GRANT, JobTerms::SignedDigests(key, DigestSigner::Standby)).await;
+
+    let read_primary = async || {
+        source.digests().await;
+        let position = target.status().await.position;
+        let call = Call::ExportWithDigests { feed_consumer: FEED_CONSUMER.into(), position };
+        let export: WithSignedDigests<(ExportedPage, Option<AccountDigests>)> =
+            primary.call(&call).await.expect("granted");
+        WithSignedDigests { response: export.response.1.expect("the last page"), signed: export.signed }
+    };
+    let read_standby = async || {
+        target.digests().await;
+        standby.call::<WithSignedDigests<AccountDigests>>(&Call::GetDigests).await.expect("granted")
+    };
+    let is_authentic = |reported: [&WithSignedDigests<AccountDigests>; 2], signed: [&WithSignedDigests<_>; 2]| {
+        let mut digests = StandbyDigests::new(&reported[0].response, &reported[1].response);
+        digests.signed = Some(Box::new(signed.map(|digests| digests.signed.clone().expect("signed"))));
+        assert!(digests.authenticate(&DigestKey([4; 32])).is_none(), "signed for another job");
+        digests.authenticate(&key).is_some()
+    };
+
+    let old_primary = &read_primary().await;
+    let old_standby = &read_standby().await;
+    assert!(is_authentic([old_primary, old_standby], [old_primary, old_standby]));
+
+    source.put("later", random_body(3, 10)).await;
+    let new_primary = &read_primary().await;
+    assert!(!is_authentic([new_primary, old_standby], [new_primary, old_standby]), "a mismatch of two positions");
+    assert!(!is_authentic([new_primary, new_primary], [new_primary, new_primary]), "the primary with itself");
+
+    target.catch_up(&source).await;
+    let new_standby = &read_standby().await;
+    assert!(is_authentic([new_primary, new_standby], [new_primary, new_standby]));
+    assert!(!is_authentic([new_primary, old_standby], [new_primary, new_standby]), "an invented mismatch");
 }
 
 #[tokio::test]

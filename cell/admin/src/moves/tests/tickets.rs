@@ -223,6 +223,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
             key: BackupKey([1; 32]),
         },
         Call::BeginReplication,
+        Call::Scan(bulkhead_transfer::chain_scan::ScanCall::Finish { id: 0 }),
         Call::Export { feed_consumer: "another".into(), position: empty_bytes() },
         Call::Import { start_epoch: Epoch(2), step: 1, page: empty_bytes() },
     ];
@@ -240,6 +241,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
         TicketGrant::ReadChunksForRepair,
         TicketGrant::RepairLostChunks,
         TicketGrant::RestoreLockedObjects { bucket: BUCKET.into() },
+        TicketGrant::AuthenticateBackup,
     ] {
         let client = cell.worker_client(1, grant, None).await;
         for call in &forbidden_calls {

@@ -2,7 +2,8 @@
 //! See [`bulkhead_transfer::lost_chunks`]. Runs only on the leader and keeps no durable state.
 //!
 //! Invariant: a chunk is declared unrecoverable only after every such cell and backup is confirmed to have no intact
-//! copy of it.
+//! copy of it. If the control plane may not read the account's backups, it relies on a worker's search of them, and
+//! keeps them until the account has no damaged objects.
 
 use super::jobs::{cell_access, to_unavailable_error};
 use crate::{
@@ -145,6 +146,15 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
     Ok(chunks)
 }
 
+/// Whether the account's cell reports that objects which still exist have lost chunks.
+pub(super) async fn has_damaged_objects(cx: &Context, cell_client: &CellClient) -> Result<bool, BackupError> {
+    let CellClient { cell, account, .. } = cell_client;
+    let record = cx.directory.local_cell(cell)?;
+    let record = record.ok_or_else(|| BackupError::Unavailable(format!("cell {cell} has been removed")))?;
+    let lost_chunks = cx.cell_admin.lost_chunks(cell, &record.nodes).await?;
+    Ok(lost_chunks.iter().any(|chunk| chunk.object.account_id == *account && !chunk.object.is_deleted))
+}
+
 /// The cells that may have data of an account.
 fn cells_with_data(view: &dyn StateReader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
     let mut cells: BTreeSet<_> =
@@ -166,10 +176,14 @@ async fn repair(
     chunks: Vec<LostChunk>,
 ) -> Result<(), BackupError> {
     let cell_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
-    let (cells, target) = {
-        let view = cx.directory.linearizable_view().await?;
-        (cells_with_data(&view, account)?, read::backups::backup_config(&view)?.target)
+    let view = cx.directory.linearizable_view().await?;
+    let cells = cells_with_data(&view, account)?;
+    let target = read::backups::backup_config(&view)?.target;
+    let regions = match read::account(&view, account)? {
+        Some(record) => read::allowed_regions(&view, &record, cx.provisioner.default_region())?,
+        None => Vec::new(),
     };
+    drop(view);
 
     let mut repair = Repair { cx, cell_client: &cell_client, lost_chunks: chunks, repaired_ids: Vec::new() };
     // An unresponsive cell or backup target must not prevent the others from being searched.
@@ -181,7 +195,17 @@ async fn repair(
     }
 
     if let Some(target) = target.filter(|_| repair.has_searchable_chunks()) {
-        let backup_search = async { repair.search_backups(&BackupRepository::open(target, &cx.env).await?).await };
+        let backup_search = async {
+            let repository = BackupRepository::open(target, &cx.env).await?;
+            repair.search_backups(&repository, Searcher::AnyWorker).await?;
+
+            let would_declare_loss = certainty == LossCertainty::Certain
+                && repair.lost_chunks.iter().any(|chunk| !chunk.object.is_unrecoverable);
+            if would_declare_loss && repair.has_searchable_chunks() && cx.transfer_dispatcher.may_read_data(&regions) {
+                repair.search_backups(&repository, Searcher::ControlPlane).await?;
+            }
+            Ok(())
+        };
         search_result = search_result.and(backup_search.await);
     }
 
@@ -204,6 +228,13 @@ async fn repair(
     if still_lost.is_empty() { Ok(()) } else { search_result }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Searcher {
+    AnyWorker,
+    /// Confirms a worker's report that a backup has no intact copy.
+    ControlPlane,
+}
+
 /// The repair of the lost chunks of one account in one cell.
 struct Repair<'r> {
     cx: &'r Context,
@@ -224,6 +255,7 @@ impl Repair<'_> {
         cell: Option<&CellClient>,
         chain: Option<ChainHandle>,
         terms: Option<JobTerms>,
+        searcher: Searcher,
     ) -> Result<MissingFiles, BackupError> {
         if !self.has_searchable_chunks() {
             return Ok(MissingFiles::new());
@@ -238,7 +270,7 @@ impl Repair<'_> {
                     self.cx,
                     account,
                     [(&source.cell, TicketGrant::ReadChunksForRepair), target],
-                    None,
+                    [None, None],
                     task,
                 )
             }
@@ -248,6 +280,7 @@ impl Repair<'_> {
             }
         };
 
+        let job = if searcher == Searcher::ControlPlane { job.require_built_in_worker() } else { job };
         let report = job.run_to_completion().await.map_err(to_unavailable_error)?;
         self.repaired_ids
             .extend(self.lost_chunks.extract_if(.., |chunk| report.state.contains(&chunk.id)).map(|chunk| chunk.id));
@@ -258,7 +291,7 @@ impl Repair<'_> {
     /// chunks that were not found, because once they are declared unrecoverable, the account's copy in `source` may be
     /// deleted.
     async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
-        self.search(Some(source), None, None).await?;
+        self.search(Some(source), None, None, Searcher::AnyWorker).await?;
         for chunk in &self.lost_chunks {
             let Some(name) = chunk.portable_name.clone() else { continue };
             let is_intact = match source.call_with_error_code::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await {
@@ -283,7 +316,7 @@ impl Repair<'_> {
     }
 
     /// Searches the account's backup chains for the lost chunks, newest chain first.
-    async fn search_backups(&mut self, repository: &BackupRepository) -> Result<(), BackupError> {
+    async fn search_backups(&mut self, repository: &BackupRepository, searcher: Searcher) -> Result<(), BackupError> {
         let account = self.cell_client.account;
         let mut search_result = Ok(());
         for (name, _) in repository.list_chains(account).await?.into_iter().rev() {
@@ -296,7 +329,7 @@ impl Repair<'_> {
                 }
 
                 let terms = repository.job_terms(&chain, ChainPurpose::Read)?;
-                repository.confirm_missing_files(&self.search(None, Some(chain), terms).await?).await
+                repository.confirm_missing_files(&self.search(None, Some(chain), terms, searcher).await?).await
             };
             search_result = search_result.and(chain_search.await);
             if !self.has_searchable_chunks() {

@@ -281,12 +281,18 @@ async fn run_backup(
         return Ok(backup_point);
     }
 
-    match repository
-        .prune(account, &backup_point.chain, cx.transfer_dispatcher.may_read_data(regions), |chain| {
-            jobs::verify_chain(cx, (&repository, chain), &source.cell_client, |chain| VerifyChain { chain }).boxed()
-        })
-        .await
-    {
+    // Only workers can search these backups for intact copies, and none may be deleted because they report no result.
+    if !cx.transfer_dispatcher.may_read_data(regions) && damage::has_damaged_objects(cx, &source.cell_client).await? {
+        tracing::warn!(%account, "expired backups are kept until the account has no damaged objects");
+        return Ok(backup_point);
+    }
+
+    let repository = &repository;
+    let verify = |chain| async move {
+        let build_task = |chain| VerifyChain { chain };
+        jobs::verify_chain(cx, (repository, &chain), (&source.cell_client, regions), build_task).boxed().await
+    };
+    match repository.prune(account, &backup_point.chain, verify).await {
         Ok(()) => {}
         // Fail the backup, because it depends on a file that the verification before pruning found to be damaged.
         Err(damage @ BackupError::Damaged { .. }) => return Err(damage),

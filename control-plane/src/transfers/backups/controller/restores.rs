@@ -42,6 +42,7 @@ use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceCommand,
     call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceCommandParams, TransferFailure},
+    chain_scan::ScanResult,
     damage::DamageCall,
     kept_copy, standby,
     terms::ChainPurpose,
@@ -235,10 +236,10 @@ async fn restore_from_backup(
 
     let restore_future = async {
         if let RestoreKind::Objects { bucket, prefix, is_single_key, destination_bucket } = restore.kind.clone() {
-            let chain = repository.chain_handle(&chain);
+            let handle = repository.chain_handle(&chain);
             let secrets_key = cx
                 .cell_admin
-                .seal_backup_key(&cell_client.cell, account, &repository.secrets_key(&chain)?)
+                .seal_backup_key(&cell_client.cell, account, &repository.secrets_key(&handle)?)
                 .await
                 .map_err(to_unavailable_error)?;
 
@@ -251,9 +252,9 @@ async fn restore_from_backup(
                 secrets_key,
             };
 
-            let task = RestoreObjects { chain, selection };
+            let task = RestoreObjects { chain: handle, selection };
             return restore_attempt
-                .restore_objects(cell_client, task, *preserves_object_locks, outcome)
+                .restore_objects((cell_client, &chain), task, *preserves_object_locks, outcome)
                 .await
                 .map(|()| Vec::new());
         }
@@ -316,11 +317,8 @@ async fn read_back(
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
-    jobs::verify_chain(cx, (repository, repository.chain_handle(chain)), cell_client, ReadBackChain).await?;
-    let last_summary = chain.index_file_summaries.last();
-    if last_summary.is_some_and(|(summary, _)| cx.transfer_dispatcher.may_read_data(&summary.regions)) {
-        chain.authenticate_contents(repository).boxed().await?;
-    }
+    let regions = chain.index_file_summaries.last().map_or(&[][..], |(summary, _)| &summary.regions);
+    jobs::verify_chain(cx, (repository, chain), (cell_client, regions), ReadBackChain).boxed().await?;
 
     outcome.objects = restore.backup_point.objects;
     outcome.bytes = restore.backup_point.bytes;
@@ -346,17 +344,19 @@ struct RestoreAttempt<'t> {
 impl RestoreAttempt<'_> {
     async fn restore_objects(
         &mut self,
-        cell_client: &CellClient,
+        (cell_client, chain): (&CellClient, &Chain),
         task: RestoreObjects,
         preserves_object_locks: bool,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
-        let ObjectSelection { bucket, prefix, is_single_key, started_at, .. } = task.selection.clone();
-        let purpose = ChainPurpose::RestoreObjects { bucket, prefix, is_single_key, started_at };
-        let terms = self.repository.job_terms(&task.chain, purpose)?;
+        let scan = chain.scan_terms(Some((task.selection.filter(), task.selection.started_at)), &self.cx.env.rng);
+        let terms = match &scan {
+            Some(scan) => self.repository.job_terms(&task.chain, ChainPurpose::Scan(scan.clone()))?,
+            None => None,
+        };
 
         let bucket = task.selection.destination_bucket.clone();
-        if preserves_object_locks {
+        let result = if preserves_object_locks {
             let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket }, terms);
             let job =
                 self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
@@ -365,7 +365,15 @@ impl RestoreAttempt<'_> {
             let access = cell_access(cell_client, TicketGrant::RestoreObjects { bucket }, terms);
             let job = self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], task);
             self.track_job(job, outcome).await.map(drop)
-        }
+        };
+
+        let Some(scan) = scan else { return result };
+        let reported_result = result.map(|()| ScanResult {
+            restored_objects: outcome.objects,
+            restored_bytes: outcome.bytes,
+            skipped_objects: outcome.skipped_count,
+        });
+        jobs::confirm_scan(cell_client, scan.id, reported_result).await
     }
 
     /// Imports the backup into the copy. If the job stops at damaged blobs, it is restarted with instructions to skip

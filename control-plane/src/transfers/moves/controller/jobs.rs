@@ -17,6 +17,8 @@ use bulkhead_transfer::{
     CellClient, Move, ProgressStream, TransferWorkers,
     call::{self, TransferFailure},
     copier::CopyAccountJob,
+    signed_digests::{DigestKey, DigestSigner},
+    terms::JobTerms,
     ticket::TicketGrant,
 };
 use bulkhead_worker::task::Task;
@@ -24,7 +26,8 @@ use futures::{StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Creates a job that sends pages of the account's data to the copy that started at `copy_epoch`.
+/// Creates a job that sends pages of the account's data to the copy that started at `copy_epoch`. With
+/// `digest_key`, both cells sign their digests.
 ///
 /// The caller must first begin the job's import session, which makes the copy reject the pages of all earlier sessions,
 /// and then check that the directory's record of the copy is unchanged. Otherwise this job's session could supersede
@@ -34,13 +37,16 @@ pub fn create_export_job<T: Task>(
     account: AccountId,
     (from, to): (&CellId, &CellId),
     copy_epoch: Epoch,
+    digest_key: Option<DigestKey>,
     task: T,
 ) -> Job<T> {
     let grants = [
         (from, TicketGrant::Export { feed_consumer: call::feed_consumer_name(to) }),
         (to, TicketGrant::Import { start_epoch: copy_epoch }),
     ];
-    create_job_between_cells(cx, account, grants, None, task)
+    let terms = [DigestSigner::Primary, DigestSigner::Standby]
+        .map(|signer| digest_key.map(|key| JobTerms::SignedDigests(key, signer)));
+    create_job_between_cells(cx, account, grants, terms, task)
 }
 
 /// Waits for a job's next report, without distinguishing progress from the final report. Use it for jobs whose reports
@@ -70,7 +76,7 @@ impl TransferWorkers for MoveWorkers {
             return Err(TransferFailure::Transient("the move has changed".into()));
         }
 
-        let job = create_export_job(&self.cx, self.account, (&state.from, &state.to), state.start_epoch, task);
+        let job = create_export_job(&self.cx, self.account, (&state.from, &state.to), state.start_epoch, None, task);
         Ok(stream::unfold(job, |mut job| async move { Some((next_report(&mut job).await, job)) }).boxed())
     }
 

@@ -267,7 +267,7 @@ impl CopyMaintainer<'_> {
 
         self.job = Some((
             copy_epoch,
-            jobs::create_export_job(cx, account, (&serving_client.cell, self.cell), copy_epoch, task),
+            jobs::create_export_job(cx, account, (&serving_client.cell, self.cell), copy_epoch, None, task),
         ));
         Ok(Ok(()))
     }

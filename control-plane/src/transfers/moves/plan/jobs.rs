@@ -11,17 +11,18 @@ pub fn create_job_between_cells<T: Task>(
     cx: &Context,
     account: AccountId,
     [from, to]: [(&CellId, TicketGrant); 2],
-    source_terms: Option<JobTerms>,
+    [source_terms, target_terms]: [Option<JobTerms>; 2],
     task: T,
 ) -> Job<T> {
-    let source = TransferAccess {
-        cell: from.0.clone(),
+    let access = |(cell, grant): (&CellId, TicketGrant), peer: &CellId, terms| TransferAccess {
+        cell: cell.clone(),
         account,
-        grant: from.1,
-        peer_cell: Some(to.0.clone()),
-        terms: source_terms,
+        grant,
+        peer_cell: Some(peer.clone()),
+        terms,
     };
-    let target =
-        TransferAccess { cell: to.0.clone(), account, grant: to.1, peer_cell: Some(from.0.clone()), terms: None };
+    let source_cell = from.0;
+    let source = access(from, to.0, source_terms);
+    let target = access(to, source_cell, target_terms);
     cx.transfer_dispatcher.create_job(account, vec![source, target], task)
 }

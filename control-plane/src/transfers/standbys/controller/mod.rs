@@ -15,6 +15,7 @@ use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
     cell_client::CellError,
     context::{Context, task_pool::FailureStreak},
+    delegations::read::uses_signed_vouchers,
     directory::{
         DirectoryError,
         format::V12,
@@ -299,33 +300,49 @@ impl StandbyMaintainer<'_> {
             };
         }
 
-        let mut update_job =
-            match update_job.filter(|job| job.can_continue(&serving_client.cell, observed.record.start_epoch)) {
-                Some(update_job) => update_job,
-                None => match prepare_update_job(cx, observed, &serving_client, copy_client).boxed().await {
-                    Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
-                    Ok(import_session) => {
-                        self.is_feed_retained = false;
-                        UpdateJob::start(cx, (&serving_client, copy_client), import_session)
-                    }
-                    Err(failure) => {
-                        return self
-                            .record_job_result(observed, phase, (&serving_client, copy_client), Err(failure))
-                            .boxed()
-                            .await;
-                    }
-                },
-            };
+        self.follow_job(observed, phase, (&serving_client, copy_client), update_job).boxed().await
+    }
 
-        let outcome = tokio::select! {
-            biased;
-            changed = wait_for_change(cx, (&serving_client, copy_client), observed) => changed.map(|()| None)?,
-            outcome = update_job.next_sync_point(&cx.env.clock) => Some(outcome),
+    /// Starts a job unless `update_job` can continue, and records the job's next report.
+    async fn follow_job(
+        &mut self,
+        observed: &ObservedStandby,
+        phase: StandbyPhase,
+        clients @ (serving_client, copy_client): (&CellClient, &CellClient),
+        update_job: Option<UpdateJob>,
+    ) -> StepResult {
+        let cx = self.cx;
+        let account = self.account;
+        let requires_signatures = uses_signed_vouchers(&cx.directory.local_view()).map_err(DirectoryError::from)?;
+        let can_continue =
+            |job: &UpdateJob| job.can_continue(&serving_client.cell, observed.record.start_epoch, requires_signatures);
+        let mut update_job = match update_job.filter(can_continue) {
+            Some(update_job) => update_job,
+            None => match prepare_update_job(cx, observed, serving_client, copy_client).boxed().await {
+                Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
+                Ok(import_session) => {
+                    self.is_feed_retained = false;
+                    UpdateJob::start(cx, clients, import_session, requires_signatures)
+                }
+                Err(failure) => {
+                    return self.record_job_result(observed, phase, clients, Err(failure)).boxed().await;
+                }
+            },
         };
 
-        self.update_job = outcome.as_ref().is_none_or(Result::is_ok).then_some(update_job);
-        let Some(outcome) = outcome else { return Ok(Ok(())) };
-        self.record_job_result(observed, phase, (&serving_client, copy_client), outcome).boxed().await
+        let report = tokio::select! {
+            biased;
+            changed = wait_for_change(cx, clients, observed) => changed.map(|()| None)?,
+            report = update_job.next_report() => Some(report),
+        };
+        let Some(report) = report else {
+            self.update_job = Some(update_job);
+            return Ok(Ok(()));
+        };
+
+        let outcome = update_job.evaluate(report, clients, &cx.env.clock).boxed().await;
+        self.update_job = outcome.is_ok().then_some(update_job);
+        self.record_job_result(observed, phase, clients, outcome).boxed().await
     }
 
     /// Records the job's progress or failure.

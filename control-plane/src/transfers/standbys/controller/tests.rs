@@ -12,7 +12,8 @@ use crate::{
     testing::{ADMIN_TOKEN, ControlPlaneFixture},
     transfers::moves::controller::jobs::{self, DueCopies},
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
+use bulkhead_api::SyncPoint;
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_service::{auth::Token, client::Client, env::Clock};
 use bulkhead_transfer::{
     AccountPresence, CellClient,
@@ -21,6 +22,7 @@ use bulkhead_transfer::{
         TransferFailure,
     },
     import_session::ImportSession,
+    signed_digests::{DigestKey, DigestSigner, DigestStatement},
     standby::StandbyDigests,
     ticket::PublicKey,
     unsent_writes::{self, CandidatePage, SearchCursor, UnsentCandidate, UnsentWriteSearch},
@@ -206,13 +208,61 @@ async fn digest_mismatch_finishes_job_and_is_permanent_failure() {
     let task = UpdateStandby { import_session: ImportSession::from_status(Epoch(1), &status(COPY_PRESENCE, 0)) };
     let current_cell = "c1".parse().expect("a valid name");
     let update =
-        jobs::create_export_job(&fixture.cx, account, (&current_cell, &cell), Epoch(1), task).next_update().await;
+        jobs::create_export_job(&fixture.cx, account, (&current_cell, &cell), Epoch(1), None, task).next_update().await;
     let Ok(JobUpdate::Done(report)) = update else { panic!("a later report could replace {update:?}") };
     let clock = &fixture.cx.env.clock;
     assert_eq!(
         update_job::report_to_sync_point(report, clock.now(), clock).err(),
         digests(1).first_difference(&digests(2)).map(TransferFailure::Permanent)
     );
+}
+
+/// Evaluates what a worker has reported in a job whose cells sign their digests.
+async fn evaluate_signed_job(
+    script: fn(&Call) -> Bytes,
+    report: impl FnOnce(DigestKey) -> Result<StandbyReport, TransferFailure>,
+) -> Result<Option<SyncPoint>, TransferFailure> {
+    let (fixture, account, cell) = fixture_with_standby(script).await;
+    let cx = &fixture.cx;
+    let client = &cx.cell_admin.transfer_client(&cell, account).await.expect("known").expect("running");
+    let import_session = ImportSession::from_status(Epoch(1), &status(COPY_PRESENCE, 0));
+    let mut job = update_job::UpdateJob::start(cx, (client, client), import_session, true);
+    job.evaluate(report(job.digest_key.expect("a key")), (client, client), &cx.env.clock).await
+}
+
+#[tokio::test]
+async fn sync_point_has_only_what_the_cells_have_signed() {
+    let report = |digests| Ok(StandbyReport::Digests { digests, position: 99, elapsed: Duration::from_secs(3_600) });
+    for rows in [1, 2] {
+        let unsigned = |_| report(StandbyDigests::new(&digests(1), &digests(rows)));
+        let result = evaluate_signed_job(respond_in_sync, unsigned).await;
+        assert!(matches!(result, Err(TransferFailure::Transient(_))), "{result:?}");
+    }
+
+    let signed_long_ago = |key: DigestKey| {
+        let sign = |signer| key.sign(signer, DigestStatement::new(&digests(1), b"position", 7, Timestamp(5)));
+        let mut digests = StandbyDigests::new(&digests(1), &digests(1));
+        digests.signed = Some(Box::new([DigestSigner::Primary, DigestSigner::Standby].map(sign)));
+        report(digests)
+    };
+    let sync_point = evaluate_signed_job(respond_in_sync, signed_long_ago).await;
+    assert_eq!(sync_point, Ok(Some(SyncPoint { feed_position: 7, at: Timestamp(5) })));
+}
+
+#[tokio::test]
+async fn failure_is_permanent_only_if_a_cell_confirms_it() {
+    let report = |_| Err(TransferFailure::Permanent("the worker's claim".into()));
+    let can_export =
+        |call: &Call| if matches!(call, Call::CheckExport { .. }) { ok_response(()) } else { respond_in_sync(call) };
+    let result = evaluate_signed_job(can_export, report).await;
+    assert_eq!(result, Err(TransferFailure::Transient("the worker's claim".into())));
+
+    let cannot_export = |call: &Call| match call {
+        Call::CheckExport { .. } => permanent_failure_response("too far behind"),
+        _ => respond_in_sync(call),
+    };
+    let result = evaluate_signed_job(cannot_export, report).await;
+    assert_eq!(result, Err(TransferFailure::Permanent("cell c2: too far behind".into())));
 }
 
 #[tokio::test(start_paused = true)]

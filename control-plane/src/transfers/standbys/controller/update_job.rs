@@ -1,5 +1,7 @@
 //! Supervises the worker job that sends an account's changes to its standby. The job regularly reports the digests
 //! (checksums) of the account and of the standby, which this module compares.
+//!
+//! Once all cells can sign their digests, a standby is neither recorded as verified nor rebuilt on a worker's word.
 
 use crate::{
     context::Context, dispatch::Job, limits::standbys::COMPARISON_REPORT_AGE_MAX, transfers::moves::controller::jobs,
@@ -7,7 +9,9 @@ use crate::{
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::env::Clock;
-use bulkhead_transfer::{CellClient, call::TransferFailure, import_session::ImportSession};
+use bulkhead_transfer::{
+    CellClient, call::TransferFailure, import_session::ImportSession, signed_digests::DigestKey, standby,
+};
 use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use tokio::time::Instant;
 
@@ -15,6 +19,8 @@ pub(super) struct UpdateJob {
     source_cell: CellId,
     copy_epoch: Epoch,
     job: Job<UpdateStandby>,
+    /// `None` until all cells and workers support signatures.
+    pub(super) digest_key: Option<DigestKey>,
     /// When the job was created. No worker can have started running it earlier.
     created_at: Instant,
     /// Whether the last sync point is older than `COMPARISON_REPORT_AGE_MAX`. That happens when another worker has
@@ -28,7 +34,13 @@ impl UpdateJob {
         cx: &Context,
         (source, copy_client): (&CellClient, &CellClient),
         import_session: ImportSession,
+        requires_signatures: bool,
     ) -> Self {
+        let digest_key = requires_signatures.then(|| {
+            let mut key = [0; 32];
+            cx.env.rng.fill(&mut key);
+            DigestKey(key)
+        });
         let copy_epoch = import_session.start_epoch;
         let created_at = cx.env.clock.now();
         let job = jobs::create_export_job(
@@ -36,23 +48,61 @@ impl UpdateJob {
             copy_client.account,
             (&source.cell, &copy_client.cell),
             copy_epoch,
+            digest_key,
             UpdateStandby { import_session },
         );
 
-        Self { source_cell: source.cell.clone(), copy_epoch, job, created_at, has_stale_sync_point: false }
+        Self { source_cell: source.cell.clone(), copy_epoch, job, digest_key, created_at, has_stale_sync_point: false }
     }
 
-    pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch) -> bool {
-        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch) && !self.has_stale_sync_point
+    pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch, requires_signatures: bool) -> bool {
+        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch)
+            && self.digest_key.is_some() == requires_signatures
+            && !self.has_stale_sync_point
     }
 
-    /// Waits for a report. Returns a sync point (a verified change feed position and its time) if the report shows that
-    /// the standby's digests match the account's. Cancel-safe.
-    pub async fn next_sync_point(&mut self, clock: &Clock) -> Result<Option<SyncPoint>, TransferFailure> {
-        let sync_point = report_to_sync_point(jobs::next_report(&mut self.job).await?, self.created_at, clock)?;
+    /// Cancel-safe.
+    pub async fn next_report(&mut self) -> Result<StandbyReport, TransferFailure> {
+        jobs::next_report(&mut self.job).await
+    }
+
+    /// Returns a sync point (a verified change feed position and its time) if the report shows that the standby's
+    /// digests match the account's.
+    pub async fn evaluate(
+        &mut self,
+        report: Result<StandbyReport, TransferFailure>,
+        (source, copy_client): (&CellClient, &CellClient),
+        clock: &Clock,
+    ) -> Result<Option<SyncPoint>, TransferFailure> {
+        let report = match report {
+            // A permanent failure causes a rebuild, so only the cells can declare one.
+            Err(TransferFailure::Permanent(reason)) if self.digest_key.is_some() => {
+                standby::check_can_update(source, copy_client).await?;
+                return Err(TransferFailure::Transient(reason));
+            }
+            report => report?,
+        };
+
+        let signed_limit = match (&report, &self.digest_key) {
+            (StandbyReport::Digests { digests, .. }, Some(key)) => {
+                let statement = digests.authenticate(key).ok_or_else(|| {
+                    TransferFailure::Transient(
+                        "the cells have not signed the checksums that the worker reported".into(),
+                    )
+                })?;
+                Some(SyncPoint { feed_position: statement.next_feed_entry, at: statement.read_at })
+            }
+            _ => None,
+        };
+
+        let sync_point = report_to_sync_point(report, self.created_at, clock)?;
         self.has_stale_sync_point =
             sync_point.is_some_and(|sync_point| sync_point.at.plus(COMPARISON_REPORT_AGE_MAX) < clock.wall_time());
-        Ok(sync_point)
+
+        // The signed time exposes a repeated report, and the reported time corrects a node's clock that is ahead.
+        Ok(sync_point.map(|reported| {
+            signed_limit.map_or(reported, |signed| SyncPoint { at: signed.at.min(reported.at), ..signed })
+        }))
     }
 }
 

@@ -47,7 +47,7 @@ async fn copy_page(
         let grants =
             [(&search.deposed_cell.cell, deposed_cell_grant), (serving_cell, TicketGrant::ReceiveUnsentWrites)];
         let terms = JobTerms::UnsentWrites { failed_over_at: search.failed_over_at };
-        missing_writes = match jobs::create_job_between_cells(cx, account, grants, Some(terms), task.clone())
+        missing_writes = match jobs::create_job_between_cells(cx, account, grants, [Some(terms), None], task.clone())
             .run_with_error_code()
             .await?
         {

@@ -26,6 +26,7 @@ mod prune;
 pub mod reader;
 pub mod repair;
 mod restrictions;
+mod scan;
 mod signatures;
 mod store;
 mod target_check;

@@ -1,13 +1,12 @@
 //! Removes expired backup chains (full backups with their incremental backups). Invariant: a chain is removed only
 //! after a newer one has been read back from the target.
 
-use super::{BackupError, BackupRepository, Chain, ChainHandle, ChainMarker, days};
+use super::{BackupError, BackupRepository, Chain, ChainMarker, days};
 use bulkhead_model::AccountId;
 
 impl BackupRepository {
     /// Removes the chains before `current_chain` whose backups have all expired. A chain's retention period begins when
-    /// the next chain starts. `verify` runs [`Chain::verify`] on a worker. If `may_read_data` says that the
-    /// account's data may be in this machine's region, this machine also checks the chain's signatures.
+    /// the next chain starts. `verify` reads the chain back.
     ///
     /// # Errors
     /// Returns [`BackupError::Damaged`] if `current_chain` cannot be restored. In that case, it is marked as damaged
@@ -16,8 +15,7 @@ impl BackupRepository {
         &self,
         account: AccountId,
         current_chain: &str,
-        may_read_data: bool,
-        verify: impl FnOnce(ChainHandle) -> F,
+        verify: impl FnOnce(Chain) -> F,
     ) -> Result<(), BackupError> {
         let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
         let chains = self.list_chains(account).await?;
@@ -34,8 +32,7 @@ impl BackupRepository {
         let chain = Chain::load(self, account, current_chain.to_owned()).await?;
         let verification = async {
             chain.check_complete(self).await?;
-            verify(self.chain_handle(&chain)).await?;
-            if may_read_data { chain.authenticate_contents(self).await } else { Ok(()) }
+            verify(chain).await
         };
 
         match verification.await {

@@ -6,8 +6,9 @@
 use super::{
     BackupError, BackupRepository, Chain, SecretsKey,
     chain::{MetadataPage, PackFile},
+    scan::ScanClient,
 };
-use crate::limits::backups::{CONCURRENT_OBJECT_RESTORES, RESTORE_KEYS_MAX, SKIPPED_ITEMS_LISTED_MAX};
+use crate::limits::backups::{CONCURRENT_OBJECT_RESTORES, SKIPPED_ITEMS_LISTED_MAX};
 use bulkhead_api::RestoreOutcome;
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_service::fail_point::FailPoint;
@@ -15,6 +16,7 @@ use bulkhead_transfer::{
     CellClient, Throttle,
     backup::{CatalogueObject, ObjectLockCall, RestoreObject, RestoreObjectOutcome, parse_blob_id},
     call::{AccountStatus, Blob, Call, Chunk, ImportReceipt, TransferFailure},
+    chain_scan::{ObjectFilter, ObjectSelector, SelectedObject},
     complete_import,
     ticket::SealedBackupKey,
 };
@@ -26,7 +28,6 @@ use futures::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, HashSet},
     sync::atomic::{AtomicBool, Ordering},
@@ -79,6 +80,12 @@ pub struct ObjectSelection {
     #[serde(default)]
     #[serde(rename = "secrets")]
     pub secrets_key: Option<SealedBackupKey>,
+}
+
+impl ObjectSelection {
+    pub fn filter(&self) -> ObjectFilter {
+        ObjectFilter { bucket: self.bucket.clone(), prefix: self.prefix.clone(), is_single_key: self.is_single_key }
+    }
 }
 
 impl<'r> BackupReader<'r> {
@@ -231,8 +238,7 @@ impl<'r> BackupReader<'r> {
         Ok(damaged_blobs)
     }
 
-    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for an
-    /// object key is its latest state.
+    /// Restores each selected object atomically.
     ///
     /// # Errors
     /// Fails in the same cases as [`BackupReader::import_pages`].
@@ -243,55 +249,39 @@ impl<'r> BackupReader<'r> {
         outcome: &mut RestoreOutcome,
         report_progress: ProgressFn<'_>,
     ) -> Result<(), BackupError> {
-        let mut newest_bucket_claim = None;
-        let mut seen_keys = HashSet::new();
-        for (page_index, location) in self.chain.page_locations().into_iter().enumerate().rev() {
-            let page = self.chain.read_page(self.repository, page_index + 1, location).await?;
-            let buckets = &page.header.catalogue.buckets;
-            let Some(bucket_index) = buckets.iter().position(|bucket| bucket.name == selection.bucket) else {
-                continue;
-            };
-            let bucket = &buckets[bucket_index];
-            let signatures =
-                page.header.signatures.as_ref().and_then(|signatures| signatures.objects.get(bucket_index));
+        let mut selector = ObjectSelector::new(selection.filter());
+        let mut scan = match self.chain.is_signed() {
+            true => Some(ScanClient::start(self.chain, self.cell_client, &self.repository.env.rng).await?),
+            false => None,
+        };
+        let cell_client = &scan.as_ref().map_or(self.cell_client, |scan| &scan.node_client).clone();
 
-            if *newest_bucket_claim.get_or_insert(bucket.claim) != bucket.claim {
+        for (page_number, location) in self.chain.pages_newest_first() {
+            let page = self.chain.read_page(self.repository, page_number, location).await?;
+            let objects = selector.select(&page.header.catalogue, page.header.signatures.as_ref())?;
+            if let Some(scan) = &mut scan {
+                scan.send_page(&page).await?;
+            }
+            if objects.is_empty() {
                 continue;
             }
 
-            let is_selected = |key: &str| {
-                if selection.is_single_key { key == selection.prefix } else { key.starts_with(&selection.prefix) }
-            };
-            let mut is_first_occurrence =
-                |key: &str| seen_keys.insert(Sha256::digest(key).first_chunk::<16>().copied());
-            let objects =
-                bucket.objects.iter().enumerate().filter(|(_, (key, _))| is_selected(key) && is_first_occurrence(key));
             let bodies: BTreeMap<_, _> = page.inline_bodies.iter().cloned().collect();
 
             // If objects share a blob, the later ones wait until the first has been restored, so that the cell receives
             // the blob only once.
             let mut restores = Vec::new();
             let mut first_restore_by_blob = BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new();
-            for (index, key, object) in
-                objects.filter_map(|(index, (key, object))| Some((index, key, object.as_ref()?)))
-            {
-                let signature = signatures.and_then(|signatures| signatures.get(index)).copied();
+            for selected @ SelectedObject { key, object, .. } in objects {
                 let dependencies: Vec<_> =
                     object.blobs.iter().filter_map(|blob| first_restore_by_blob.get(&blob.id).cloned()).collect();
                 let restore =
-                    self.restore_object(&page, &bodies, selection, restores_object_locks, (key, object), signature);
+                    self.restore_object(cell_client, (&page, &bodies), selection, restores_object_locks, selected);
                 let restore = join_all(dependencies).then(move |_| restore).boxed().shared();
                 for blob in &object.blobs {
                     first_restore_by_blob.entry(&blob.id).or_insert_with(|| restore.clone());
                 }
                 restores.push(restore.map(move |restore| (key, restore)).boxed());
-            }
-
-            if seen_keys.len() > RESTORE_KEYS_MAX {
-                return Err(BackupError::Refused(format!(
-                    "cannot restore more than {RESTORE_KEYS_MAX} keys at once; use --prefix to restore the bucket in \
-                     parts"
-                )));
             }
 
             let mut restores = stream::iter(restores).buffer_unordered(CONCURRENT_OBJECT_RESTORES);
@@ -313,24 +303,26 @@ impl<'r> BackupReader<'r> {
             report_progress(outcome);
         }
 
-        match newest_bucket_claim.flatten() {
-            None => Err(BackupError::Refused(format!("the backup has no bucket {}", selection.bucket))),
-            Some(_) if outcome.objects + outcome.skipped_count == 0 => {
-                Err(BackupError::Refused(format!("the backup has no such object in bucket {}", selection.bucket)))
-            }
-            Some(_) => Ok(()),
+        if let Some(scan) = scan {
+            scan.check_complete()?;
         }
+        if !selector.has_found_bucket() {
+            return Err(BackupError::Refused(format!("the backup has no bucket {}", selection.bucket)));
+        }
+        if outcome.objects + outcome.skipped_count == 0 {
+            return Err(BackupError::Refused(format!("the backup has no such object in bucket {}", selection.bucket)));
+        }
+        Ok(())
     }
 
     /// Restores one object. Returns its size, or the reason why the cell has skipped it.
     async fn restore_object(
         &self,
-        page: &MetadataPage,
-        bodies: &BTreeMap<u128, Bytes>,
+        cell_client: &CellClient,
+        (page, bodies): (&MetadataPage, &BTreeMap<u128, Bytes>),
         selection: &ObjectSelection,
         restores_object_locks: bool,
-        (key, object): (&str, &CatalogueObject),
-        signature: Option<u128>,
+        SelectedObject { key, object, signature }: SelectedObject<'_>,
     ) -> Result<Result<u64, String>, BackupError> {
         let body =
             object.inline_blob_id.as_deref().and_then(parse_blob_id).and_then(|blob_id| bodies.get(&blob_id).cloned());
@@ -348,7 +340,7 @@ impl<'r> BackupReader<'r> {
             sealed_backup_key: secrets_key,
             signature,
         };
-        let cell_client = self.cell_client.independent_clone();
+        let cell_client = cell_client.independent_clone();
 
         loop {
             let call_started_at = self.throttle.clock.now();
@@ -359,7 +351,13 @@ impl<'r> BackupReader<'r> {
                 Call::RestoreObject(object_call)
             };
 
-            match cell_client.call(&call).await? {
+            // In a signed chain, only the node that has the scan accepts the object.
+            let response = match self.chain.is_signed() {
+                true => cell_client.call_current_node(&call).await.map_err(TransferFailure::from)?,
+                false => cell_client.call(&call).await?,
+            };
+
+            match response {
                 RestoreObjectOutcome::Storing(receipt) => {
                     return self.send_chunks(page, &cell_client, receipt).await.map(|_| Ok(object.size));
                 }

@@ -1,16 +1,14 @@
-//! Checks the signatures that a cell has put on a backup chain. Only the control plane can do that, because workers do
-//! not get the key.
+//! Checks the signatures that a cell has put on a chain's backups. Only the control plane can do that, because workers
+//! do not get the key. The signatures of pages and chunks are checked by cells.
 //!
 //! A chain's name says whether it is signed. All of its keys are derived from that name, so a worker cannot change it.
 
 use super::{BackupError, BackupRepository, Chain, ChainHandle, IndexFileSummary, writer::AccountInfo};
-use crate::limits::backups::{AUTHENTICATED_CHUNKS_MAX, CONCURRENT_INDEX_FILE_READS};
 use bulkhead_model::Timestamp;
 use bulkhead_transfer::{
     signing::ChainKey,
     terms::{ChainPurpose, JobTerms},
 };
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 /// Is part of the name of a signed chain.
@@ -28,7 +26,7 @@ pub struct BackupSignature {
     pub mac: u128,
 }
 
-fn altered_error(file: &str) -> BackupError {
+pub(super) fn altered_error(file: &str) -> BackupError {
     BackupError::Damaged { file: file.to_owned(), reason: "not what the cell has signed".into() }
 }
 
@@ -70,49 +68,5 @@ impl Chain {
         let position = hex::decode(&summary.export_position).unwrap_or_default();
         let expected_mac = key.backup_signature(account.digest(&summary.cell), &position, &point.digests);
         if mac == expected_mac && point.at >= read_at { Ok(()) } else { Err(altered_error(file)) }
-    }
-
-    /// Checks that the pages up to the last backup are authentic and complete, and so is a random sample of their
-    /// chunks. Reading all chunks would send every backup through the control plane.
-    pub async fn authenticate_contents(&self, repository: &BackupRepository) -> Result<(), BackupError> {
-        let Some(key) = self.signing_key(repository) else { return Ok(()) };
-        let Some(last_index) = self.backup_points().pop().map(|point| point.last_index_number) else { return Ok(()) };
-        let locations = self.page_locations().into_iter().take_while(|(index, _)| *index <= last_index);
-        let reads = (1..).zip(locations).map(|(number, location)| self.read_page(repository, number, location).boxed());
-        let mut pages = stream::iter(Vec::from_iter(reads)).buffered(CONCURRENT_INDEX_FILE_READS);
-
-        let mut position = Vec::new();
-        let mut sample = Vec::new();
-        let mut chunk_count = 0;
-        while let Some(page) = pages.try_next().await? {
-            let signed = page.to_signed().filter(|page| key.is_authentic(page) && page.previous_position == position);
-            position = signed.ok_or_else(|| altered_error(&self.path))?.position;
-
-            // This is reservoir sampling, in which every chunk has the same chance.
-            for (blob, offset) in page.header.blobs {
-                for chunk in blob.chunks() {
-                    chunk_count += 1;
-                    if sample.len() < AUTHENTICATED_CHUNKS_MAX {
-                        sample.push(((blob, offset), chunk));
-                    } else if let Ok(slot) = usize::try_from(repository.env.rng.below(chunk_count))
-                        && let Some(sampled) = sample.get_mut(slot)
-                    {
-                        *sampled = ((blob, offset), chunk);
-                    }
-                }
-            }
-        }
-        if hex::encode(position) != self.index_file_summaries[last_index as usize].0.export_position {
-            return Err(altered_error(&self.path));
-        }
-
-        let pack_files: Vec<_> = self.pack_files().collect();
-        for ((blob, offset), (index, len)) in sample {
-            let chunk = self.read_chunk(repository, &pack_files, (blob, offset), (index, len)).await?;
-            if !key.chunk_key().is_authentic((blob.id, index), &chunk) {
-                return Err(altered_error(&self.path));
-            }
-        }
-        Ok(())
     }
 }

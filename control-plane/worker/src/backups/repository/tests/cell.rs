@@ -2,6 +2,7 @@
 
 use axum::{Router, extract::State, routing::post};
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
+use bulkhead_service::env::Rng;
 use bulkhead_transfer::{
     AccountPresence,
     backup::{
@@ -11,6 +12,7 @@ use bulkhead_transfer::{
     call::{
         self, AccountDigests, AccountStatus, Blob, Call, Chunk, Digest, ExportedPage, ImportReceipt, TransferFailure,
     },
+    chain_scan::{ChainScan, ScanCall},
     damage::DamageCall,
     signing::ChainKey,
     terms::{ChainPurpose, JobTerms},
@@ -45,6 +47,7 @@ pub struct FakeCell {
     /// Changes each page after it has been signed, as a worker could.
     pub alter_page: Option<fn(&mut BackupPage)>,
     pub alters_chunks: bool,
+    pub scan: Option<ChainScan>,
 }
 
 pub fn blob_content(blob: u64) -> Bytes {
@@ -88,6 +91,13 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         let chunk = Chunk::new(blob_content(u64::try_from(blob).expect("few objects")));
         let signature = cell.chain_key().map_or(0, |(key, _)| key.chunk_key().signature((blob, 0), &chunk));
         ok_response((if cell.alters_chunks { Chunk::new(blob_content(99)) } else { chunk }, signature))
+    } else if let Call::Scan(call) = call {
+        let scan = cell.scan.as_mut().expect("a scan");
+        match call {
+            ScanCall::Start | ScanCall::Finish { .. } => ok_response(()),
+            ScanCall::Page(page) => call::encode(&scan.add_page(*page, &Rng::from_seed(1))),
+            ScanCall::Chunk(sampled, chunk) => ok_response(scan.add_chunk(sampled, &chunk)),
+        }
     } else if let Call::RestoreObject(request) = call {
         ok_response(restore(&request))
     } else if let Call::WriteChunk { import_id, chunk, .. } = call {

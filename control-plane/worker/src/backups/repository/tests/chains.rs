@@ -67,6 +67,7 @@ impl BackupFixture {
             secrets_key: None,
         };
 
+        self.expect_scan(repository, &chain, Some((selection.filter(), selection.started_at)));
         let report = self
             .run_task(RestoreObjects { chain: repository.chain_handle(&chain), selection })
             .await
@@ -224,7 +225,7 @@ async fn expired_chains_are_kept_if_leader_finds_damage_that_worker_missed() {
         let new_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
         damage(&fixture, &new_backup);
 
-        let result = repository.prune(account(), &new_backup.chain, true, |_| async { Ok(()) }).await;
+        let result = repository.prune(account(), &new_backup.chain, |_| async { Ok(()) }).await;
         assert!(matches!(result, Err(BackupError::Damaged { .. })), "case {case}: {result:?}");
         assert_eq!(chain_names(&repository).await, [old_backup.chain, new_backup.chain]);
     }

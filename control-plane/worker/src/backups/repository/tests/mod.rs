@@ -11,12 +11,12 @@ mod signatures;
 mod workers;
 
 use super::{
-    BackupError, BackupRepository, ChainHandle, SecretsKey,
+    BackupError, BackupRepository, Chain, ChainHandle, SecretsKey,
     backup::{self, BackupSource},
     writer::AccountInfo,
 };
 use crate::{
-    backups::task::{VerifyChain, WriteBackup},
+    backups::task::{AuthenticateChain, VerifyChain, WriteBackup},
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
@@ -26,7 +26,12 @@ use bulkhead_service::{
     client::Client,
     http::{self as server, ListenerOptions},
 };
-use bulkhead_transfer::{CellClient, InFlightWindow, Throttle, terms::ChainPurpose};
+use bulkhead_transfer::{
+    CellClient, InFlightWindow, Throttle,
+    chain_scan::{ChainScan, ObjectFilter},
+    signing::ChainKey,
+    terms::ChainPurpose,
+};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -131,8 +136,29 @@ impl BackupFixture {
     }
 
     async fn prune(&self, repository: &BackupRepository, current_chain: &str) -> Result<(), BackupError> {
-        let verify = |chain| self.run_task(VerifyChain { chain }).map(|report| report.expect("accepted").result);
-        repository.prune(account(), current_chain, true, verify).await
+        let verify = |chain| async move {
+            let handle = repository.chain_handle(&chain);
+            self.run_task(VerifyChain { chain: handle.clone() }).await.expect("accepted").result?;
+            if self.expect_scan(repository, &chain, None) {
+                self.run_task(AuthenticateChain(handle)).await.expect("accepted").result?;
+                assert!(self.cell.lock().scan.as_ref().and_then(ChainScan::result).is_some());
+            }
+            Ok(())
+        };
+        repository.prune(account(), current_chain, verify).await
+    }
+
+    /// Gives the cell the terms of a scan, and returns true, if the chain is signed.
+    fn expect_scan(
+        &self,
+        repository: &BackupRepository,
+        chain: &Chain,
+        restore: Option<(ObjectFilter, Timestamp)>,
+    ) -> bool {
+        let key = ChainKey::new(&repository.secrets_key(&repository.chain_handle(chain)).expect("a key"));
+        let mut cell = self.cell.lock();
+        cell.scan = chain.scan_terms(restore, &self.env.rng).map(|terms| ChainScan::new(key, terms));
+        cell.scan.is_some()
     }
 
     /// Opens the target as if `fleet` had just configured it. Also returns the result of acquiring ownership.
