@@ -10,14 +10,13 @@ use bulkhead_cell_index::{
     command::Command,
     format::V15,
     keys,
-    restrictions::RestrictionCommand,
     secrets::{self, CellSecrets, Reencryption, SecretCommand},
 };
 use bulkhead_cell_limits::encryption::{REENCRYPTED_ACCOUNTS_PER_CALL_MAX, REENCRYPTIONS_PER_COMMAND_MAX};
 use bulkhead_model::{
-    AccountId,
-    api::cell::{RekeyAccount, RotateCellSecrets},
-    restrictions::Restrictions,
+    AccountId, Timestamp,
+    api::cell::RotateCellSecrets,
+    restrictions::{Rekey, Restriction, Restrictions, SecretFilter},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
@@ -103,34 +102,37 @@ fn corrupt_credential_error(error: cell_key::DecryptError) -> StoreError {
     StoreError::Corrupt { subject: "a credential", reason: error.to_string() }
 }
 
+/// Ends the account's sessions, and revokes every secret that its keys have or had. The keys work until the caller
+/// replaces them.
 pub(super) async fn rekey_account(
     State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
-    Json(RekeyAccount { revoked_keys }): Json<RekeyAccount>,
 ) -> Result<StatusCode, AdminError> {
     let cell_key = admin.cell_key.clone();
     let now = admin.env.clock.wall_time();
-    let (old_secret, key_revocations) = admin
+    let (old_secret, previous_rekey, present_secrets) = admin
         .run_linearizable_read(move |view| {
-            let mut revocations = Restrictions::default();
+            let account_secret = cell_key.account_secret(view.reader(), account)?;
+            let previous_rekey = secrets::latest_rekey(view.reader(), account)?;
+            let mut present_secrets = Restrictions::default();
             for (key, credential) in secrets::credentials(view.reader(), account)? {
-                if revoked_keys.contains(&key) {
-                    let secret = cell_key.decrypt_secret(&key, &credential).map_err(corrupt_credential_error)?;
-                    revocations.impose(cell_key::revocation_of_key_secret(account, &secret), now);
-                }
+                let secret = cell_key.decrypt_secret(&key, &credential).map_err(corrupt_credential_error)?;
+                let filter = SecretFilter::new(cell_key::key_secret_fingerprint(&account_secret, &secret), None);
+                present_secrets.impose(Restriction::UsedKeySecrets(filter), now);
             }
-            Ok((cell_key.account_secret(view.reader(), account)?, revocations))
+            // The merge combines the entries, which bounds the size of the command.
+            Ok((account_secret, previous_rekey, Restrictions::default().merge(&present_secrets)))
         })
         .await?;
     admin.require_format(V15)?;
-    if !key_revocations.is_empty() {
-        admin.execute(Command::Restriction(account, RestrictionCommand::Merge(key_revocations))).await?;
-    }
 
-    let mut new_secret = [0; 32];
-    admin.env.rng.fill(&mut new_secret);
+    let new_secret = cell_key::next_account_secret(&admin.env.rng, old_secret);
+    let rekey = Rekey {
+        at: previous_rekey.map_or(now, |previous| now.max(Timestamp(previous.at.0 + 1))),
+        account_secret_fingerprint: cell_key::account_secret_fingerprint(&new_secret),
+    };
+    let restrictions = present_secrets.imposed().cloned().chain([Restriction::Rekey(rekey)]).collect();
     let secret = admin.cell_key.encrypt_account_secret(&admin.env.rng, account, &new_secret);
-    let revocation = cell_key::revocation_of(&old_secret);
-    admin.execute(Command::Secret(SecretCommand::ReplaceAccountSecret { account, secret, revocation })).await?;
+    admin.execute(Command::Secret(SecretCommand::ReplaceAccountSecret { account, secret, restrictions })).await?;
     Ok(StatusCode::NO_CONTENT)
 }

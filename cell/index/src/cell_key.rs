@@ -4,12 +4,12 @@
 //! result. The account and the access key id are authenticated as associated data, so a secret that is copied to
 //! another access key cannot be decrypted.
 
-use super::{keys, move_state::AccountSecret, record::Credential, restrictions};
+use super::{keys, move_state::AccountSecret, record::Credential, secrets};
 use aes_gcm::{
     Aes256Gcm, KeyInit, Nonce,
     aead::{Aead, Payload},
 };
-use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
+use bulkhead_model::{AccessKeyId, AccountId, restrictions::SecretFingerprint};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::{config::ConfigError, env::Rng, reload::Watched, secret_file::SecretFile};
 use hmac::{Hmac, Mac as _};
@@ -20,6 +20,10 @@ use std::path::Path;
 const NONCE_BYTES: usize = 12;
 
 const SEED_ASSOCIATED_DATA: &[u8] = b"seed of account secrets";
+
+/// The length of the part of an account secret that a rekey keeps. It is the key of [`key_secret_fingerprint`], so all
+/// copies of the account compute the same fingerprints, and a worker that reads them cannot test guesses.
+const PERMANENT_SECRET_BYTES: usize = 16;
 
 /// The length of a secret access key, as in AWS.
 const SECRET_CHARACTERS: usize = 40;
@@ -170,13 +174,15 @@ impl CellKey {
     /// Fails like [`CellKey::account_secret`].
     pub fn session_key(&self, view: &dyn StateReader, account: AccountId) -> Result<Self, StoreError> {
         let secret = self.account_secret(view, account)?;
-        if restrictions::load_restriction_state(view, account, &revocation_of(&secret))?.is_none() {
-            return Ok(Self::new(secret));
+        let Some(rekey) = secrets::latest_rekey(view, account)? else { return Ok(Self::new(secret)) };
+        let key = hmac(&secret, format!("sessions since {}", rekey.at.0).as_bytes());
+        if rekey.account_secret_fingerprint == account_secret_fingerprint(&secret) {
+            return Ok(Self::new(key));
         }
 
-        // A failover or a restore has brought back a secret that was replaced. Add this cell's key, which the cells
-        // that know the secret do not have.
-        Ok(Self::new(self.with_keys(|current, _| hmac(&current.derivation_key, &secret))))
+        // A failover or a restore has brought back an earlier secret. Add this cell's key, which the other cells that
+        // know the secret do not have.
+        Ok(Self::new(self.with_keys(|current, _| hmac(&current.derivation_key, &key))))
     }
 
     /// Returns a new random seed, encrypted. Stored as the secret of an account, it gives each account a different
@@ -245,14 +251,19 @@ impl CellKey {
     }
 }
 
-/// Returns the restriction that revokes an account secret.
-pub fn revocation_of(account_secret: &[u8; 32]) -> Restriction {
-    Restriction::RevokedAccountSecret(hex::encode(&hmac(account_secret, b"fingerprint")[..16]))
+/// Returns the account secret with which a rekey replaces `secret`.
+pub fn next_account_secret(rng: &Rng, mut secret: [u8; 32]) -> [u8; 32] {
+    rng.fill(&mut secret[PERMANENT_SECRET_BYTES..]);
+    secret
 }
 
-/// Returns the restriction that keeps an account's access keys from getting this secret again.
-pub fn revocation_of_key_secret(account: AccountId, secret: &str) -> Restriction {
-    revocation_of(&hmac(secret.as_bytes(), format!("access key of account {account}").as_bytes()))
+pub fn account_secret_fingerprint(account_secret: &[u8; 32]) -> String {
+    hex::encode(&hmac(account_secret, b"fingerprint")[..16])
+}
+
+/// Returns the fingerprint by which an account remembers the secret of an access key.
+pub fn key_secret_fingerprint(account_secret: &[u8; 32], key_secret: &str) -> SecretFingerprint {
+    hmac(&account_secret[..PERMANENT_SECRET_BYTES], format!("secret of an access key {key_secret}").as_bytes())
 }
 
 fn derive_account_secret(key: &[u8], account: AccountId) -> [u8; 32] {

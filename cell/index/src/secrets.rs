@@ -5,7 +5,10 @@ use crate::{
     move_state::{AccountSecret, TransferPrivateKey},
     record::Credential,
 };
-use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
+use bulkhead_model::{
+    AccessKeyId, AccountId,
+    restrictions::{Rekey, Restriction},
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -20,17 +23,11 @@ pub struct CellSecrets {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretCommand {
     /// Does nothing if this rotation has already been applied.
-    ReplaceCellSecrets {
-        secrets: CellSecrets,
-        transfer_key: TransferPrivateKey,
-    },
+    ReplaceCellSecrets { secrets: CellSecrets, transfer_key: TransferPrivateKey },
     /// Stores the same secrets encrypted with another key. Skips those that have changed since they were read.
     Reencrypt(Vec<Reencryption>),
-    ReplaceAccountSecret {
-        account: AccountId,
-        secret: AccountSecret,
-        revocation: Restriction,
-    },
+    /// Replaces the account's secret. `restrictions` has the [`Rekey`], and the present secrets of the account's keys.
+    ReplaceAccountSecret { account: AccountId, secret: AccountSecret, restrictions: Vec<Restriction> },
     /// Does nothing if the cell has a seed.
     CreateAccountSecretSeed(AccountSecret),
 }
@@ -44,7 +41,7 @@ pub enum Reencryption {
 /// Returns up to `max` of the accounts that the cell stores, including copies, in the order of their ids.
 ///
 /// # Errors
-/// Fails if the index cannot be read. The same applies to the next function.
+/// Fails if the index cannot be read. The same applies to the next functions.
 pub fn stored_accounts(
     view: &dyn StateReader,
     after: Option<AccountId>,
@@ -58,6 +55,11 @@ pub fn stored_accounts(
         cursor.advance()?;
     }
     Ok(accounts)
+}
+
+pub fn latest_rekey(view: &dyn StateReader, account: AccountId) -> Result<Option<Rekey>, StoreError> {
+    let restriction = keys::restrictions::latest_rekey(account).get(view)?.map(|stored| stored.restriction);
+    Ok(if let Some(Restriction::Rekey(rekey)) = restriction { Some(rekey) } else { None })
 }
 
 /// Returns the credentials of an account and of its users.

@@ -8,23 +8,25 @@ use crate::{
     prompt::TypedConfirmation,
 };
 use bulkhead_api::CreateUserKey;
-use bulkhead_control_plane::{limits::ACCESS_KEYS_PER_ACCOUNT_MAX, secrets::generate_secret};
+use bulkhead_control_plane::limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
     api::{
-        cell::RekeyAccount,
+        control_plane::AccountState,
         custom_keys::{SecretAccessKey, SetKey},
     },
 };
 use bulkhead_service::Env;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 /// A thief can use an old key to create another one while the command runs, so the keys are listed again.
 const PASSES_MAX: usize = 5;
+/// How long the nodes may still accept a key that was replaced.
+const REVOCATION_DELAY: Duration = Duration::from_secs(1);
 
 const LIMITS: &str = "This cannot undo what a thief has already read or changed. Review the account's users, roles, \
-    policies and replication rules.\nIf a fleet file declares one of the old secrets, \
+    policies and replication rules.\nIf a fleet file declares any earlier secret, \
     change it there too, because it is now refused.\nThe account key and the KMS keys are unchanged, so a thief who also \
     gets the disks of the account's current cell can decrypt its objects.\n";
 
@@ -39,7 +41,7 @@ struct Outcome {
 struct ReplacedKey {
     user: Option<String>,
     old_access_key_id: AccessKeyId,
-    /// Absent if the old key was disabled or expired, and so was only deleted.
+    /// Absent if the old key was only deleted: it was disabled, expired, or a root key of a suspended account.
     access_key_id: Option<AccessKeyId>,
     secret_access_key: Option<String>,
 }
@@ -47,8 +49,12 @@ struct ReplacedKey {
 struct Rekey<'a> {
     api: &'a Connection,
     account: AccountId,
+    /// Only an active account can get generated root keys.
+    is_active: bool,
     env: Env,
     outcome: Outcome,
+    /// The stored ids of the custom keys that this command has set. A key gets another one whenever its secret changes.
+    own_stored_ids: BTreeSet<AccessKeyId>,
 }
 
 pub async fn run(api: &Connection, account: &AccountRef, confirmation: TypedConfirmation) -> Result<Output, CliError> {
@@ -58,8 +64,21 @@ pub async fn run(api: &Connection, account: &AccountRef, confirmation: TypedConf
     confirmation.confirm(&warning, name)?;
 
     // Print the new secrets even after an error, because they cannot be shown again.
-    let mut rekey = Rekey { api, account: account.account_id, env: Env::system(), outcome: Outcome::default() };
+    let mut rekey = Rekey {
+        api,
+        account: account.account_id,
+        is_active: account.state == AccountState::Active,
+        env: Env::system(),
+        outcome: Outcome::default(),
+        own_stored_ids: BTreeSet::new(),
+    };
     rekey.outcome.error = rekey.replace_all().await.err().map(|error| error.to_string());
+
+    // If a key was replaced more than once, only its last secret works.
+    let mut listed_ids = BTreeSet::new();
+    rekey.outcome.keys.reverse();
+    rekey.outcome.keys.retain(|key| listed_ids.insert(key.old_access_key_id.clone()));
+    rekey.outcome.keys.reverse();
 
     let Outcome { keys, error } = &rekey.outcome;
     let rows = keys.iter().map(|key| {
@@ -82,7 +101,8 @@ pub async fn run(api: &Connection, account: &AccountRef, confirmation: TypedConf
 
 impl Rekey<'_> {
     async fn replace_all(&mut self) -> Result<(), CliError> {
-        self.revoke_configured_secrets().await?;
+        // This records the present secrets, before the keys lose them.
+        self.api.call(rotation::REKEY_ACCOUNT.with_ids(&self.account)).await?;
         for pass in 0..PASSES_MAX {
             let replaced_count = self.outcome.keys.len();
             self.replace_keys().await?;
@@ -90,19 +110,10 @@ impl Rekey<'_> {
                 return Ok(());
             }
             // This comes after the keys, with which a thief could start new sessions.
-            self.api.call_with_body(rotation::REKEY_ACCOUNT.with_ids(&self.account), &RekeyAccount::default()).await?;
+            tokio::time::sleep(REVOCATION_DELAY).await;
+            self.api.call(rotation::REKEY_ACCOUNT.with_ids(&self.account)).await?;
         }
         Err(CliError::Failed("someone keeps creating access keys; suspend the account first".into()))
-    }
-
-    /// Keeps a fleet file, or the settings of a standalone server, from setting the present secrets again.
-    async fn revoke_configured_secrets(&self) -> Result<(), CliError> {
-        let declared_ids = self.api.call(accounts::SHOW_WITHDRAWN.with_ids(&self.account)).await?.recorded_keys;
-        let mut keys = self.api.call(accounts::LIST_CUSTOM_KEYS.with_ids(&self.account)).await?;
-        keys.retain(|key| key.user.is_none() || declared_ids.contains(&key.access_key_id.to_string()));
-
-        let request = RekeyAccount { revoked_keys: keys.into_iter().map(|key| key.stored_id).collect() };
-        self.api.call_with_body(rotation::REKEY_ACCOUNT.with_ids(&self.account), &request).await
     }
 
     /// Replaces the keys that this command has neither created nor replaced.
@@ -114,13 +125,18 @@ impl Rekey<'_> {
         let mut handled: BTreeSet<_> = self.outcome.keys.iter().filter_map(|key| key.access_key_id.clone()).collect();
 
         for key in api.call(accounts::LIST_CUSTOM_KEYS.with_ids(&account)).await? {
-            if !has_expired(key.expires_at) && handled.insert(key.access_key_id.clone()) {
-                let secret = generate_secret(&self.env.rng);
-                let request =
-                    SetKey { secret_access_key: Some(SecretAccessKey(secret.clone())), ..key.clone().into_request() };
-                api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &request).await?;
-                self.record(key.user, key.access_key_id.clone(), Some((key.access_key_id, secret)));
+            if has_expired(key.expires_at) || self.own_stored_ids.contains(&key.stored_id) {
+                continue;
             }
+
+            let request = SetKey { generate_secret: true, ..key.clone().into_request() };
+            let saved = api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &request).await?;
+            let SecretAccessKey(secret) = saved.secret_access_key.ok_or_else(|| {
+                CliError::Failed(format!("the cell did not return the new secret of key {}", key.access_key_id))
+            })?;
+            self.own_stored_ids.insert(saved.key.stored_id);
+            handled.insert(key.access_key_id.clone());
+            self.record(key.user, key.access_key_id.clone(), Some((key.access_key_id, secret)));
         }
 
         let root_keys = api.call(accounts::LIST_KEYS.with_ids(&account)).await?;
@@ -132,7 +148,7 @@ impl Rekey<'_> {
             }
 
             let mut new_key = None;
-            if !key.disabled && !has_expired(key.expires_at) {
+            if self.is_active && !key.disabled && !has_expired(key.expires_at) {
                 let created = api.call(accounts::CREATE_KEY.with_ids(&account)).await?;
                 new_key = Some((created.access_key_id, created.secret_access_key));
             }

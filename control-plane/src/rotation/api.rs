@@ -6,7 +6,7 @@ use super::{
     plan,
 };
 use crate::{
-    accounts::plan::restrictions::import_from_cell,
+    accounts::plan::restrictions::{import_from_cell, synchronize},
     context::Context,
     directory::{
         command::{Command, Rejection},
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{AccountId, api::cell::RekeyAccount};
+use bulkhead_model::AccountId;
 use http::{Method, StatusCode};
 
 pub fn routes(routes: Routes) -> Routes {
@@ -66,14 +66,12 @@ async fn confirm_recovery_file(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn rekey_account(
-    State(cx): State<Context>,
-    PathId(id): PathId<AccountId>,
-    JsonBody(request): JsonBody<RekeyAccount>,
-) -> Result<StatusCode, HttpError> {
+async fn rekey_account(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {
     cx.require_directory_not_on_hold().await?;
     let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
-    cx.cell_admin.call_account_api::<_, ()>(&cell, id, (Method::POST, "rekey"), Some(&request)).await?;
+    // The cell must know all earlier rekeys, so that this one is ordered after them.
+    synchronize(&cx.directory, &cx.cell_admin, id, &cell).await?;
+    cx.cell_admin.call_account_api::<(), ()>(&cell, id, (Method::POST, "rekey"), None).await?;
     // Once the directory has the revocation, it holds even if the cell is lost.
     import_from_cell(&cx.directory, &cx.cell_admin, id, &cell, false).await?;
 

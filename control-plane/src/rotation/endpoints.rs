@@ -4,7 +4,7 @@
 
 pub use crate::directory::record::secrets::{SecretName, Step};
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::{Timestamp, api::cell::RekeyAccount};
+use bulkhead_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +16,10 @@ pub const CONFIRM_RECOVERY_FILE: Endpoint<SavedRecoveryFile, ()> =
     Endpoint::post("/v1/secrets/recovery-file", "Record that a recovery file with the current secrets was saved.")
         .require_admin()
         .with_status(204);
-pub const REKEY_ACCOUNT: Endpoint<RekeyAccount, (), 1> = Endpoint::post(
+pub const REKEY_ACCOUNT: Endpoint<(), (), 1> = Endpoint::post(
     "/v1/accounts/{account}/rekey",
-    "Replace the secret behind the account's temporary credentials and share links, which ends all of them.",
+    "End the account's temporary credentials and share links, and keep its keys from getting any of their present or \
+     earlier secrets again. Call it before and after replacing the keys.",
 )
 .with_status(204);
 

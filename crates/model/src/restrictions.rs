@@ -5,6 +5,10 @@
 //! them. A restriction is *lifted* (removed) only by an entry that says so, never by a missing entry. The serialized
 //! formats in this module must not change.
 
+mod rekeys;
+
+pub use rekeys::{Rekey, SecretFilter, SecretFingerprint};
+
 use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
@@ -133,9 +137,10 @@ pub enum Restriction {
     RevokedHostKey(String),
     /// The cells no longer issue or accept vouchers that are encrypted with the machine token.
     RevokedSharedVoucherKey,
-    /// The account secret with this fingerprint no longer protects sessions and share links, because `account rekey`
-    /// has replaced it. The fingerprint can also be that of an access key's secret, which then cannot be set again.
-    RevokedAccountSecret(String),
+    /// `account rekey` has revoked all credentials of the account. A copy that lacks this entry loses all its keys.
+    Rekey(Rekey),
+    /// Access keys have had these secrets. After the next rekey, they cannot be set again.
+    UsedKeySecrets(SecretFilter),
 }
 
 impl Restriction {
@@ -186,7 +191,8 @@ impl Restriction {
             | Self::AllOperatorSessions(_)
             | Self::RevokedHostKey(_)
             | Self::RevokedSharedVoucherKey
-            | Self::RevokedAccountSecret(_) => None,
+            | Self::Rekey(_)
+            | Self::UsedKeySecrets(_) => None,
             // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),
@@ -260,10 +266,12 @@ impl Restrictions {
         self.entries().filter(|(_, entry)| !entry.is_lifted).map(|(restriction, _)| restriction)
     }
 
-    /// Returns when access was last restricted. Entries that record data loss or a newer backup are ignored.
+    /// Returns when access was last restricted. Entries that record data loss, a newer backup or secrets are
+    /// ignored.
     pub fn last_revocation_at(&self) -> Timestamp {
         let revocations = self.entries().filter(|(restriction, _)| {
-            !restriction.is_data_loss() && !matches!(restriction, Restriction::NewerBackup(_))
+            !restriction.is_data_loss()
+                && !matches!(restriction, Restriction::NewerBackup(_) | Restriction::UsedKeySecrets(_))
         });
         revocations.map(|(_, entry)| entry.imposed_at).max().unwrap_or_default()
     }
@@ -382,6 +390,7 @@ impl Restrictions {
 
     fn enforce_size_limits(&mut self) {
         self.trim_indirect_denials();
+        self.combine_rekey_entries();
 
         let sizes =
             self.entries().filter_map(|(restriction, entry)| Some((entry.imposed_at, restriction.evictable_bytes()?)));

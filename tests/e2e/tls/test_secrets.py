@@ -131,3 +131,45 @@ def test_fleet_file_cannot_bring_back_a_secret_after_a_rekey(fleet, scratch):
     secret_file.write_text("a-secret-that-is-new")
     fleet.run("apply", fleet_file)
     wait("the new secret", Account(fleet, key | {"secret_access_key": "a-secret-that-is-new"}).s3.list_buckets)
+
+
+def test_rekey_revokes_secrets_that_no_key_has_any_more(fleet, scratch):
+    secret_file, fleet_file = scratch / "secret", scratch / "fleet.toml"
+
+    def apply(secret, key="keys.team-key"):
+        secret_file.write_text(secret)
+        fleet_file.write_text(f'[accounts.team]\nemail = "team@example.org"\n{key}.secret = {{ file = "secret" }}\n')
+        return fleet.run("apply", fleet_file).output
+
+    wait("the newest format", lambda: apply("the-replaced-secret"))
+    apply("the-present-secret")
+    apply("the-deleted-secret", "users.app.keys.app-key")
+    fleet.run("user", "key", "delete", "team@example.org", "app", "app-key", "--yes")
+    generated = fleet.json("key", "create", "team@example.org")
+    old_secrets = ["the-replaced-secret", "the-deleted-secret", generated["secret_access_key"]]
+
+    new_keys = fleet.json("account", "rekey", "team@example.org", "--yes")["keys"]
+    [new_key] = [key for key in new_keys if key["access_key_id"] == "team-key"]
+    account = Account(fleet, fleet.json("account", "show", "team@example.org") | new_key)
+    fleet.run("account", "move", account.id, "--to", "c2" if account.cell() == "c1" else "c1")
+
+    for secret in old_secrets:
+        assert "has revoked the one in the file" in apply(secret)
+        assert "has revoked its secret" in apply(secret, "users.other.keys.other-key")
+        assert "revoked" in fleet.fails("user", "key", "create", account.id, "app", "--key-id", "app-key", "--secret-file", secret_file)
+
+    assert "revoked" not in apply(new_key["secret_access_key"])
+    account.s3.list_buckets()
+    assert "create access key other-key" in apply("a-secret-that-is-new", "users.other.keys.other-key")
+
+
+def test_suspended_account_can_be_rekeyed(fleet, account):
+    wait("the newest format", lambda: fleet.run("key", "create", account.id, "--key-id", "chosen-key"))
+    fleet.run("account", "suspend", account.id)
+
+    chosen, generated = fleet.json("account", "rekey", account.id, "--yes")["keys"]
+    fleet.run("account", "resume", account.id)
+
+    assert generated["access_key_id"] is None
+    wait("the new secret", Account(fleet, account.key | chosen).s3.list_buckets)
+    assert error(account.s3.list_buckets) == "InvalidAccessKeyId"

@@ -1,7 +1,8 @@
 //! Applies the commands that replace secrets.
 
-use super::{ApplyResult, restrictions, transaction::Transaction};
+use super::{ApplyResult, accounts, identities, restrictions, transaction::Transaction};
 use crate::{
+    account_scan,
     command::{CommandResponse, Rejection},
     keys,
     secrets::{CellSecrets, Reencryption, SecretCommand},
@@ -23,10 +24,18 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: SecretCommand) -> 
         SecretCommand::Reencrypt(changes) => {
             changes.into_iter().try_for_each(|change| reencrypt(transaction, change))?
         }
-        SecretCommand::ReplaceAccountSecret { account, secret, revocation } => {
+        SecretCommand::ReplaceAccountSecret { account, secret, restrictions: new_restrictions } => {
             transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
             transaction.put(keys::accounts::secret(account), &secret);
-            restrictions::impose(transaction, account, [revocation])?;
+            restrictions::impose(transaction, account, new_restrictions)?;
+            // The control plane's temporary keys are in no list, and one stays behind if the control plane crashes.
+            for key in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
+                if key.is_temporary_root() {
+                    accounts::delete_credential(transaction, &key, account)?;
+                }
+            }
+            // A change that is in progress may have chosen a secret that is now revoked.
+            identities::increment_config_revision(transaction, account)?;
         }
     }
 

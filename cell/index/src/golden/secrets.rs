@@ -5,9 +5,13 @@ use crate::{
     command::{Command, CommandEnvelope},
     keys,
     move_state::{AccountSecret, TransferPrivateKey},
+    restrictions::StoredRestriction,
     secrets::{CellSecrets, Reencryption, SecretCommand},
 };
-use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    restrictions::{Rekey, Restriction, SecretFilter},
+};
 
 #[test]
 fn secrets_match_golden_bytes() {
@@ -28,8 +32,17 @@ fn secrets_match_golden_bytes() {
     lines.add("Replace", &envelope(SecretCommand::ReplaceCellSecrets { secrets, transfer_key }));
     let change = Reencryption::AccountSecret { account, old: None, new: secret() };
     lines.add("Reencrypt", &envelope(SecretCommand::Reencrypt(vec![change])));
-    let revocation = Restriction::RevokedAccountSecret("f".into());
-    lines.add("Rekey", &envelope(SecretCommand::ReplaceAccountSecret { account, secret: secret(), revocation }));
+    let rekey = Rekey { at: Timestamp(5), account_secret_fingerprint: "f".into() };
+    lines.add(
+        "UsedKeySecrets",
+        &StoredRestriction {
+            restriction: Restriction::UsedKeySecrets(SecretFilter::new([1; 32], Some(&rekey))),
+            state: Default::default(),
+            applied_at: Timestamp(6),
+        },
+    );
+    let restrictions = vec![Restriction::Rekey(rekey)];
+    lines.add("Rekey", &envelope(SecretCommand::ReplaceAccountSecret { account, secret: secret(), restrictions }));
 
     assert_eq!(
         lines.0,
@@ -37,7 +50,8 @@ fn secrets_match_golden_bytes() {
             "Record 0f010102",
             "Replace 0f03000036000101020104",
             "Reencrypt 0f030000360101010c313030303030303030303037000102",
-            "Rekey 0f03000036020c31303030303030303030303701021a0166"
+            "UsedKeySecrets 0f1b05010002000000000000000000000000000000000000000000000000000000000000000006",
+            "Rekey 0f03000036020c3130303030303030303030370102011a050166"
         ]
     );
     assert_eq!(keys::meta::cell_secrets().key, [0x29]);

@@ -14,7 +14,10 @@ use crate::{
     resend::ReplicationSummary,
     restrictions::{ConfigItem, OriginalConfigItem, PausedItem, StoredRestriction},
 };
-use bulkhead_model::{AccountId, restrictions::Restriction};
+use bulkhead_model::{
+    AccountId,
+    restrictions::{Rekey, Restriction},
+};
 use bulkhead_raft_store::record::{Record, append_unversioned};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -25,12 +28,21 @@ pub const ROW_TYPES: [AccountRowType; 4] =
 pub const UNREPORTED_CHANGES_PREFIX: [u8; 1] = [0x27];
 
 pub fn entry(account: AccountId, restriction: &Restriction) -> Row<StoredRestriction> {
+    if let Restriction::Rekey(_) = restriction {
+        return latest_rekey(account);
+    }
+
     let mut row = row_keyed_by_hash(AccountRowType::Restriction, account, restriction);
     if let Restriction::LostChanges { .. } = restriction {
         let prefix = lost_changes_prefix(account);
         row.key[..prefix.len()].copy_from_slice(&prefix);
     }
     row
+}
+
+/// An account has at most one `Restriction::Rekey`. Its key is fixed, because every request of a session reads it.
+pub fn latest_rekey(account: AccountId) -> Row<StoredRestriction> {
+    row_keyed_by_hash(AccountRowType::Restriction, account, &Restriction::Rekey(Rekey::default()))
 }
 
 /// Prefix of the keys of an account's `Restriction::LostChanges` entries. The first four bytes of their hashes are

@@ -44,7 +44,7 @@ impl RevocationKind {
         if let Restriction::RevokedSession(_)
         | Restriction::RevokedShareLinks(_)
         | Restriction::RevokedRoleSessions(_)
-        | Restriction::RevokedAccountSecret(_) = restriction
+        | Restriction::Rekey(_) = restriction
         {
             return Some((Self::Other, ""));
         }

@@ -7,10 +7,10 @@
 use super::{IdentityEdit, IdentityError, policies::check_identity_policy};
 use crate::{Caller, NodeContext, OpError, control_plane_client::ClaimError};
 use bulkhead_cell_index::{
-    cell_key::{CellKey, revocation_of_key_secret},
+    cell_key::{CellKey, key_secret_fingerprint},
     format::V15,
     identity::{AccountConfigChange, CustomKeyDetails, IdentityKind, UserAccessKey},
-    restrictions::load_restriction_state,
+    restrictions, secrets,
     view::IndexView,
 };
 use bulkhead_cell_limits::{CUSTOM_KEYS_PER_ACCOUNT_MAX, CUSTOM_KEYS_PER_USER_MAX};
@@ -20,6 +20,8 @@ use bulkhead_model::{
         custom_keys::{ClaimKeyId, CustomKey, KeyOutcome, SavedKey, SecretAccessKey, SetKey},
         import,
     },
+    error_text::REVOKED_SECRET_MESSAGE,
+    restrictions::{Restriction, SecretFilter},
 };
 
 /// On whose behalf a custom key is changed.
@@ -153,13 +155,6 @@ impl IdentityEdit<'_> {
         request.validate().map_err(invalid)?;
         request.policy.as_deref().map_or(Ok(()), |policy| check_identity_policy(policy, self.data_format))?;
 
-        if let Some(SecretAccessKey(secret)) = &request.secret_access_key {
-            let revocation = revocation_of_key_secret(self.account, secret);
-            if load_restriction_state(self.view.reader(), self.account, &revocation)?.is_some() {
-                return Err(invalid(bulkhead_model::error_text::REVOKED_SECRET_MESSAGE.into()));
-            }
-        }
-
         // Derive the stored id from the request id, so that every retry creates the same key.
         let number = u64::try_from(self.request_id >> 64).unwrap_or_default();
         let new_stored_id =
@@ -167,31 +162,35 @@ impl IdentityEdit<'_> {
         let generated_secret = self.secret_for_new_key(&new_stored_id, cell_key)?;
         let chosen_secret = request.secret_access_key.as_ref().map(|secret| secret.0.clone());
         let id = request.access_key_id.clone().unwrap_or_else(|| new_stored_id.clone());
-        let mut record = self.new_custom_key_record(request, id.clone(), manager)?;
+        let existing = self.custom_key_record(id.as_str())?.filter(|(old_id, old)| *old.public_id(old_id) == id);
+        let present_secret = existing.as_ref().map(|(old_id, _)| self.secret_of(old_id, cell_key)).transpose()?;
+        if let Some(secret) = chosen_secret.as_ref().filter(|_| chosen_secret != present_secret) {
+            self.check_not_revoked(secret, cell_key)?;
+        }
 
+        let mut record = self.new_custom_key_record(request, id.clone(), manager)?;
         let mut stored_id = new_stored_id;
         let mut replaced_id = None;
-        let existing = self.custom_key_record(id.as_str())?.filter(|(old_id, old)| *old.public_id(old_id) == id);
-        let (secret, outcome) = match existing {
+        let (secret, outcome) = match existing.zip(present_secret.clone()) {
             None => {
                 self.check_may_create(request, &record, manager)?;
                 record.expires_at = self.limit_to_caller_expiry(record.expires_at);
                 (chosen_secret.unwrap_or_else(|| generated_secret.clone()), KeyOutcome::Created)
             }
-            Some((old_id, old)) if old_id == stored_id => {
+            Some(((old_id, old), old_secret)) if old_id == stored_id => {
                 // An earlier attempt of this request has stored the key.
                 record = old;
                 let outcome = if request.replace { KeyOutcome::Changed } else { KeyOutcome::Created };
-                (self.secret_of(&old_id, cell_key)?, outcome)
+                (old_secret, outcome)
             }
-            Some((old_id, old)) => {
+            Some(((old_id, old), old_secret)) => {
                 if !old.user.eq_ignore_ascii_case(&record.user) {
                     return Err(already_exists(&id));
                 }
                 check_may_change(&old, manager)?;
 
-                let old_secret = self.secret_of(&old_id, cell_key)?;
-                let secret = chosen_secret.unwrap_or_else(|| old_secret.clone());
+                let default_secret = if request.generate_secret { &generated_secret } else { &old_secret };
+                let secret = chosen_secret.unwrap_or_else(|| default_secret.clone());
                 let old_policy = old.custom.as_ref().and_then(|custom| custom.policy.as_ref());
                 record.is_active = old.is_active;
                 if secret == old_secret && old_policy == request.policy.as_ref() && old.expires_at == record.expires_at
@@ -226,10 +225,37 @@ impl IdentityEdit<'_> {
             let credential = cell_key.encrypt_secret(self.rng, self.account, &stored_id, &secret);
             self.changes.push(AccountConfigChange::AccessKey { key_id: stored_id, value: Some((credential, record)) });
             request.policy.as_deref().map_or(Ok(()), |policy| self.record_session_policy(policy))?;
+            // Tenants can generate any number of secrets, which would fill the record.
+            if manager == KeyManager::Operator || request.secret_access_key.is_some() {
+                self.record_secrets(present_secret.iter().chain([&secret]), cell_key)?;
+            }
         }
 
         let secret_access_key = (secret == generated_secret).then_some(SecretAccessKey(secret));
         Ok(SavedKey { key, outcome, secret_access_key })
+    }
+
+    fn check_not_revoked(&self, secret: &str, cell_key: &CellKey) -> Result<(), OpError> {
+        let view = self.view.reader();
+        let fingerprint = key_secret_fingerprint(&cell_key.account_secret(view, self.account)?, secret);
+        if restrictions::load(view, self.account)?.is_secret_revoked(fingerprint) {
+            return Err(invalid(REVOKED_SECRET_MESSAGE.into()));
+        }
+        Ok(())
+    }
+
+    /// Remembers secrets, so that the next rekey revokes them even if no key has them any more.
+    fn record_secrets<'s>(
+        &mut self,
+        key_secrets: impl Iterator<Item = &'s String>,
+        cell_key: &CellKey,
+    ) -> Result<(), OpError> {
+        let account_secret = cell_key.account_secret(self.view.reader(), self.account)?;
+        let rekey = secrets::latest_rekey(self.view.reader(), self.account)?;
+        let filters = key_secrets
+            .map(|secret| SecretFilter::new(key_secret_fingerprint(&account_secret, secret), rekey.as_ref()));
+        self.changes.push(AccountConfigChange::AddRestrictions(filters.map(Restriction::UsedKeySecrets).collect()));
+        Ok(())
     }
 
     /// Returns the details that make `record` a custom key with a generated id.

@@ -3,10 +3,12 @@
 
 use super::moves::{AccountCopier, cell_key, target_cell};
 use bulkhead_cell_index::{
+    cell_key::{account_secret_fingerprint, key_secret_fingerprint, next_account_secret},
     command::Command,
     identity::{AccountConfigChange, CustomKeyDetails, Identity, IdentityKind::User, InlinePolicy, UserAccessKey},
     ownership_gate::OwnershipGate,
     restrictions::{self, RestrictionCommand},
+    secrets::SecretCommand,
     testing::{
         TestIndex, account,
         undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
@@ -15,7 +17,7 @@ use bulkhead_cell_index::{
 use bulkhead_model::{
     AccessKeyId, ClaimId, Epoch, Timestamp,
     api::cell::ActivateCopy,
-    restrictions::{Restriction, Restrictions},
+    restrictions::{Rekey, Restriction, Restrictions},
 };
 use bulkhead_service::env::Rng;
 
@@ -294,4 +296,56 @@ fn late_revocation_disables_a_changed_key_that_kept_its_secret() {
         let is_recorded = recorded_restrictions(&copy).is_imposed(&Restriction::DisabledKey(new_id.clone()));
         assert_eq!((key.is_active, is_recorded), (!keeps_secret, keeps_secret.then_some(true)));
     }
+}
+
+fn rekey(test_index: &mut TestIndex, at: u64) {
+    let rng = Rng::from_seed(at);
+    let old_secret = cell_key().account_secret(&test_index.store, account(1)).expect("in-memory read");
+    let new_secret = next_account_secret(&rng, old_secret);
+    assert_eq!(key_secret_fingerprint(&old_secret, "a secret"), key_secret_fingerprint(&new_secret, "a secret"));
+
+    let rekey = Rekey { at: Timestamp(at), account_secret_fingerprint: account_secret_fingerprint(&new_secret) };
+    test_index.run_ok(Command::Secret(SecretCommand::ReplaceAccountSecret {
+        account: account(1),
+        secret: cell_key().encrypt_account_secret(&rng, account(1), &new_secret),
+        restrictions: vec![Restriction::Rekey(rekey)],
+    }));
+}
+
+#[test]
+fn copy_that_missed_the_latest_rekey_loses_keys_and_sessions_that_the_rekey_never_saw() {
+    let key_id = AccessKeyId::for_user(account(1), 1);
+    let session_key =
+        |index: &TestIndex| cell_key().session_key(&index.store, account(1)).expect("in-memory read").all_bytes();
+
+    for (other_rekey_at, is_missed) in [(10, false), (30, true)] {
+        let mut test_index = TestIndex::new();
+        change_key(&mut test_index, &key_id, None);
+        let mut diverged_copy = make_copy(&mut test_index);
+        activate_copy(&mut diverged_copy, Restrictions::default());
+        rekey(&mut diverged_copy, other_rekey_at);
+
+        rekey(&mut test_index, 20);
+        change_key(&mut test_index, &key_id, Some(custom_key(Timestamp(21), false)));
+        let old_session_key = session_key(&test_index);
+        let incoming = recorded_restrictions(&diverged_copy).filter(|entry, _| matches!(entry, Restriction::Rekey(_)));
+        test_index.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(incoming)));
+
+        assert_eq!(test_index.view().credential(&key_id).expect("in-memory read").is_none(), is_missed);
+        assert_eq!(session_key(&test_index) != old_session_key, is_missed);
+    }
+}
+
+#[test]
+fn rekey_deletes_temporary_root_keys() {
+    let mut test_index = TestIndex::new();
+    let keys = [AccessKeyId::for_temporary_root(account(1), 1), "BKABCDEFGHIJKLMNOPQR".parse().expect("a key id")];
+    for key in &keys {
+        let credential = cell_key().encrypt_secret(&Rng::from_seed(1), account(1), key, "a secret");
+        test_index.run_ok(Command::PutCredential { key: key.clone(), credential });
+    }
+
+    rekey(&mut test_index, 10);
+
+    assert_eq!(keys.map(|key| test_index.view().credential(&key).expect("in-memory read").is_some()), [false, true]);
 }

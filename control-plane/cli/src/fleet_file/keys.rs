@@ -59,6 +59,7 @@ fn parse_key<'a>(
         user: user.cloned(),
         access_key_id: Some(id.clone()),
         secret_access_key: secret.as_deref().map(secret_from_text),
+        generate_secret: false,
         expires_at: expires_at.transpose().map_err(|reason| account.error(&child(&path, &["expires"]), reason))?,
         policy: policy.transpose()?,
         name: key.name.clone(),
@@ -115,7 +116,7 @@ pub async fn plan(
     }
 
     let email = &account.table.email;
-    let ids: Vec<AccessKeyId> = declared.iter().map(|key| key.id.clone()).collect();
+    let mut ids: Vec<AccessKeyId> = declared.iter().map(|key| key.id.clone()).collect();
     for key in declared {
         let id = &key.id;
         let (verb, request) = match current_keys.iter().find(|current| current.access_key_id == *id) {
@@ -129,6 +130,14 @@ pub async fn plan(
                     "access key {id} no longer exists, and was skipped. Remove it from the file, or run `bulkhead \
                      {command} --key-id '{id}'` and apply the file again."
                 ));
+                continue;
+            }
+            None if has_revoked_secret(api, account_key, &key.request).await => {
+                plan.warnings.push(format!(
+                    "access key {id} was skipped, because `bulkhead account rekey` has revoked its secret. Put a new \
+                     secret into the file."
+                ));
+                ids.retain(|other| other != id);
                 continue;
             }
             None => ("create", key.request.clone()),
@@ -164,6 +173,14 @@ pub async fn plan(
     Ok(())
 }
 
+/// Whether a key cannot be created because a rekey has revoked its secret. The creation itself reports other errors,
+/// which earlier steps of the plan may prevent.
+async fn has_revoked_secret(api: &Connection, account_key: &AccountKey, request: &SetKey) -> bool {
+    let AccountKey::Existing(account) = account_key else { return false };
+    let result = dry_run(api, *account, &SetKey { policy: None, ..request.clone() }).await;
+    result.is_err_and(|error| is_revoked_secret(&error.to_string()))
+}
+
 async fn dry_run(api: &Connection, account: AccountId, request: &SetKey) -> Result<SavedKey, CliError> {
     api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &SetKey { dry_run: true, ..request.clone() }).await
 }
@@ -176,6 +193,7 @@ fn change_request(key: &DeclaredKey<'_>, current: &CustomKey, account_key: &Acco
         user: declared.user,
         access_key_id: declared.access_key_id,
         secret_access_key: declared.secret_access_key,
+        generate_secret: false,
         expires_at: if key.sets_expiry { declared.expires_at } else { current.expires_at },
         policy: new_policy
             .map(|policy| with_account_id(&policy, current.account_id))

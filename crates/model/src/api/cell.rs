@@ -640,11 +640,3 @@ pub struct RotateCellSecrets {
     pub rotation: u64,
     pub after: Option<AccountId>,
 }
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RekeyAccount {
-    /// The stored ids of custom keys whose present secrets can never be set again in this account.
-    #[serde(default)]
-    pub revoked_keys: std::collections::BTreeSet<AccessKeyId>,
-}

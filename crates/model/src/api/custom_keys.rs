@@ -36,6 +36,8 @@ pub struct SetKey {
     pub access_key_id: Option<AccessKeyId>,
     /// 8 to 1,024 bytes. If omitted, an existing key keeps its secret, and a new key gets a generated one.
     pub secret_access_key: Option<SecretAccessKey>,
+    /// Whether an existing key gets a generated secret if `secret_access_key` is omitted.
+    pub generate_secret: bool,
     /// If omitted, the key does not expire.
     pub expires_at: Option<Timestamp>,
     /// An IAM policy. The key can do only what both this policy and its owner's permissions allow.
@@ -99,6 +101,7 @@ impl CustomKey {
             user: self.user,
             access_key_id: Some(self.access_key_id),
             secret_access_key: None,
+            generate_secret: false,
             expires_at: self.expires_at,
             policy: self.policy,
             name: self.name,

@@ -222,7 +222,8 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
             .is_none_or(|existing| existing.imposed_at < entry.imposed_at),
     });
 
-    restrict_credentials(transaction, account, &new_restrictions)?;
+    let has_missed_rekey = incoming.latest_rekey() > local_restrictions.latest_rekey();
+    restrict_credentials(transaction, account, &new_restrictions, has_missed_rekey)?;
     protective_settings::reapply_settings(transaction, account, &new_restrictions)?;
     for restriction in new_restrictions.imposed() {
         if let Restriction::NewerBackup(backup_time) = restriction {
@@ -414,10 +415,12 @@ fn policy_text(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Str
     Ok(text)
 }
 
+/// After a missed rekey, all keys are deleted, because the rekey may not have seen those that only this copy has.
 fn restrict_credentials(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     new_restrictions: &Restrictions,
+    has_missed_rekey: bool,
 ) -> ApplyResult<()> {
     if new_restrictions.is_empty() {
         return Ok(());
@@ -428,7 +431,7 @@ fn restrict_credentials(
     settings.is_suspended |= new_restrictions.is_imposed(&Restriction::AccountDeletion) == Some(true);
 
     for key in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
-        let is_deleted = new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
+        let is_deleted = has_missed_rekey || new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
         let is_disabled = new_restrictions.is_imposed(&Restriction::DisabledKey(key.clone()));
         let Some(user_key) = transaction.get(&keys::identities::user_access_key(&key))? else {
             if is_deleted {

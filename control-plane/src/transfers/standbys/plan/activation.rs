@@ -75,6 +75,7 @@ pub async fn activate_copy(
             other.is_data_loss()
                 || other.blocks_all_requests()
                 || matches!(other, Restriction::ForbiddenRegion(_) | Restriction::NewerBackup(_))
+                || matches!(other, Restriction::UsedKeySecrets(_))
         }
     };
 
