@@ -10,7 +10,7 @@ use bulkhead_cell_limits::vouchers::{
     DELEGATION_POLL_PAUSE, DELEGATION_WAITERS_MAX,
 };
 use bulkhead_cell_ops::NodeContext;
-use bulkhead_cell_s3::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};
+use bulkhead_cell_s3::{GuestRoutes, VoucherKeys, VoucherTrust, VoucherTrustUpdater};
 use bulkhead_model::{
     AccountId, CellId,
     api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DELEGATIONS_PATH, DelegationRequest, DelegationResponse},
@@ -39,7 +39,8 @@ const FILE: &str = "delegations.json";
 
 /// Loads the saved delegations, and keeps them up to date until the node stops.
 pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient, jobs: &JobRunner) -> VoucherKeys {
-    let (keys, updater) = VoucherKeys::new(&config.admin_token, &config.control_plane_token);
+    let guest_routes = GuestRoutes::new(config.file.cell.clone(), control_plane.clone());
+    let (keys, updater) = VoucherKeys::new(&config.admin_token, &config.control_plane_token, guest_routes);
     let file = config.file.data.join(FILE);
     let saved = load(&file);
     updater.trust.send_replace(saved.clone());
@@ -189,7 +190,7 @@ impl DelegationFetcher {
     }
 
     async fn fetch(&self, accounts: &[AccountId]) -> Result<(), ClientError> {
-        let request = DelegationRequest { cell: self.cell.clone(), accounts: accounts.to_vec() };
+        let request = DelegationRequest { cell: self.cell.clone(), accounts: accounts.to_vec(), guest: None };
         let call = self.control_plane.call_json_idempotent(
             Method::POST,
             DELEGATIONS_PATH,

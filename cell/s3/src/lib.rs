@@ -49,7 +49,7 @@ mod xml;
 
 pub use reply::ResponseBody;
 pub use request_guards::RequestGuards;
-pub use vouchers::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};
+pub use vouchers::{GuestRoutes, VoucherKeys, VoucherTrust, VoucherTrustUpdater};
 
 use body::{ChunkVerification, IncomingBody, discard, is_discardable, read_xml_body};
 use body_declaration::BodyDeclaration;

@@ -14,7 +14,10 @@ use crate::{
     routing::publisher::RoutingPublisher,
 };
 use axum::{Extension, Json, extract::State};
-use bulkhead_model::api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DelegationRequest, DelegationResponse};
+use bulkhead_model::{
+    AccountId,
+    api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DelegationRequest, DelegationResponse},
+};
 use bulkhead_service::delegation::KeyPair;
 use std::sync::Arc;
 
@@ -26,7 +29,7 @@ async fn issue(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     Extension(authenticator): Extension<Arc<Authenticator>>,
-    JsonBody(DelegationRequest { cell, mut accounts }): JsonBody<DelegationRequest>,
+    JsonBody(DelegationRequest { cell, accounts, guest }): JsonBody<DelegationRequest>,
 ) -> ApiResult<DelegationResponse> {
     if accounts.len() > ACCOUNTS_PER_REQUEST_MAX {
         return Err(HttpError::bad_request(format!("request at most {ACCOUNTS_PER_REQUEST_MAX} accounts at a time")));
@@ -39,22 +42,26 @@ async fn issue(
         return Ok(Json(DelegationResponse::default()));
     }
 
-    if !accounts.is_empty() {
+    if !accounts.is_empty() || guest.is_some() {
         publisher.ensure_generation_started(&cx.directory).await?;
         publisher.sync_with_leader(&cx.directory).await?;
-        let table = publisher.table();
-        accounts.retain(|account| table.accounts.get(account).is_some_and(|route| route.cell == cell));
     }
+    let table = publisher.table();
+    let route_of = |account: AccountId| table.accounts.get(&account);
+    let mut routes = Vec::from_iter(accounts.into_iter().filter_map(|account| Some((account, route_of(account)?))));
+    routes.retain(|(_, route)| route.cell == cell);
+    let guest_route = guest.and_then(route_of);
 
     let mut issuers = KeyPair::all_for_control_plane(&authenticator.tokens.delegation_token);
     let issuer = issuers.next().expect("a token has a value");
     let other_issuer_keys = issuers.map(|other| other.public_key()).collect();
     let mut delegations = Vec::new();
-    if !accounts.is_empty() {
+    if !routes.is_empty() {
         let cell_key = cx.cell_admin.public_voucher_key(&cell).await?;
         let expires_at = cx.env.clock.wall_time().plus(DELEGATION_LIFETIME);
-        delegations.extend(accounts.into_iter().map(|account| issuer.delegate(account, &cell_key, expires_at)));
+        delegations
+            .extend(routes.into_iter().map(|(account, route)| issuer.delegate(account, route, &cell_key, expires_at)));
     }
 
-    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), other_issuer_keys, delegations }))
+    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), other_issuer_keys, delegations, guest_route }))
 }

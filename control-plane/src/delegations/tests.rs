@@ -17,7 +17,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 async fn fetch(fixture: &ControlPlaneFixture, cell: &str, accounts: &[&Value]) -> DelegationResponse {
-    let request = json!({"cell": cell, "accounts": accounts});
+    let request = json!({"cell": cell, "accounts": accounts, "guest": accounts.first()});
     let (status, body) = fixture.call_api_as(Some(MACHINE_TOKEN), Method::POST, DELEGATIONS_PATH, Some(request)).await;
     assert_eq!(status, StatusCode::OK, "{body}");
     serde_json::from_value(body).expect("a response")
@@ -63,11 +63,13 @@ async fn account_is_delegated_only_to_the_cell_that_it_lives_in() {
     fixture.add_cell("c2", "us-east-1", 100).await;
     let accounts = [&created["account_id"], &json!("999999999000")];
 
-    assert_eq!(fetch(&fixture, "c2", &accounts).await.delegations, []);
+    let in_other_cell = fetch(&fixture, "c2", &accounts).await;
+    assert_eq!(in_other_cell.delegations, []);
 
     let response = fetch(&fixture, "c1", &accounts).await;
     let [delegation] = &response.delegations[..] else { panic!("{response:?}") };
     let cell_key = KeyPair::for_cell(&Token::new(ADMIN_TOKEN).expect("long enough")).public_key();
     assert_eq!((&json!(delegation.account), &delegation.cell_key), (accounts[0], &cell_key));
+    assert_eq!((delegation.route.cell.as_str(), in_other_cell.guest_route.as_ref()), ("c1", Some(&delegation.route)));
     assert!(delegation::is_authentic(delegation) && response.issuer_key.as_ref() == Some(&delegation.issuer_key));
 }

@@ -4,7 +4,7 @@
 //! the signed messages must be the same in all builds.
 
 use crate::auth::Token;
-use bulkhead_model::{AccountId, Timestamp, api::delegations::Delegation};
+use bulkhead_model::{AccountId, Timestamp, api::delegations::Delegation, routing::AccountRoute};
 use ring::{
     hmac,
     signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey},
@@ -62,10 +62,18 @@ impl KeyPair {
     }
 
     /// Allows the holder of `cell_key` to vouch for `account`.
-    pub fn delegate(&self, account: AccountId, cell_key: &str, expires_at: Timestamp) -> Delegation {
-        let signature = self.sign(StatementKind::Delegation, &delegation_statement(account, cell_key, expires_at));
+    pub fn delegate(
+        &self,
+        account: AccountId,
+        route: AccountRoute,
+        cell_key: &str,
+        expires_at: Timestamp,
+    ) -> Delegation {
+        let signature =
+            self.sign(StatementKind::Delegation, &delegation_statement(account, &route, cell_key, expires_at));
         Delegation {
             account,
+            route,
             cell_key: cell_key.to_owned(),
             expires_at,
             issuer_key: self.public_key(),
@@ -82,14 +90,14 @@ pub fn is_signed_by(public_key: &str, kind: StatementKind, statement: &[u8], sig
 
 /// Whether the delegation was signed by its issuer. The caller decides whether to trust that issuer.
 pub fn is_authentic(delegation: &Delegation) -> bool {
-    let Delegation { account, cell_key, expires_at, issuer_key, signature } = delegation;
-    let statement = delegation_statement(*account, cell_key, *expires_at);
+    let Delegation { account, route, cell_key, expires_at, issuer_key, signature } = delegation;
+    let statement = delegation_statement(*account, route, cell_key, *expires_at);
     hex::decode(signature)
         .is_ok_and(|signature| is_signed_by(issuer_key, StatementKind::Delegation, &statement, &signature))
 }
 
-fn delegation_statement(account: AccountId, cell_key: &str, expires_at: Timestamp) -> Vec<u8> {
-    format!("{account} {} {cell_key}", expires_at.0).into_bytes()
+fn delegation_statement(account: AccountId, route: &AccountRoute, cell_key: &str, expires_at: Timestamp) -> Vec<u8> {
+    format!("{account} {} {} {} {cell_key}", route.cell, route.epoch.0, expires_at.0).into_bytes()
 }
 
 fn message(kind: StatementKind, statement: &[u8]) -> Vec<u8> {
@@ -99,6 +107,7 @@ fn message(kind: StatementKind, statement: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_model::Epoch;
 
     fn token(letter: &str) -> Token {
         Token::new(&letter.repeat(32)).expect("long enough")
@@ -107,13 +116,17 @@ mod tests {
     #[test]
     fn signature_covers_every_field_of_a_delegation() {
         let account = |number| AccountId::new(AccountId::FIRST + number).expect("in range");
+        let route = |cell: &str, epoch| AccountRoute { cell: cell.parse().expect("a valid name"), epoch: Epoch(epoch) };
         let other_key = KeyPair::for_cell(&token("c")).public_key();
         let cell_key = KeyPair::for_cell(&token("b")).public_key();
-        let delegation = KeyPair::for_control_plane(&token("a")).delegate(account(1), &cell_key, Timestamp(9));
+        let delegation =
+            KeyPair::for_control_plane(&token("a")).delegate(account(1), route("c1", 1), &cell_key, Timestamp(9));
         assert!(is_authentic(&delegation));
 
         for changed in [
             Delegation { account: account(2), ..delegation.clone() },
+            Delegation { route: route("c2", 1), ..delegation.clone() },
+            Delegation { route: route("c1", 2), ..delegation.clone() },
             Delegation { cell_key: other_key.clone(), ..delegation.clone() },
             Delegation { expires_at: Timestamp(10), ..delegation.clone() },
             Delegation { issuer_key: other_key, ..delegation.clone() },

@@ -160,6 +160,24 @@ def test_machine_token_neither_obtains_nor_forges_a_voucher(fleet):
     assert owner.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
 
 
+def test_cell_cannot_vouch_for_an_account_that_has_left_it(fleet):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev")
+    guest, owner = tenants(fleet)
+    owner.s3.put_bucket_policy(Bucket="far", Policy=policy(allow("s3:*", "arn:aws:s3:::far/*", Principal={"AWS": guest.id})))
+    router = RouterStandIn(fleet, owner, guest)
+    upload = ChunkedUpload(guest, "/far/key", b"vouched for by the former cell")
+    voucher = wait("a signed voucher", lambda: (text := router.ask_signer_cell(upload)[1]).startswith(b"signed.") and text)
+    body = upload.body + router.ask_signer_cell(upload, upload.body)[1]
+
+    [third_cell] = {"c1", "c2", "c3"} - {owner.cell(), guest.cell()}
+    fleet.run("account", "move", guest.id, "--to", third_cell)
+
+    wait("the former cell to be refused", lambda: router.forward(upload, voucher, body) == 503)
+    guest.s3.put_object(Bucket="far", Key="key", Body=b"from the new cell")
+    assert router.forward(upload, voucher, body) == 503
+    assert read(owner.s3, "far", "key") == b"from the new cell"
+
+
 def test_guest_needs_no_control_plane_and_keeps_its_access_after_a_move(fleet):
     guest, owner = tenants(fleet)
     owner.s3.put_bucket_policy(Bucket="far", Policy=policy(allow("s3:*", "arn:aws:s3:::far/*", Principal={"AWS": guest.id})))

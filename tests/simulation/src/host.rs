@@ -558,10 +558,13 @@ impl BootConfig {
             domains: Vec::new(),
         };
 
+        let no_control_plane =
+            bulkhead_service::client::FailoverClient::new(bulkhead_service::client::Client::new(None, None), &[]);
+        let guest_routes = bulkhead_cell_s3::GuestRoutes::new(identity.cell.clone(), no_control_plane);
         let s3 = bulkhead_cell_s3::build_service(
             node_context.clone(),
             cell_key(self.cell_index),
-            bulkhead_cell_s3::VoucherKeys::new(&token(), &token()).0,
+            bulkhead_cell_s3::VoucherKeys::new(&token(), &token(), guest_routes).0,
             request_guards,
             &identity,
         );

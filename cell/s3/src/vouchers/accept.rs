@@ -15,7 +15,7 @@ use bulkhead_cell_ops::{
     caller::CallerPolicies,
     identities::attributes::{CallerAttributes, UnknownAttributes},
 };
-use bulkhead_model::{headers, rejection::Reason};
+use bulkhead_model::{api::delegations::Delegation, headers, rejection::Reason};
 use bulkhead_policy::{Caller, Identity};
 use bulkhead_s3::{
     Call,
@@ -27,14 +27,14 @@ use std::sync::Arc;
 /// A voucher from an issuer that this node trusts. It has not been compared with the request yet.
 pub struct TrustedVoucher {
     voucher: Voucher,
-    /// The public key of the cell that signed the voucher, or `None` if the voucher was encrypted.
-    cell_key: Option<String>,
+    /// The delegation of the cell that signed the voucher, or `None` if the voucher was encrypted.
+    delegation: Option<Box<Delegation>>,
 }
 
 impl TrustedVoucher {
     /// Whether the router has appended a proof to the request's body.
     fn has_body_proof(&self, cx: &RequestContext) -> bool {
-        self.cell_key.is_some()
+        self.delegation.is_some()
             && has_signed_chunks(&cx.head.headers)
             && cx.body.is_some()
             && cx.cross_cell_copy_side.is_none()
@@ -59,6 +59,13 @@ impl S3Api {
 
         let signer_account = trusted.voucher.holder.account();
         if self.node.index.local_view().account_epoch(signer_account).map_err(OpError::from)?.is_none() {
+            if let Some(delegation) = &trusted.delegation
+                && Box::pin(self.voucher_keys.guest_routes.has_left(delegation, self.node.env.clock.now())).await
+            {
+                // The account may have moved just after the voucher was issued, so a retry can succeed.
+                tracing::warn!(account = %signer_account, cell = %delegation.route.cell, "a former cell has vouched for an account");
+                return Err(OpError::Overloaded(Reason::AccountMoving).into());
+            }
             return Ok(Some(trusted));
         }
 
@@ -70,15 +77,15 @@ impl S3Api {
         const MESSAGE: &str = "This cell cannot verify the signature of an account in another cell.";
         let now = self.node.env.clock.wall_time();
         let opened = match Voucher::verify(text, scope, now) {
-            Some((voucher, delegation)) => Some((
-                TrustedVoucher { voucher, cell_key: Some(delegation.cell_key) },
-                Scheme::Signed { issuer_key: delegation.issuer_key },
-            )),
+            Some((voucher, delegation)) => {
+                let scheme = Scheme::Signed { issuer_key: delegation.issuer_key.clone() };
+                Some((TrustedVoucher { voucher, delegation: Some(delegation.into()) }, scheme))
+            }
             None => self
                 .voucher_keys
                 .shared_key()
                 .and_then(|key| Voucher::decrypt(text, &key, scope, now))
-                .map(|voucher| (TrustedVoucher { voucher, cell_key: None }, Scheme::SharedKey)),
+                .map(|voucher| (TrustedVoucher { voucher, delegation: None }, Scheme::SharedKey)),
         };
         let Some((voucher, scheme)) = opened else {
             tracing::warn!(access_key = scope.access_key, "the voucher of another cell is invalid or has expired");
@@ -141,7 +148,7 @@ fn compare_with_request(
     trusted: &TrustedVoucher,
 ) -> Result<ChunkVerification, Error> {
     let verifier = trusted.voucher.verifier;
-    let Some(cell_key) = &trusted.cell_key else {
+    let Some(delegation) = &trusted.delegation else {
         let key = signature.verify_with_signing_key(verifier, &cx.head)?;
         return Ok(ChunkVerification::WithKey(key, signature.signature.clone()));
     };
@@ -156,5 +163,5 @@ fn compare_with_request(
     if signature.request_digest(&cx.head)? != verifier {
         return Err(Code::SignatureDoesNotMatch.into());
     }
-    Ok(ChunkVerification::WithProof(Box::new(BodyProofCheck::new(cell_key.clone(), verifier))))
+    Ok(ChunkVerification::WithProof(Box::new(BodyProofCheck::new(delegation.cell_key.clone(), verifier))))
 }

@@ -226,8 +226,13 @@ mod tests {
         let [own_cell, other_cell] = ["a", "b"].map(|letter| KeyPair::for_cell(&token(letter)));
         let [own_account, other_account] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
         let control_plane = KeyPair::for_control_plane(&token("c"));
-        let own_delegation = control_plane.delegate(own_account, &own_cell.public_key(), Timestamp(8));
-        let other_delegation = control_plane.delegate(other_account, &other_cell.public_key(), Timestamp(8));
+        let route = |cell: &str| bulkhead_model::routing::AccountRoute {
+            cell: cell.parse().expect("a valid name"),
+            epoch: bulkhead_model::Epoch(1),
+        };
+        let own_delegation = control_plane.delegate(own_account, route("c1"), &own_cell.public_key(), Timestamp(8));
+        let other_delegation =
+            control_plane.delegate(other_account, route("c2"), &other_cell.public_key(), Timestamp(8));
         let is_accepted = |account, delegation: &Delegation, now| {
             let text = voucher(Identity::Root(account)).sign(&own_cell, delegation);
             Voucher::verify(text.as_bytes(), &scope(), Timestamp(now)).is_some()

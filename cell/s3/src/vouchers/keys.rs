@@ -1,6 +1,6 @@
 //! The keys and delegations with which a node issues and accepts vouchers.
 
-use super::encoding::SharedKey;
+use super::{GuestRoutes, encoding::SharedKey};
 use bulkhead_cell_limits::vouchers::{
     DELEGATION_REMAINING_MIN, DELEGATION_WAIT_TIMEOUT, DELEGATION_WAITERS_MAX, PREVIOUS_SCHEME_GRACE,
 };
@@ -92,6 +92,7 @@ pub struct VoucherKeys {
     machine_token: Token,
     trust: watch::Receiver<VoucherTrust>,
     update_requests: mpsc::Sender<oneshot::Sender<()>>,
+    pub(super) guest_routes: GuestRoutes,
 }
 
 /// The means by which a background task keeps a node's [`VoucherTrust`] up to date.
@@ -102,14 +103,13 @@ pub struct VoucherTrustUpdater {
 }
 
 impl VoucherKeys {
-    pub fn new(admin_token: &Token, machine_token: &Token) -> (Self, VoucherTrustUpdater) {
+    pub fn new(admin_token: &Token, machine_token: &Token, guest_routes: GuestRoutes) -> (Self, VoucherTrustUpdater) {
         let (trust_sender, trust) = watch::channel(VoucherTrust::default());
         let (update_requests, requests) = mpsc::channel(DELEGATION_WAITERS_MAX);
         let updater = VoucherTrustUpdater { trust: trust_sender, requests };
-        (
-            Self { admin_token: admin_token.clone(), machine_token: machine_token.clone(), trust, update_requests },
-            updater,
-        )
+        let admin_token = admin_token.clone();
+        let machine_token = machine_token.clone();
+        (Self { admin_token, machine_token, trust, update_requests, guest_routes }, updater)
     }
 
     /// Returns the cell's key pairs, starting with the current one.
@@ -142,6 +142,7 @@ impl VoucherKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_model::{Epoch, routing::AccountRoute};
     use std::time::Duration;
 
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
@@ -154,6 +155,7 @@ mod tests {
     fn response(issuer_key: &str, lifetime: Duration) -> DelegationResponse {
         let delegation = Delegation {
             account: account(),
+            route: AccountRoute { cell: "c1".parse().expect("a valid name"), epoch: Epoch(1) },
             cell_key: "cell".into(),
             expires_at: NOW.plus(lifetime),
             issuer_key: issuer_key.into(),

@@ -12,10 +12,12 @@
 mod accept;
 mod body_proof;
 mod encoding;
+mod guest_routes;
 mod issue;
 mod keys;
 
 pub use body_proof::BodyProofCheck;
 #[cfg(any(test, fuzzing))]
 pub use encoding::fuzz;
+pub use guest_routes::GuestRoutes;
 pub use keys::{VoucherKeys, VoucherTrust, VoucherTrustUpdater};

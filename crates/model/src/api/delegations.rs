@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::{AccountId, CellId, Timestamp};
+use crate::{AccountId, CellId, Timestamp, routing::AccountRoute};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,8 @@ pub const ACCOUNTS_PER_REQUEST_MAX: usize = 500;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Delegation {
     pub account: AccountId,
+    /// The account's route when the delegation was issued.
+    pub route: AccountRoute,
     /// The public key of the account's cell.
     pub cell_key: String,
     pub expires_at: Timestamp,
@@ -28,6 +30,9 @@ pub struct Delegation {
 pub struct DelegationRequest {
     pub cell: CellId,
     pub accounts: Vec<AccountId>,
+    /// An account of another cell, whose voucher the node has received.
+    #[serde(default)]
+    pub guest: Option<AccountId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -40,4 +45,7 @@ pub struct DelegationResponse {
     pub other_issuer_keys: Vec<String>,
     /// The delegations of those requested accounts that are routed to the cell.
     pub delegations: Vec<Delegation>,
+    /// The current route of the requested guest, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest_route: Option<AccountRoute>,
 }
