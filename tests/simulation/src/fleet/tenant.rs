@@ -2,7 +2,7 @@
 //! listener, which only routers normally use.
 
 use super::{
-    features::endpoints,
+    features::{endpoints, rekeys},
     history::{ObjectWrite, Outcome},
     programs::{CellNumber, ENDPOINT_PORT, REGIONS, ROUTER_HOSTS, cell_number},
     run::Fleet,
@@ -18,19 +18,28 @@ use futures::StreamExt as _;
 use http::{HeaderMap, Method};
 use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
-use std::{convert::Infallible, fmt, net::SocketAddr, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    convert::Infallible,
+    fmt,
+    net::SocketAddr,
+    time::Duration,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 pub struct Tenant {
     pub id: AccountId,
-    pub signer: Signer,
+    /// The id and the secret of the key with which the tenant signs. They change only in accounts that are rekeyed.
+    pub root_key: RefCell<(String, String)>,
+    pub key_renewed_at: Cell<u64>,
+    pub running_rekeys: Cell<usize>,
 }
 
 impl From<CreatedAccount> for Tenant {
     fn from(CreatedAccount { account_id, access_key_id, secret_access_key, .. }: CreatedAccount) -> Self {
-        let signer = Signer { region: REGIONS[0].into(), access_key_id: access_key_id.to_string(), secret_access_key };
-        Self { id: account_id, signer }
+        let root_key = RefCell::new((access_key_id.to_string(), secret_access_key));
+        Self { id: account_id, root_key, key_renewed_at: Cell::new(0), running_rekeys: Cell::new(0) }
     }
 }
 
@@ -191,8 +200,25 @@ impl Fleet {
         &self.tenants.get().expect("the accounts are set up")[account]
     }
 
-    /// Sends a request without recording it.
+    /// Sends a request without recording it. While a rekey leaves the tenant without a root key, the account counts as
+    /// unavailable.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
+        let is_key_lost =
+            |reply: &Reply| request.credentials.is_none() && rekeys::has_lost_root_key(self, account, reply);
+        let reply = self.send_once(account, request.clone()).await;
+        if !is_key_lost(&reply) || matches!(Box::pin(self.fetch_account(account)).await, Ok(None)) {
+            return reply;
+        }
+
+        // A node that is asked directly also lacks the key if the account is in another cell.
+        if !matches!(request.entry_point, EntryPoint::RouterOrNode(host) if !ROUTER_HOSTS.contains(&host)) {
+            Box::pin(rekeys::renew_root_key(self, account)).await;
+        }
+        let reply = self.send_once(account, request.clone()).await;
+        if is_key_lost(&reply) { Reply { status: 503, ..reply } } else { reply }
+    }
+
+    async fn send_once(&self, account: usize, request: Request) -> Reply {
         let Request { service, method, target, mut headers, body, entry_point, credentials, body_delay, parse_outcome } =
             request;
         let destination = entry_point.address();
@@ -203,13 +229,10 @@ impl Fleet {
         let invocation_id =
             matches!(entry_point, EntryPoint::CellEndpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
         headers.extend(invocation_id.clone().map(|invocation_id| ("amz-sdk-invocation-id", invocation_id)));
-        let override_signer = credentials.map(|(access_key_id, secret_access_key)| Signer {
-            region: REGIONS[0].into(),
-            access_key_id,
-            secret_access_key,
-        });
 
-        let signer = override_signer.as_ref().unwrap_or(&self.tenant(account).signer);
+        let (access_key_id, secret_access_key) =
+            credentials.unwrap_or_else(|| self.tenant(account).root_key.borrow().clone());
+        let signer = Signer { region: REGIONS[0].into(), access_key_id, secret_access_key };
         let now = self.env.clock.wall_time();
         let signature_headers =
             signer.sign_for_service(service, (&method, path, query), &headers, &body, now).expect("valid headers");

@@ -108,7 +108,7 @@ impl Feature for Accounts {
                 // A directory recovery does not resume an interrupted purge. That purge has already disabled the
                 // account's keys, so enable them again too.
                 AccountState::Suspended if history().has_event_since(0, account, &["purge", "delete-account"]) => {
-                    let key = &fleet.tenant(account).signer.access_key_id;
+                    let key = fleet.tenant(account).root_key.borrow().0.clone();
                     fleet.run_cli_and_record("resume", account, format!("account resume {id}")).await;
                     fleet.run_cli_and_record("resume", account, format!("key enable {id} {key}")).await;
                 }

@@ -35,6 +35,7 @@ mod operator_revocations;
 mod outages;
 mod queues;
 mod recovery;
+pub mod rekeys;
 mod replication;
 mod revocations;
 mod rewind;
@@ -90,6 +91,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(standalone::Standalone),
         Box::<imports::Imports>::default(),
         Box::new(secrets::SecretRotation),
+        Box::<rekeys::Rekeys>::default(),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! Revocations in the fleet simulation: tenants revoke keys, policies and share links, and the operator replaces and
 //! deletes keys with chosen ids. None may work again while any record of the revocation survives.
 
-use super::{Action, Actor, Feature, Invariant, objects};
+use super::{Action, Actor, Feature, Invariant, objects, rekeys};
 use crate::fleet::{
     oracle,
     programs::write_file,
@@ -170,6 +170,7 @@ impl Feature for Revocations {
             return;
         }
 
+        let may_be_rekeyed = rekeys::may_be_rekeyed(fleet, ACCOUNT);
         let grants = self.0.borrow().clone();
         for GrantedAccess { name, access_test_request, search_text, directory_text, .. } in grants {
             let revocation_attempts = Vec::from_iter(
@@ -177,7 +178,7 @@ impl Feature for Revocations {
             );
             let reply = fleet.send_with_retries(ACCOUNT, access_test_request).await;
             if revocation_attempts.is_empty() {
-                fleet.require(reply.status != 403, Invariant::WritesReadable, || {
+                fleet.require(reply.status != 403 || may_be_rekeyed, Invariant::WritesReadable, || {
                     format!("{name} was not revoked: {reply}")
                 });
             } else if let Some(revocation_event) = revocation_attempts.iter().find(|event| event.is_success())
@@ -186,7 +187,8 @@ impl Feature for Revocations {
                 let is_rejected = !reply.text().contains("NoSuchKey");
                 fleet.require(is_rejected, Invariant::RevokedStaysRevoked, || format!("{name} works again: {reply}"));
                 oracle::check_revocation_recorded_twice(fleet, revocation_event, async || {
-                    oracle::is_in_directory(fleet, &directory_text).await
+                    // A copy that has missed a rekey loses its keys without a record for each.
+                    may_be_rekeyed || oracle::is_in_directory(fleet, &directory_text).await
                 })
                 .await;
 

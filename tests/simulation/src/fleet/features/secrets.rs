@@ -31,7 +31,10 @@ impl Feature for SecretRotation {
         let keys = fs::read_to_string(&file).expect("the cell has a key");
         fs::write(&file, format!("{:064x}\n{keys}", fleet.now_ms() * 1_000 + keys.lines().count() as u64))
             .expect("writable");
-        bulkhead_service::reload::reload_all().expect("valid files");
+        if let Err(error) = bulkhead_service::reload::reload_all() {
+            // The token of a cell that was removed is gone.
+            assert!(error.contains("admin.token cannot be read"), "{error}");
+        }
 
         fleet.run_cli_and_record(ROTATE_STEP, None, "secret rotate transfer-keys --wait 0".into()).await;
     }

@@ -35,6 +35,18 @@ pub fn may_still_serve_after_rollback(history: &History, account: usize, cell: O
     history.rollbacks(account).any(|(rollback, _)| rollback.target_cell != cell)
 }
 
+/// Whether both records of a completed rekey, in the directory and in the account's cell, may have been destroyed. A
+/// purge deletes the cell's record.
+pub fn may_have_lost_rekey(history: &History, rekey: &Event) -> bool {
+    let has_event = |kind| history.has_event_since(rekey.started_at, rekey.account.expect("one account"), &[kind]);
+    has_event("recover") && (history.has_cell_loss_affecting(rekey) || has_event("purge"))
+}
+
+/// Whether the only cell that knew a secret, which was set at `set_at`, may have been destroyed before the rekey.
+pub fn may_have_forgotten_secret(history: &History, set_at: u64, rekey: &Event) -> bool {
+    history.lost_cells.values().any(|lost_at| (set_at - CLOCK_SKEW_MS..=rekey.ended_at).contains(lost_at))
+}
+
 /// Whether the account's undo log may be incomplete. Standbys and backups do not contain the undo log, so it is lost in
 /// a forced failover or a restore.
 pub fn may_lack_undo_log(history: &History, account: usize) -> bool {

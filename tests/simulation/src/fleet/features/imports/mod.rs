@@ -28,7 +28,6 @@ const TENANT_PUT: &str = "put-during-import";
 
 /// The start of the names of imported buckets. Only this feature checks their versions.
 pub const BUCKET_PREFIX: &str = "imported-";
-const SECRET: &str = "the secret of the import key";
 /// The date of the first imported version, in January 2015.
 const FIRST_DATE_MS: u64 = 1_420_100_000_000;
 /// The key to which the tenant writes, and the version id that the tenant tries to choose.
@@ -187,8 +186,14 @@ fn key_id(account: usize) -> String {
     format!("{KEY_ID_PREFIX}{account}")
 }
 
+/// Each key has its own secret, because a rekey revokes the ones that were used.
+fn secret(key_id: &str) -> String {
+    format!("the secret of {key_id}")
+}
+
 fn signed_by(key_id: String, mut request: Request) -> Request {
-    request.credentials = Some((key_id, SECRET.to_owned()));
+    let secret = secret(&key_id);
+    request.credentials = Some((key_id, secret));
     request
 }
 
@@ -203,7 +208,7 @@ fn state_request(account: usize, is_open: bool) -> Request {
 }
 
 async fn create_key(fleet: &Fleet, account: usize, key_id: &str) {
-    write_file("secrets/import", SECRET);
+    write_file("secrets/import", &secret(key_id));
     let command_line =
         format!("key create {} --key-id {key_id} --secret-file secrets/import", fleet.account_id(account));
     let result = fleet.run_cli(&command_line).await;
