@@ -184,6 +184,14 @@ pub const BLOB_GC_START_PERCENT: u64 = 30;
 pub const BLOB_GC_STOP_PERCENT: u64 = 15;
 /// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
 pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
+/// A range is compacted if an iterator must skip more than this many entries to get past its deleted keys.
+pub const DELETED_RUN_ENTRIES_MAX: u64 = 4_096;
+/// One in this many deletions is checked for such a run, and this many samples wait for the check at most.
+pub const DELETIONS_PER_SAMPLE: u64 = 256;
+pub const DELETION_SAMPLES_MAX: usize = 4_096;
+/// The shortest pause between two checks. After a compaction, the pause is at least this many times its duration.
+pub const DELETED_RUN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub const DELETED_RUN_PAUSE_FACTOR: u32 = 8;
 /// The bytes of a checkpoint that are verified without a pause.
 pub const CHECKPOINT_VERIFY_STEP_BYTES: usize = 4 << 20;
 /// The time from startup to the first scrub of the state, and between two scrubs.

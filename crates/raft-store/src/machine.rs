@@ -14,6 +14,8 @@ pub struct StateColumnFamily {
     pub name: &'static str,
     /// Whether large values are kept in RocksDB blob files instead of SST files.
     pub has_large_values: bool,
+    /// Whether tenants list ranges of its keys. The store then removes long runs of deleted keys promptly.
+    pub is_listed: bool,
 }
 
 /// One change of the state. The mutations of one command are applied atomically.

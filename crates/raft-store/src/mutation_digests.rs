@@ -69,7 +69,7 @@ mod tests {
         let digests_of = |first_index: u64, altered_index: u64| {
             let mut digests = MutationDigests::default();
             for index in first_index..3 * ENTRIES_PER_DIGEST + 1 {
-                let family = StateColumnFamily { index: 0, name: "keys", has_large_values: false };
+                let family = StateColumnFamily { index: 0, name: "keys", has_large_values: false, is_listed: false };
                 let value = vec![u8::from(index == altered_index)];
                 digests.add(index, entry_digest(&[Mutation::Put { family, key: index.to_be_bytes().into(), value }]));
             }

@@ -128,7 +128,7 @@ pub(crate) async fn open(
     };
 
     let server = Arc::new(server);
-    let restart_token = start_damage_checks(&server, peer_rpc.clone(), rebuild_failed, &stop_token);
+    let restart_token = start_state_maintenance(&server, peer_rpc.clone(), rebuild_failed, &stop_token);
     let (status_sender, status) = watch::channel(RaftStatus::default());
     let monitor = RaftMonitor {
         raft: raft.clone(),
@@ -164,9 +164,9 @@ pub(crate) async fn open(
     })
 }
 
-/// Starts the background tasks that detect damage to the stored state. Returns a token that is cancelled when the node
-/// should restart to rebuild its state.
-fn start_damage_checks(
+/// Starts the background tasks that compact the stored state and detect damage to it. Returns a token that is cancelled
+/// when the node should restart to rebuild its state.
+fn start_state_maintenance(
     server: &Arc<PeerServer>,
     peer_rpc: PeerRpc,
     rebuild_failed: bool,
@@ -179,6 +179,9 @@ fn start_damage_checks(
     let tasks = &server.leader_ops.env.tasks;
     tasks
         .spawn("replica.scrub", stop_token.clone().run_until_cancelled_owned(scrub::run(Arc::clone(server))).map(drop));
+    let store = Arc::clone(&server.leader_ops.format_gate.store);
+    let compact = crate::store::deleted_runs::run(store, server.leader_ops.env.clone());
+    tasks.spawn("replica.compact", stop_token.clone().run_until_cancelled_owned(compact).map(drop));
     let compare_digests = divergence::run(Arc::clone(server), peer_rpc.clone());
     tasks.spawn("replica.digests", stop_token.clone().run_until_cancelled_owned(compare_digests).map(drop));
 

@@ -24,7 +24,8 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{Cursor, StateColumnFamily, StoreError};
 
 /// The column family for accounts.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "accounts", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 0, name: "accounts", has_large_values: false, is_listed: false };
 
 const RECORD: u8 = AccountRowType::Record as u8;
 const TOTALS: u8 = AccountRowType::Totals as u8;

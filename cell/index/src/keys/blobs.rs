@@ -10,7 +10,8 @@ use crate::{bookkeeping::BlobState, record::BlobId};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for the states of blobs.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 7, name: "blobs", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 7, name: "blobs", has_large_values: false, is_listed: false };
 
 /// The row that stores the state of this blob.
 pub fn row(blob: BlobId) -> Row<BlobState> {

@@ -44,7 +44,8 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for buckets and their settings.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 2, name: "buckets", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 2, name: "buckets", has_large_values: false, is_listed: false };
 
 const BY_NAME: u8 = BucketRowType::ByName as u8;
 const BY_OWNER: u8 = BucketRowType::ByOwner as u8;

@@ -17,7 +17,8 @@ use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for access keys.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "credentials", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 1, name: "credentials", has_large_values: false, is_listed: false };
 
 pub const BY_ACCESS_KEY: u8 = CredentialRowType::Credential as u8;
 const BY_ACCOUNT: u8 = CredentialRowType::ByAccount as u8;

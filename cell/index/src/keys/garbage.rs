@@ -11,7 +11,8 @@ use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for unreferenced blobs.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 8, name: "garbage", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 8, name: "garbage", has_large_values: false, is_listed: false };
 
 /// The row of a blob that lost its last reference at `released_at`.
 pub fn row(released_at: Timestamp, blob: BlobId) -> Row<Segment> {

@@ -9,7 +9,8 @@ use crate::record::BlobId;
 use bulkhead_raft_store::StateColumnFamily;
 
 /// The column family for the bodies of objects that are small enough to be stored in the index.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 11, name: "inline", has_large_values: true };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 11, name: "inline", has_large_values: true, is_listed: false };
 
 /// The key of this blob's body.
 pub fn key(blob: BlobId) -> Vec<u8> {

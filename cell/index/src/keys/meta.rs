@@ -39,7 +39,8 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for the state of the cell as a whole.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 12, name: "meta", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 12, name: "meta", has_large_values: false, is_listed: false };
 
 const CELL_STATE: u8 = 1;
 const OPEN_UPLOAD_EPOCH: u8 = 2;

@@ -15,7 +15,7 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// A column family for mixed records, stored under the name `replays`. It holds recorded outcomes and, under other
 /// prefixes, the rows of change feeds, undo logs and other features.
 pub const MIXED_RECORDS_FAMILY: StateColumnFamily =
-    StateColumnFamily { index: 9, name: "replays", has_large_values: false };
+    StateColumnFamily { index: 9, name: "replays", has_large_values: false, is_listed: false };
 
 const OUTCOME_BY_REQUEST: u8 = 1;
 const OUTCOME_BY_AGE: u8 = 2;

@@ -10,7 +10,8 @@ use crate::record::{BucketId, Object};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for current objects.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 3, name: "objects", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 3, name: "objects", has_large_values: false, is_listed: true };
 
 /// The row of the current object with this key.
 pub fn row(bucket: BucketId, key: &str) -> Row<Object> {

@@ -10,7 +10,8 @@ use crate::bookkeeping::OutboxMessage;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for undelivered messages.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 10, name: "outbox", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 10, name: "outbox", has_large_values: false, is_listed: false };
 
 /// The row of the message with this sequence number.
 pub fn row(sequence: u64) -> Row<OutboxMessage> {

@@ -9,7 +9,8 @@ use crate::record::{BucketId, Part, UploadId};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for uploaded parts.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 6, name: "parts", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 6, name: "parts", has_large_values: false, is_listed: false };
 
 /// A part of an upload.
 pub fn row(bucket: BucketId, key: &str, upload_id: UploadId, number: u16) -> Row<Part> {

@@ -10,7 +10,8 @@ use crate::record::{BucketId, Upload, UploadId};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for multipart uploads.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 5, name: "uploads", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 5, name: "uploads", has_large_values: false, is_listed: true };
 
 const NAME_IN_ERRORS: &str = "an upload's key";
 

@@ -16,7 +16,8 @@ use crate::{
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for noncurrent versions and delete markers.
-pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 4, name: "versions", has_large_values: false };
+pub const FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 4, name: "versions", has_large_values: false, is_listed: true };
 
 const NAME_IN_ERRORS: &str = "a version's key";
 const POINTER: u8 = 0;

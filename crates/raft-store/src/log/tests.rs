@@ -28,7 +28,7 @@ struct NoopMachine;
 
 impl StateMachine for NoopMachine {
     fn families(&self) -> &'static [StateColumnFamily] {
-        &[StateColumnFamily { index: 0, name: "f", has_large_values: false }]
+        &[StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false }]
     }
 
     fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {

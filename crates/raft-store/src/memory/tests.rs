@@ -21,7 +21,7 @@ use openraft::{
 use std::sync::Arc;
 use tempfile::TempDir;
 
-const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false };
+const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false };
 
 struct NoopMachine;
 

@@ -25,7 +25,8 @@ use openraft::{
 };
 use tempfile::TempDir;
 
-const LARGE_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "large", has_large_values: true };
+const LARGE_VALUES_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 0, name: "large", has_large_values: true, is_listed: false };
 static FAMILIES: [StateColumnFamily; 1] = [LARGE_VALUES_FAMILY];
 
 fn log_id(index: u64) -> LogId {

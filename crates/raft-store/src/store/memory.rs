@@ -28,7 +28,7 @@ const STATE_FILE: &str = "STATE";
 const DATABASE_NUMBER_FILE: &str = "LIVE";
 /// This crate's internal column family. Its index is above those of all families of a state machine.
 const INTERNAL_FAMILY: StateColumnFamily =
-    StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false };
+    StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false, is_listed: false };
 
 /// An open database in memory.
 pub(crate) struct MemoryDatabase {

@@ -24,6 +24,7 @@
 
 mod blob_gc;
 mod damage_marker;
+pub(crate) mod deleted_runs;
 mod engine;
 pub(crate) mod files;
 mod memory;

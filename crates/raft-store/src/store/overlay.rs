@@ -283,7 +283,8 @@ mod tests {
     use crate::memory::MemoryStore;
     use proptest::prelude::*;
 
-    const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false };
+    const FAMILY: StateColumnFamily =
+        StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false };
 
     fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
         let key = prop::collection::vec(0_u8..4, 0..3);

@@ -6,6 +6,7 @@
 use super::{
     AppliedState, DamageMarker,
     blob_gc::BlobGcSwitch,
+    deleted_runs::DeletionSamples,
     engine::{OpenMode, StoreMemoryUsage, WriteStallPolicy},
     files::{self, DeletableDir},
     options,
@@ -43,6 +44,7 @@ pub(crate) struct RocksDatabase {
     dir: DeletableDir,
     cache: Cache,
     blob_gc_switches: Vec<BlobGcSwitch>,
+    pub(super) deletion_samples: DeletionSamples,
     pub damage_marker: DamageMarker,
 }
 
@@ -76,6 +78,7 @@ impl RocksDatabase {
             dir: DeletableDir::new(dir),
             cache,
             blob_gc_switches: BlobGcSwitch::for_families(families),
+            deletion_samples: DeletionSamples::default(),
             damage_marker,
         })
     }
@@ -165,6 +168,7 @@ impl RocksDatabase {
     /// Adds a deletion to a batch.
     pub fn delete(&self, batch: &mut WriteBatch, family: StateColumnFamily, key: &[u8]) -> Result<(), StoreError> {
         batch.delete_cf(family_handle(&self.db, family.name)?, key);
+        self.deletion_samples.record(family, key);
         Ok(())
     }
 

@@ -6,8 +6,10 @@ use openraft::impls::leader_id_adv::LeaderId;
 use rocksdb::{BlockBasedOptions, DB, Options};
 use tempfile::TempDir;
 
-const SMALL_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "plain", has_large_values: false };
-const LARGE_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "large", has_large_values: true };
+const SMALL_VALUES_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 0, name: "plain", has_large_values: false, is_listed: true };
+const LARGE_VALUES_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 1, name: "large", has_large_values: true, is_listed: false };
 static FAMILIES: [StateColumnFamily; 2] = [SMALL_VALUES_FAMILY, LARGE_VALUES_FAMILY];
 
 fn open(dir: &TempDir) -> Store {
@@ -109,6 +111,44 @@ fn write_many_keys_and_compact(store: &Store, key_count: u64) {
         None::<&[u8]>,
         None::<&[u8]>,
     );
+}
+
+#[test]
+fn long_run_of_deleted_keys_is_compacted_and_scattered_ones_are_not() {
+    for is_on_disk in [false, true] {
+        let dir = TempDir::new().expect("a directory");
+        let store = open(&dir);
+        let database = store.database();
+        let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+        let key = |number: u64| number.to_be_bytes().to_vec();
+        let write = |numbers: Vec<u64>, is_deletion: bool| {
+            let mut batch = database.new_batch();
+            for key in numbers.into_iter().map(key) {
+                match is_deletion {
+                    true => database.delete(&mut batch, SMALL_VALUES_FAMILY, &key),
+                    false => database.put(&mut batch, SMALL_VALUES_FAMILY, &key, b"value"),
+                }
+                .expect("the column family exists");
+            }
+            database.commit(batch, &log_id(1), None, None, WriteStallPolicy::Wait).expect("written");
+        };
+        if is_on_disk {
+            write_many_keys_and_compact(&store, 30_000);
+        } else {
+            write((0..30_000).collect(), false);
+        }
+
+        write((20_000..30_000).step_by(2).collect(), true);
+        assert!(!rocks.compact_next_deleted_run().expect("readable"));
+
+        write((1..10_000).collect(), true);
+        let family = rocks.db().cf_handle(SMALL_VALUES_FAMILY.name).expect("the column family exists");
+        let nearby_keys = || rocks.live_neighbours(family, &key(5_000), 1).ok();
+        assert_eq!(nearby_keys(), None);
+        assert!(rocks.compact_next_deleted_run().expect("readable"));
+        assert_eq!(nearby_keys(), Some([Some(key(0)), Some(key(10_000))]));
+        assert!(!rocks.compact_next_deleted_run().expect("readable"));
+    }
 }
 
 #[test]

@@ -32,7 +32,8 @@ use tokio::{net::TcpSocket, time::Instant};
 
 /// The timeout of all operations in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-pub const KEYS_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "keys", has_large_values: true };
+pub const KEYS_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: 0, name: "keys", has_large_values: true, is_listed: false };
 /// The format version of the commands that [`put_command_in_newer_format`] returns.
 pub const NEWER_FORMAT: u8 = 2;
 pub const PINNED_ENTRIES_MAX: u64 = 4_000;
