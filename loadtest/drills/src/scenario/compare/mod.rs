@@ -15,10 +15,10 @@ use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
 pub struct CompareOptions {
-    /// http://HOST:PORT of side A, or the data directory of a fleet on this machine
+    /// http://HOST:PORT of each node of side A, separated by commas, or the data directory of a fleet on this machine
     #[arg(long)]
     a: String,
-    /// http://HOST:PORT of side B, or the data directory of a fleet on this machine
+    /// http://HOST:PORT of each node of side B, separated by commas, or the data directory of a fleet on this machine
     #[arg(long)]
     b: String,
     #[arg(long, default_value = "A")]

@@ -3,7 +3,7 @@
 use crate::service_under_test::read_dev_env;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Credentials, S3Target, create_first_bucket},
+    client::{Credentials, S3Target, TargetError, create_first_bucket},
     clock,
     compare::ComparedService,
     fleet::{LocalCluster, binaries_dir},
@@ -16,7 +16,7 @@ use std::{
 /// The command-line options of a side.
 #[derive(Debug, Clone, Default)]
 pub struct SideOptions {
-    /// `http://HOST:PORT`, or the data directory of a fleet on this machine.
+    /// One or more of `http://HOST:PORT`, or the data directory of a fleet on this machine.
     pub location: String,
     pub name: Option<String>,
     pub access_key_id: Option<String>,
@@ -44,7 +44,7 @@ pub async fn connect(options: SideOptions, side_letter: char) -> anyhow::Result<
             region: options.region.clone().unwrap_or_else(|| "us-east-1".to_owned()),
         };
 
-        (Arc::new(S3Target::new(&options.location, credentials)?), options.pids, options.data_dir)
+        (Arc::new(target_for_endpoints(&options.location, credentials)?), options.pids, options.data_dir)
     } else {
         connect_to_local_fleet(Path::new(&options.location), options.pids)
             .await
@@ -56,6 +56,17 @@ pub async fn connect(options: SideOptions, side_letter: char) -> anyhow::Result<
         .await
         .with_context(|| format!("side {side_letter}, {}", target.endpoint()))?;
     Ok(ComparedService { name, target, bucket, server_pids: pids, data_dir })
+}
+
+/// Returns a target that spreads its clients over the endpoints, which are separated by commas.
+fn target_for_endpoints(endpoints: &str, credentials: Credentials) -> Result<S3Target, TargetError> {
+    if !endpoints.contains(',') {
+        return S3Target::new(endpoints, credentials);
+    }
+
+    let resolve = |endpoint| S3Target::new(endpoint, credentials.clone()).map(|target| target.address());
+    let addresses: Vec<_> = endpoints.split(',').map(resolve).collect::<Result<_, _>>()?;
+    S3Target::for_nodes(&addresses, credentials)
 }
 
 type TargetPidsAndDataDir = (Arc<S3Target>, Vec<u32>, Option<PathBuf>);

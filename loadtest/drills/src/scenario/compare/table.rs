@@ -33,7 +33,7 @@ pub fn header(a_name: &str, b_name: &str) -> String {
 pub fn footer() -> &'static str {
     "Rates are per second, of what the case counts; geometric means of the windows. `!` marks a side whose later \
      windows differ from its earlier ones by more than 15%: the machine changed meanwhile. Flushes and bytes are the \
-     device's, whoever caused them."
+     device's, whoever caused them. A ratio is invalid if a request failed or was refused."
 }
 
 /// Formats one row.
@@ -41,7 +41,9 @@ pub fn format_row(comparison: &Comparison) -> String {
     let a = MeanMetrics::from_windows(&comparison.windows_a);
     let b = MeanMetrics::from_windows(&comparison.windows_b);
     let ratio = comparison.ratio.map_or("-".to_owned(), |ratio| {
-        if ratio.high.is_finite() {
+        if comparison.windows_a.iter().chain(&comparison.windows_b).any(|window| !window.errors.is_empty()) {
+            "invalid".to_owned()
+        } else if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)
         } else {
             format!("{:.2} [one pair]", ratio.ratio)
