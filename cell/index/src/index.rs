@@ -11,9 +11,9 @@ use super::{
     upload_epochs::{BlobLease, OpenEpochRequest, UploadEpochs},
     view::IndexView,
 };
-use crate::ownership_gate::OwnershipGate;
+use crate::{keys, ownership_gate::OwnershipGate, read_scope};
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
-use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState};
+use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState, View};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -171,6 +171,14 @@ impl IndexHandle {
             return Ok(self.local_view());
         }
         Ok(IndexView::new(self.replica.linearizable_view(deadline).await?))
+    }
+
+    /// Returns a view that is as good as a linearizable one for reading the objects of this bucket, if this node has a
+    /// read lease on it.
+    pub fn leased_view(&self, bucket: &str) -> Option<IndexView> {
+        // After an error, the caller's linearizable read repeats the lookup and reports it.
+        let find_scope = |view: &View| Some(read_scope::of_bucket(keys::buckets::by_name(bucket).get(view).ok()??.id));
+        self.replica.leased_view(&find_scope).filter(|_| self.expelled_state.is_none()).map(IndexView::new)
     }
 
     /// Returns a view of this node's own replica, which may be stale. Used for credentials and metrics.

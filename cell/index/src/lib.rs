@@ -40,6 +40,7 @@ pub mod ownership_gate;
 pub mod point_in_time;
 pub mod queue;
 mod raw_usage;
+mod read_scope;
 pub mod record;
 pub mod relocation;
 pub mod replication;

@@ -27,6 +27,7 @@ use bulkhead_model::{
     AccountId, Epoch, RequestId,
     blueprint::{Capacity, NodeSizes},
     raw_space::RawSpaceBudget,
+    settings::READ_LEASES,
 };
 use bulkhead_service::{Env, settings::LiveSettings};
 use std::sync::Arc;
@@ -277,15 +278,17 @@ impl NodeContext {
     /// A linearizable view of the index. Fails with `AccountMoved` if the account's epoch is not the one that the
     /// router sent.
     pub(super) async fn linearizable_view(&self, caller: &Caller) -> Result<IndexView, OpError> {
-        if let Some(routed_epoch) = caller.routed_account_and_epoch {
-            return self.view_at_routed_epoch(routed_epoch, caller.request_id, caller.deadline).await;
+        check_account_is_served(self.index.linearizable_view(caller.deadline).await?, caller)
+    }
+
+    /// Like [`Self::linearizable_view`], but the objects of other buckets may be outdated in the view. It needs no
+    /// round trip if the node has a read lease on the bucket.
+    pub(super) async fn view_of_bucket(&self, caller: &Caller, bucket: &str) -> Result<IndexView, OpError> {
+        let uses_leases = self.settings.is_on(&READ_LEASES, None, None);
+        if let Some(view) = uses_leases.then(|| self.index.leased_view(bucket)).flatten() {
+            return check_account_is_served(view, caller);
         }
-        let view = self.index.linearizable_view(caller.deadline).await?;
-        if view.is_fenced_or_copy(caller.account)? {
-            Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into())
-        } else {
-            Ok(view)
-        }
+        self.linearizable_view(caller).await
     }
 
     /// Like [`Self::linearizable_view`], but takes the account and the epoch that the router sent with the request.
@@ -296,23 +299,41 @@ impl NodeContext {
     /// would execute it again.
     pub async fn view_at_routed_epoch(
         &self,
-        (account, epoch): (AccountId, Epoch),
+        routed_epoch: (AccountId, Epoch),
         request_id: RequestId,
         deadline: Instant,
     ) -> Result<IndexView, OpError> {
-        let view = self.index.linearizable_view(deadline).await?;
-        let account_record = view.account(account)?;
-        let current_epoch = account_record.as_ref().map_or(UNSERVED_EPOCH, |account_record| account_record.epoch);
-        if current_epoch == epoch {
-            return Ok(view);
-        }
+        check_routed_epoch(self.index.linearizable_view(deadline).await?, routed_epoch, request_id)
+    }
+}
 
-        match (mixed_records::outcome_by_request(request_id).get(view.reader())?, account_record) {
-            (None, _) => Err(Rejection::AccountMoved { current_epoch }.into()),
-            (Some(_), Some(_)) => Ok(view),
-            (Some(_), None) => {
-                Err(OpError::OutcomeUnknown("the account has left the cell since the request was executed".into()))
-            }
+fn check_account_is_served(view: IndexView, caller: &Caller) -> Result<IndexView, OpError> {
+    if let Some(routed_epoch) = caller.routed_account_and_epoch {
+        return check_routed_epoch(view, routed_epoch, caller.request_id);
+    }
+    if view.is_fenced_or_copy(caller.account)? {
+        Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into())
+    } else {
+        Ok(view)
+    }
+}
+
+fn check_routed_epoch(
+    view: IndexView,
+    (account, epoch): (AccountId, Epoch),
+    request_id: RequestId,
+) -> Result<IndexView, OpError> {
+    let account_record = view.account(account)?;
+    let current_epoch = account_record.as_ref().map_or(UNSERVED_EPOCH, |account_record| account_record.epoch);
+    if current_epoch == epoch {
+        return Ok(view);
+    }
+
+    match (mixed_records::outcome_by_request(request_id).get(view.reader())?, account_record) {
+        (None, _) => Err(Rejection::AccountMoved { current_epoch }.into()),
+        (Some(_), Some(_)) => Ok(view),
+        (Some(_), None) => {
+            Err(OpError::OutcomeUnknown("the account has left the cell since the request was executed".into()))
         }
     }
 }

@@ -49,7 +49,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = point_in_time::resolve_alias(
         node,
-        node.linearizable_view(caller).await?,
+        node.view_of_bucket(caller, &bucket).await?,
         caller,
         &mut bucket,
         Some((&key, version)),

@@ -43,7 +43,7 @@ pub async fn run_for_call(
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = point_in_time::resolve_alias(
         node,
-        node.linearizable_view(caller).await?,
+        node.view_of_bucket(caller, &bucket).await?,
         caller,
         &mut bucket,
         Some((&key, version)),

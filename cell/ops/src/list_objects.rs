@@ -56,8 +56,13 @@ pub(super) async fn list(
     call: Call,
     mut request: Request,
 ) -> Result<Response, OpError> {
-    let view =
-        point_in_time::resolve_alias(node, node.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
+    let view = point_in_time::resolve_alias(
+        node,
+        node.view_of_bucket(caller, &request.bucket).await?,
+        caller,
+        &mut request.bucket,
+        None,
+    )?;
     let bucket = bucket::find_and_authorise(&view, caller, call, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 

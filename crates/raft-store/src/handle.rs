@@ -16,6 +16,7 @@ use crate::{
     open::{self, ReplicaInner, SharedInner},
     propose::{Leader, current_leader},
     quorum::NO_QUORUM_MESSAGE,
+    read_leases::ReadScope,
     resources::ResourceLimits,
     slots::Slot,
     status_reports::{PeerStatusExchange, StatusReporter},
@@ -234,6 +235,20 @@ impl Replica {
                 () = self.inner.proposer.quorum_tracker.wait_until_lost() => Err(ReadError(NO_QUORUM_MESSAGE.into())),
             }
         })
+    }
+
+    /// Returns a view that is linearizable for the scope that `find_scope` returns, if this node has a read lease on
+    /// it. Frequent calls make the node request that lease.
+    pub fn leased_view(&self, find_scope: &dyn Fn(&View) -> Option<ReadScope>) -> Option<View> {
+        let applied_position = self.inner.store.applied_position();
+        let view = self.local_view();
+        let held_leases = &self.inner.server.leader_ops.held_leases;
+        if !held_leases.allows_read(find_scope(&view)?, applied_position, &self.inner.env.clock) {
+            return None;
+        }
+
+        metrics::counter!("bulkhead_replica_reads_leased_total").increment(1);
+        Some(view)
     }
 
     async fn wait_for_linearizable_view(&self, deadline: Instant) -> Result<View, ReadError> {
@@ -480,6 +495,7 @@ impl Replica {
             &*self.inner;
         MembershipManager {
             raft,
+            leader_ops: &peer_server.leader_ops,
             identity: format_gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
             peer_rpc: peers,
             format_version: format_gate.store.format_version(),

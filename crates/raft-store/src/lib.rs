@@ -35,6 +35,7 @@ mod propose;
 mod quorum;
 mod read_batching;
 mod read_index;
+mod read_leases;
 mod rebuild;
 mod recovery;
 mod resources;
@@ -54,6 +55,7 @@ pub use machine::{
 };
 pub use membership::MembershipError;
 pub use memory::{MemoryDisk, MemoryStore};
+pub use read_leases::ReadScope;
 pub use resources::ResourceLimits;
 pub use slots::Slot;
 pub use status_reports::PeerStatusExchange;

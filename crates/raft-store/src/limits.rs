@@ -46,6 +46,23 @@ pub const READ_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// To confirm a read, a leader first asks a single follower. It waits this long for the response before it falls back
 /// to asking a majority.
 pub const FOLLOWER_CONFIRM_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long a node uses a read lease, and how long the leader waits for a node that does not confirm a revocation. The
+/// difference allows for clocks that run at different rates.
+pub const READ_LEASE_DURATION: Duration = Duration::from_millis(100);
+pub const READ_LEASE_WAIT: Duration = Duration::from_millis(150);
+const _: () = assert!(READ_LEASE_DURATION.as_millis() * 3 <= READ_LEASE_WAIT.as_millis() * 2);
+/// A node counts its reads for this long, and then requests leases for the scopes that have at least this many.
+pub const READ_LEASE_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+pub const READS_PER_LEASE_REQUEST_MIN: u32 = 2;
+/// The maximum number of scopes in one request for leases.
+pub const LEASED_SCOPES_MAX: usize = 256;
+/// A scope is not leased for this long after a write, so that most writes to a busy scope need no revocation.
+pub const LEASE_PAUSE_AFTER_WRITE: Duration = Duration::from_millis(20);
+/// A node whose revocation has delayed writes for longer than the first time gets no lease for the second.
+pub const LEASE_REVOCATION_SLOW_AFTER: Duration = Duration::from_millis(50);
+pub const LEASE_PAUSE_AFTER_SLOW_REVOCATION: Duration = Duration::from_secs(10);
+/// The number of counters in which the leader tracks the running writes of all scopes.
+pub const WRITE_COUNTER_SLOTS: u64 = 4_093;
 /// How long a starting node waits for another process to release its data directory, and how often it checks.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -236,8 +253,10 @@ const _: () = assert!(
     HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_TIMEOUT_MAX.as_millis(),
     "lost heartbeats must cause no election"
 );
-const _: () =
-    assert!(ELECTION_TIMEOUT_MAX.as_millis() * 2 <= 2_500, "writes must resume within 3 s after the leader fails");
+const _: () = assert!(
+    ELECTION_TIMEOUT_MAX.as_millis() * 2 + READ_LEASE_WAIT.as_millis() <= 2_500,
+    "writes must resume within 3 s after the leader fails"
+);
 const _: () = assert!(
     QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_TIMEOUT_MAX.as_millis() * 2,
     "the pause must be longer than an election"

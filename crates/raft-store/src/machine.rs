@@ -3,6 +3,7 @@
 //! The machine never sees openraft or RocksDB. It reads through a [`StateReader`], returns
 //! [`Mutation`]s, and must give the same result on every replica: no clock, no randomness, no I/O.
 
+use crate::ReadScope;
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -107,6 +108,16 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns whether every build that can read `format` also understands a membership with [slots](crate::Slot).
     fn allows_slots(&self, _format: u8) -> bool {
         false
+    }
+
+    /// Returns whether every build that can read `format` revokes read leases before it appends a command.
+    fn allows_read_leases(&self, _format: u8) -> bool {
+        false
+    }
+
+    /// Returns the only scope whose leased reads the command can affect, or `None` if it can affect any.
+    fn write_scope(&self, _command: &[u8]) -> Option<ReadScope> {
+        None
     }
 
     /// Returns the format version of a command. Versions start at 1. By default the version is the command's first

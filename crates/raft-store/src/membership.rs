@@ -66,6 +66,7 @@ pub(crate) fn leader_candidates(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec
 /// Performs membership changes on this node.
 pub(crate) struct MembershipManager<'a> {
     pub raft: &'a Raft,
+    pub leader_ops: &'a crate::propose::LeaderOps,
     /// This node's identity.
     pub identity: NodeIdentity,
     pub peer_rpc: &'a PeerRpc,
@@ -272,6 +273,8 @@ impl MembershipManager<'_> {
             ChangeMembers::ReplaceAllVoters(voters),
         ]);
 
+        // A later leader revokes only the read leases of members, so a node must not leave with one.
+        let _running_write = self.leader_ops.begin_write(None).await.map_err(MembershipError)?;
         self.raft
             .change_membership_if(change, keeps_former_voters, precondition)
             .await

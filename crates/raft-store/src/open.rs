@@ -20,7 +20,7 @@ use crate::{
     quorum::QuorumTracker,
     read_batching::{self, ReadIndexResult, ReadQueue},
     read_index::FollowerVote,
-    rebuild, scrub,
+    read_leases, rebuild, scrub,
     slow_leader::LatencyProber,
     status_reports::StatusReporter,
     store::Store,
@@ -110,7 +110,14 @@ pub(crate) async fn open(
         Raft::new(node, raft_settings, factory, log.clone(), state_machine).await.map_err(open_error("consensus"))?;
 
     let stop_token = env.tasks.stop_token().child_token();
-    let leader_ops = LeaderOps { raft: raft.clone(), env: env.clone(), format_gate: format_gate.clone() };
+    let leader_ops = LeaderOps {
+        raft: raft.clone(),
+        env: env.clone(),
+        format_gate: format_gate.clone(),
+        peer_rpc: peer_rpc.clone(),
+        granted_leases: Arc::default(),
+        held_leases: Arc::default(),
+    };
     let quorum_tracker = Arc::<QuorumTracker>::default();
     let proposer = Arc::new(Proposer::new(node, leader_ops.clone(), peer_rpc.clone(), Arc::clone(&quorum_tracker)));
     let server = PeerServer {
@@ -144,7 +151,7 @@ pub(crate) async fn open(
 
     env.tasks.spawn("replica.watch", monitor.run());
     start_peer_tasks(&server, &peer_rpc, log.clone(), quorum_tracker, &stop_token);
-    let read_queue = start_read_index_task(&env, Arc::clone(&proposer), stop_token.clone());
+    let read_queue = start_read_tasks(&env, Arc::clone(&proposer), stop_token.clone());
     Ok(ReplicaInner {
         node_id: config.node_id,
         raft,
@@ -230,7 +237,7 @@ fn start_peer_tasks(
     quorum_tracker: Arc<QuorumTracker>,
     stop_token: &CancellationToken,
 ) {
-    let LeaderOps { raft, env, format_gate } = &server.leader_ops;
+    let LeaderOps { raft, env, format_gate, .. } = &server.leader_ops;
     let node = server.node_id;
     let status_reports = Arc::clone(&server.status_reports);
     let peer_newest_formats = status_reports.peer_newest_formats.subscribe();
@@ -267,9 +274,12 @@ fn start_peer_tasks(
     env.tasks.spawn("replica.latency", prober.run());
 }
 
-/// Starts the task that confirms the read index for batches of waiting readers. Returns the queue in which the readers
-/// wait.
-fn start_read_index_task(env: &Env, proposer: Arc<Proposer>, stop_token: CancellationToken) -> ReadQueue {
+/// Starts the tasks that request read leases, and that confirm the read index for batches of waiting readers. Returns
+/// the queue in which the readers wait.
+fn start_read_tasks(env: &Env, proposer: Arc<Proposer>, stop_token: CancellationToken) -> ReadQueue {
+    let renew_leases = read_leases::renew_leases(Arc::clone(&proposer));
+    env.tasks.spawn("replica.leases", stop_token.clone().run_until_cancelled_owned(renew_leases).map(drop));
+
     let (read_queue, batcher) = read_batching::queue();
     env.tasks.spawn("replica.reads", async move {
         stop_token.run_until_cancelled(batcher.run(|| confirm_read_index(&proposer))).await;

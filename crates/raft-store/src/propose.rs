@@ -9,13 +9,16 @@ use crate::{
     limits::{LEADER_RETRY_DELAY, OLD_LEADER_IN_FLIGHT_WAIT, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_IN_FLIGHT_MAX},
     network::{CallError, PeerRpc, ProposeResponse, path},
     quorum::{NO_QUORUM_MESSAGE, QuorumTracker},
+    read_leases::{GrantedLeases, HeldLeases},
     types::{Command, Peer, Raft},
 };
 use bulkhead_service::{Env, client};
 use bytes::Bytes;
+use futures::StreamExt as _;
 use openraft::{
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, RaftError},
+    errors::{ClientWriteError, Fatal},
+    raft::WriteOption,
 };
 use std::{
     pin::pin,
@@ -52,6 +55,9 @@ pub(crate) struct LeaderOps {
     pub raft: Raft,
     pub env: Env,
     pub format_gate: FormatGate,
+    pub peer_rpc: PeerRpc,
+    pub granted_leases: Arc<GrantedLeases>,
+    pub held_leases: Arc<HeldLeases>,
 }
 
 impl LeaderOps {
@@ -62,13 +68,24 @@ impl LeaderOps {
             return Err(ProposeError::NotExecuted(reason));
         }
 
-        let write = self.raft.client_write(Command(command));
+        let scope = self.format_gate.machine.write_scope(&command);
+        let running_write = time::timeout_at(deadline, self.begin_write(scope)).await;
+        let running_write = running_write
+            .unwrap_or_else(|_| Err("read leases were not revoked within the deadline".into()))
+            .map_err(ProposeError::NotExecuted)?;
+
+        let write = async {
+            let option = WriteOption::expect_leader(running_write.vote.leader_id);
+            let mut results = self.raft.client_write_many([Command(command)], option).await?;
+            results.next().await.unwrap_or(Err(Fatal::Stopped))
+        };
         match time::timeout_at(deadline, write).await {
-            Ok(Ok(response)) => Ok(response.data.0),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
+            Ok(Ok(Ok(applied))) => Ok(applied.response.0),
+            Ok(Ok(Err(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotExecuted(format!("this node is not the leader: {to}")))
             }
-            Ok(Err(error)) => Err(ProposeError::OutcomeUnknown(error.to_string())),
+            Ok(Ok(Err(error))) => Err(ProposeError::OutcomeUnknown(error.to_string())),
+            Ok(Err(stopped)) => Err(ProposeError::OutcomeUnknown(stopped.to_string())),
             Err(_) => Err(ProposeError::OutcomeUnknown("not committed and applied within the deadline".into())),
         }
     }

@@ -4,7 +4,7 @@
 //! follower can prove this: a newer leader needs a majority of the voters, and in a group of three each majority
 //! includes this follower or the leader. A follower that requests the read index sends its vote with the request. For
 //! its own reads the leader fetches the vote of one follower. In all other cases a round of heartbeats confirms the
-//! read index. The protocol does not depend on clocks.
+//! read index. Unlike [read leases](crate::read_leases), the protocol does not depend on clocks.
 
 use crate::{
     limits::FOLLOWER_CONFIRM_TIMEOUT,

@@ -40,6 +40,14 @@ impl StateMachine for SimulatedBuild {
         self.index.allows_slots(format)
     }
 
+    fn allows_read_leases(&self, format: u8) -> bool {
+        self.index.allows_read_leases(format)
+    }
+
+    fn write_scope(&self, command: &[u8]) -> Option<bulkhead_raft_store::ReadScope> {
+        self.index.write_scope(command)
+    }
+
     fn format_of(&self, command: &[u8]) -> u8 {
         self.index.format_of(command)
     }

@@ -23,6 +23,7 @@ const INLINE_OBJECT_BYTES_MAX: u64 = 2 << 10;
 const LARGE_OBJECT_BYTES_MAX: u64 = 180 << 10;
 /// The smallest size that S3 allows for a part that is not the last.
 const PART_BYTES_MIN: usize = 5 << 20;
+const READS_PER_BURST: usize = 20;
 
 /// Runs random operations until simulated millisecond `until_ms`. In a versioned bucket, a third of them operate on
 /// versions.
@@ -43,7 +44,8 @@ pub async fn run_client(mut client: Client, until_ms: u64) {
 async fn run_object_operation(client: &mut Client, last_read_content_ids: &mut BTreeMap<&'static str, u64>) {
     let key = client.random_key();
     match client.env.rng.below(100) {
-        0..34 => {
+        0..6 => read_repeatedly(client).await,
+        6..34 => {
             if let Some(Some(content_id)) = read(client, key).await {
                 last_read_content_ids.insert(key, content_id);
             }
@@ -154,6 +156,16 @@ pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>>
     }
 
     None
+}
+
+/// Reads without a pause, so that nodes request read leases.
+async fn read_repeatedly(client: &mut Client) {
+    for _ in 0..READS_PER_BURST {
+        let key = client.random_key();
+        if read(client, key).await.is_none() {
+            return;
+        }
+    }
 }
 
 /// Registers content for an object, and returns its content id.

@@ -187,6 +187,14 @@ impl StateMachine for IndexStateMachine {
         format >= format::V14
     }
 
+    fn allows_read_leases(&self, format: u8) -> bool {
+        format >= format::V15
+    }
+
+    fn write_scope(&self, command: &[u8]) -> Option<bulkhead_raft_store::ReadScope> {
+        crate::read_scope::of_command(&format::decode::<CommandEnvelope>(command).ok()?.command)
+    }
+
     fn is_on_trial(&self) -> bool {
         bulkhead_service::build::is_on_trial()
     }

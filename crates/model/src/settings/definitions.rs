@@ -195,6 +195,16 @@ pub static ENCRYPT_EXISTING_OBJECTS: Setting = Setting {
         are preserved.",
 };
 
+pub static READ_LEASES: Setting = Setting {
+    name: "cell.read-leases",
+    kind: SettingKind::Switch { default: true },
+    requires_expected_version: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
+    description: "Whether nodes read busy buckets without asking the leader. Turn it off if a machine can be paused \
+        together with its clocks.",
+};
+
 /// A new fleet sets this to 7. The default is 0, because an upgrade must not start retaining data that tenants have
 /// deleted.
 pub static UNDO_DAYS: Setting = Setting {
@@ -208,7 +218,7 @@ pub static UNDO_DAYS: Setting = Setting {
 };
 
 /// All settings.
-pub static ALL_SETTINGS: [&Setting; 16] = [
+pub static ALL_SETTINGS: [&Setting; 17] = [
     &HEDGED_REQUESTS,
     &ACCOUNT_THROTTLING,
     &COMPARE_NODE_PERFORMANCE,
@@ -225,6 +235,7 @@ pub static ALL_SETTINGS: [&Setting; 16] = [
     &ACCESS_LOG_INTERVAL_SECONDS,
     &ENCRYPT_EXISTING_OBJECTS,
     &UNDO_DAYS,
+    &READ_LEASES,
 ];
 
 pub fn find_setting(name: &str) -> Option<&'static Setting> {

@@ -41,6 +41,8 @@ pub(crate) mod path {
     pub const DOWNLOAD_STATE: &str = "/raft/state";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const CURRENT_VOTE: &str = "/raft/held-vote";
+    pub const REQUEST_LEASES: &str = "/raft/request-leases";
+    pub const REVOKE_LEASES: &str = "/raft/revoke-leases";
     pub const PROPOSE: &str = "/raft/propose";
     pub const LATENCY_PROBE: &str = "/raft/pace";
     pub const STATUS_REPORT: &str = "/raft/report";

@@ -123,6 +123,8 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route(listed!(path::DOWNLOAD_STATE), post(download_state))
         .route(listed!(path::READ_INDEX), post(read_index))
         .route(listed!(path::CURRENT_VOTE), post(current_vote))
+        .route(listed!(path::REQUEST_LEASES), post(request_leases))
+        .route(listed!(path::REVOKE_LEASES), post(revoke_leases))
         .route(listed!(path::PROPOSE), post(propose))
         .route(listed!(path::TRANSFER_LEADER), post(transfer_leader))
         .route(listed!(path::LATENCY_PROBE), post(latency_probe))
@@ -240,6 +242,18 @@ async fn read_index(State(server): ServerState, request: Request) -> Result<Byte
 /// Returns this node's current vote. The leader uses it to confirm that it is still the leader before it serves a read.
 async fn current_vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     respond(request, |()| async move { server.raft.with_raft_state(|state| *state.vote_ref()).await }).await
+}
+
+async fn request_leases(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |request| server.leader_ops.grant_leases_to_peer(request)).await
+}
+
+async fn revoke_leases(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let handler = |scopes: Vec<_>| async move {
+        server.leader_ops.held_leases.revoke(&scopes);
+        Ok::<_, Infallible>(())
+    };
+    respond(request, handler).await
 }
 
 async fn propose(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {

@@ -190,6 +190,11 @@ impl Store {
         self.format_version.fetch_max(to, Ordering::AcqRel);
     }
 
+    /// The number of entries that a view taken after this call includes at least.
+    pub fn applied_position(&self) -> u64 {
+        *self.applied_position.borrow()
+    }
+
     /// Subscribes to the applied position.
     pub fn watch_applied_position(&self) -> watch::Receiver<u64> {
         self.applied_position.subscribe()

@@ -8,6 +8,7 @@ mod hung;
 mod membership_changes;
 mod partition;
 mod quorum;
+mod read_leases;
 mod slots;
 mod sole_node;
 mod versions;

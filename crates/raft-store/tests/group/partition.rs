@@ -144,7 +144,7 @@ impl SimulatedGroup {
         self.network.lock().expect("the lock is not poisoned").cut_links = cut_links;
     }
 
-    async fn wait_for_leader_among(&self, candidates: &[usize]) -> usize {
+    pub async fn wait_for_leader_among(&self, candidates: &[usize]) -> usize {
         wait_until("there is a leader", || find_leader(&self.nodes, candidates)).await
     }
 

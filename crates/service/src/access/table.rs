@@ -70,7 +70,7 @@ pub const RULES: &[Rule] = &[
     rule(&[NodePeer, ControlPlanePeer], &[OwnNode], Token, &[
         "/raft/identity", "/raft/append", "/raft/vote", "/raft/pre-vote", "/raft/snapshot", "/raft/checkpoint",
         "/raft/condition", "/raft/digests", "/raft/state", "/raft/read-index", "/raft/held-vote", "/raft/propose",
-        "/raft/pace", "/raft/report", "/raft/transfer-leader",
+        "/raft/pace", "/raft/report", "/raft/transfer-leader", "/raft/request-leases", "/raft/revoke-leases",
     ]),
     rule(&[NodePeer], &[OwnNode], Token, &[
         "/chunks/{blob}/{index}", "/chunks/{blob}/{index}/verify", "/chunks/held", "/chunks/room", "/limits/demand",

@@ -126,6 +126,7 @@ const HELP: &[(&str, &str)] = &[
     ("replica_proposals_total", "Commands proposed to the group."),
     ("replica_quorum_lost", "1 while the node cannot reach a majority of its Raft group."),
     ("replica_read_rounds_total", "Read-index rounds. Each confirms a batch of reads."),
+    ("replica_reads_leased_total", "Reads that needed no confirmation, because the node had a read lease."),
     ("replica_reads_total", "Reads that were confirmed to be current."),
     ("replica_rebuilds_total", "Times that a damaged index was rebuilt from another node."),
     ("replica_scrubs_total", "Finished scrubs of the index."),
