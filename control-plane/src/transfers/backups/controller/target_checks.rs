@@ -226,6 +226,11 @@ impl PeriodicChecker {
 
         let mut latest_backups = Vec::new();
         for account in accounts {
+            // A purged account keeps its record until the next backup is due, but its backups may have been removed.
+            if read::tombstones::purged_account(&view, account)?.is_some() && read::account(&view, account)?.is_none() {
+                continue;
+            }
+
             let record = backups::read::backup(&view, account)?.filter(|record| !record.is_stopped);
             latest_backups.extend(record.and_then(|record| record.backup.last_backup).map(|last| (account, last)));
         }
