@@ -137,6 +137,11 @@ impl SimulatedGroup {
         self.network.lock().expect("the lock is not poisoned").dropped_appends_from = id;
     }
 
+    pub fn refuse_connections_to(&self, index: usize) {
+        let port = self.members[index].peer_address.port();
+        self.network.lock().expect("the lock is not poisoned").nodes.remove(&port);
+    }
+
     /// Replaces the set of links that are cut. Nodes are identified by their index in the group.
     pub fn set_cut_links(&self, links: impl IntoIterator<Item = (usize, usize)>) {
         let port = |index: usize| self.members[index].peer_address.port();
@@ -224,12 +229,7 @@ async fn replaced_leader_serves_no_stale_reads() {
 async fn new_leader_accepts_writes_within_three_seconds() {
     let (group, [old_leader, follower_a, follower_b]) = SimulatedGroup::start_with_initial_value().await;
     // Like a killed process, the leader refuses connections and sends nothing.
-    group
-        .network
-        .lock()
-        .expect("the lock is not poisoned")
-        .nodes
-        .remove(&group.members[old_leader].peer_address.port());
+    group.refuse_connections_to(old_leader);
     group.set_cut_links([(old_leader, follower_a), (old_leader, follower_b)]);
     let killed_at = now();
     group.nodes[follower_a]

@@ -112,6 +112,16 @@ async fn write_waits_once_for_the_lease_of_a_node_that_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn write_waits_for_the_lease_of_a_node_that_refuses_connections() {
+    let (group, [leader, follower, _]) = start_with_leases().await;
+    group.refuse_connections_to(follower);
+
+    put(&group.nodes[leader], "k", "new").await;
+    assert_eq!(leased_value(&group.nodes[follower]), None);
+    group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_leader_waits_for_the_leases_of_its_predecessor() {
     let (group, [leader, successor, follower]) = start_with_leases().await;
     isolate(&group, follower);
