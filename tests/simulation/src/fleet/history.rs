@@ -1,7 +1,12 @@
 //! The history of a fleet simulation run: the requests of tenants and the operator with their results, and the cells
 //! that faults have destroyed.
 
-use super::{oracle::inventory::Inventory, programs::CellNumber, provisioner::CellLosses};
+use super::{
+    oracle::inventory::{self, Inventory},
+    programs::CellNumber,
+    provisioner::CellLosses,
+};
+use bulkhead_model::RequestId;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +50,8 @@ impl Event {
     /// Returns the line by which an `Inventory` (a text listing of the cells' contents) represents the queue messages
     /// that this request caused.
     pub fn message_inventory_entry(&self) -> String {
-        format!("message of {}", self.request_id.as_deref().expect("a response"))
+        let request_id: RequestId = self.request_id.as_deref().expect("a response").parse().expect("a request id");
+        inventory::message_entry(request_id.0.to_be_bytes())
     }
 
     /// The latest time at which the event may take effect.

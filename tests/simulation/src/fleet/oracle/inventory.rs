@@ -8,12 +8,12 @@ use bulkhead_cell_index::{
     account_scan, format,
     keys::{self, accounts, row_types::AccountRowType},
     move_state,
-    queue::{Message, MessageBody, read::scan_account_rows},
+    queue::{Message, MessageBody, MessageId, read::scan_account_rows},
     record::Object,
     restrictions,
     unsent::{self, UnsentVersion},
 };
-use bulkhead_model::{AccountId, RequestId};
+use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
 use std::collections::BTreeSet;
@@ -106,11 +106,16 @@ impl Inventory {
                     message.topic_origin.map_or(message.id, |topic_origin| topic_origin.sns_message_id).0
                 }
             };
-            self.0.insert(format!("message of {}", RequestId(u128::from_be_bytes(request_id))));
+            self.0.insert(message_entry(request_id));
         }
 
         Ok(())
     }
+}
+
+/// Returns the line for the messages of a request. The id of a message is the request's id with the bits of a UUID.
+pub fn message_entry(request_id: [u8; 16]) -> String {
+    format!("message of {}", MessageId(request_id).with_uuid_bits())
 }
 
 /// The state of the disks at the moment when a cell was lost.
