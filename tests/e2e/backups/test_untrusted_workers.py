@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from support.fleet import DEADLINE_SECONDS, FAR, one_cell, wait
+from support.fleet import DEADLINE_SECONDS, FAR, one_cell, read, wait
 from support.namespaces import require_namespaces
 from support.signals import count_in_logs
 from support.storage import damaged, is_unreadable, repairs
@@ -40,7 +40,8 @@ def test_control_plane_finds_the_intact_copy_that_a_worker_reports_as_damaged(fl
         try:
             wait("the worker to connect", lambda: "connected to the control plane" in log.read_text())
             fleet.damage(account.cell())
-            assert is_unreadable(account, "broken0")
+            # The read makes the cell notice the damage. The repair can finish before the client's last retry.
+            read(account.s3, "data", "broken0")
             wait("the search", lambda: repairs(fleet) or damaged(fleet) == [("data", "broken0", True)])
         finally:
             process.kill()
