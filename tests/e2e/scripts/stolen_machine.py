@@ -231,13 +231,25 @@ def recover_directory(control_hosts, snapshot):
     wait_until_settled(control_hosts)
 
 
+def is_accepted_as_node(tls, control_host):
+    try:
+        return call_as(tls, f"{control_host.address}:9002", "POST", "/v1/delegations", {"cell": "c1", "accounts": []}) == 200
+    except (OSError, HTTPException):
+        return False
+
+
 def follow_runbook(admin, stolen, successor):
     """Returns the output of each command."""
+    thief = client_of(stolen.disk, "node.c1")
+    assert is_accepted_as_node(thief, admin)
+
     words = {"a1": stolen.name, "bulkhead-recovery.toml": RECOVERY_FILE, "team-a": "near"}
     outputs = []
     for command in re.findall(r"^ +sudo bulkhead (.*)", RUNBOOK, re.MULTILINE):
         options = ["--yes"] if command.startswith(("host revoke", "account rekey")) else []
         outputs.append(admin.run(*(words.get(word, word) for word in command.split()), *options))
+        if command.startswith("host revoke"):
+            wait("the refusal of the stolen certificate", lambda: not is_accepted_as_node(thief, admin))
         if command.startswith("host replace"):
             successor.join(re.search("bulkhead host join .*", outputs[-1])[0])
             wait("the replacement", lambda: stolen.name not in [host["name"] for host in admin.json("host", "list")])
