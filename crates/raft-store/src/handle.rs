@@ -484,8 +484,8 @@ impl Replica {
         })
     }
 
-    /// Subscribes to the wall-clock times that the other members returned in the last round of status reports. The
-    /// value changes with each round.
+    /// Subscribes to the wall-clock times that the other AZs returned in the last round of status reports. The value
+    /// changes with each round.
     pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
         self.inner.server.status_reports.peer_clock_times.subscribe()
     }

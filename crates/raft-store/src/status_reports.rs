@@ -19,7 +19,10 @@ use http::{Method, StatusCode};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +64,7 @@ pub(crate) struct ReportResponse {
 #[derive(Default)]
 pub(crate) struct StatusReports {
     exchanges: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
-    /// The wall-clock times that the other members reported in the last round.
+    /// The wall-clock times that the other AZs reported in the last round.
     pub peer_clock_times: watch::Sender<Vec<Timestamp>>,
     /// The newest format that each of the other members can read; `None` if it did not respond.
     pub peer_newest_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
@@ -111,6 +114,30 @@ pub(crate) struct StatusReporter {
     pub clock: Clock,
 }
 
+/// Returns the median of the times in each of the other AZs. The machines of an AZ often share a time source, so they
+/// count as one clock. In a group with fewer than three AZs, each member counts.
+fn one_time_per_other_az(
+    node_id: u64,
+    members: &BTreeMap<u64, &Peer>,
+    clock_times: impl Iterator<Item = (u64, Timestamp)>,
+) -> Vec<Timestamp> {
+    if members.values().map(|peer| &peer.az).collect::<BTreeSet<_>>().len() < 3 {
+        return clock_times.map(|(_, time)| time).collect();
+    }
+
+    let az_of = |id| members.get(&id).map(|peer| &peer.az);
+    let mut times_by_az = BTreeMap::<_, Vec<_>>::new();
+    for (id, time) in clock_times.filter(|(id, _)| az_of(*id) != az_of(node_id)) {
+        times_by_az.entry(az_of(id)).or_default().push(time);
+    }
+
+    let median = |mut times: Vec<Timestamp>| {
+        times.sort_unstable();
+        times[times.len() / 2]
+    };
+    times_by_az.into_values().map(median).collect()
+}
+
 impl StatusReporter {
     /// Runs until the replica stops.
     pub async fn run(self, stop: CancellationToken) {
@@ -158,9 +185,9 @@ impl StatusReporter {
 
         let identities =
             || responses.iter().map(|(id, response)| (*id, response.as_ref().map(|response| response.identity)));
-        self.status_reports
-            .peer_clock_times
-            .send_replace(identities().filter_map(|(_, identity)| Some(identity?.wall_clock_time)).collect());
+        let clock_times = identities().filter_map(|(id, identity)| Some((id, identity?.wall_clock_time)));
+        let members = stored_membership.membership().nodes().map(|(id, peer)| (*id, peer)).collect();
+        self.status_reports.peer_clock_times.send_replace(one_time_per_other_az(self.node_id, &members, clock_times));
         self.status_reports.peer_newest_formats.send_replace(
             identities().map(|(id, identity)| (id, identity.map(|identity| identity.newest_format))).collect(),
         );

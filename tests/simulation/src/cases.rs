@@ -18,6 +18,7 @@ const CELL_CASES: &[Case] = &[
     ("the_same_seed_gives_the_same_run", same_seed_gives_same_run),
     ("no_answer_is_lost_stale_or_corrupt_whatever_fails", faults_cause_no_lost_stale_or_corrupt_data),
     ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
+    ("nine_nodes_ignore_the_wrong_clocks_of_one_az", || run_seed_range(182, 1)),
     ("standalone_cell_loses_nothing_in_crashes_and_power_cuts", || {
         run_seed_range(faults::STANDALONE_SEEDS.start, if is_extended_test_run() { 32 } else { 4 })
     }),
