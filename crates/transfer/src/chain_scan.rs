@@ -56,7 +56,7 @@ pub enum ScanResponse {
     Altered,
 }
 
-/// What a restore has done with the selected objects. All counts are zero in a scan that samples chunks.
+/// The counts of the objects that a restore selected, by outcome. They are zero in a scan that samples chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanResult {
     pub restored_objects: u64,

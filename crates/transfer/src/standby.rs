@@ -62,7 +62,7 @@ pub struct StandbyDigests {
     /// Describes the first difference to the operator.
     #[serde(rename = "detail")]
     difference: Option<String>,
-    /// What the primary and the standby have signed, if the job's terms ask for that.
+    /// The digests that the primary and the standby have signed. `None` if the job does not require signatures.
     #[serde(default)]
     pub signed: Option<Box<[SignedDigests; 2]>>,
 }
