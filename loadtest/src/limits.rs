@@ -61,6 +61,12 @@ pub const ACCOUNT_CREATION_ATTEMPTS_MAX: usize = 12;
 pub const OVERLOAD_CONNECTIONS_MAX: u16 = 1_000;
 /// The number of connections that write the initial objects to each service in a performance comparison.
 pub const COMPARE_FILL_CONNECTIONS: u64 = 64;
+/// The longest unmeasured time for which clients run before a window of a performance comparison starts.
+pub const COMPARE_RAMP_UP_MAX: Duration = Duration::from_millis(500);
+/// The number of keys with which a DELETE benchmark estimates how many keys it needs for its duration.
+pub const COMPARE_FIRST_DELETE_BATCH_KEYS: u64 = 200;
+/// The maximum number of keys that a DELETE benchmark writes at once.
+pub const COMPARE_DELETE_BATCH_KEYS_MAX: u64 = 200_000;
 /// The timeout of a call to a node's admin API.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time for which a certification fills the cell with real objects.

@@ -102,8 +102,21 @@ pub fn pin_to_cores(pid: u32, cores: Range<usize>) -> io::Result<()> {
 /// # Errors
 /// Fails if permission is denied.
 pub fn set_idle_priority() -> io::Result<()> {
+    set_scheduling_policy("--idle", "0")
+}
+
+/// Switches this thread, and the threads that it starts later, to the `SCHED_FIFO` policy. With a low nice value, a
+/// thread can still wait for milliseconds when it wakes up.
+///
+/// # Errors
+/// Fails if permission is denied.
+pub fn set_realtime_priority() -> io::Result<()> {
+    set_scheduling_policy("--fifo", "1")
+}
+
+fn set_scheduling_policy(policy_flag: &str, priority: &str) -> io::Result<()> {
     let thread = gettid().as_raw_nonzero().to_string();
-    let result = Command::new("chrt").args(["--idle", "--pid", "0", &thread]).output()?;
+    let result = Command::new("chrt").args([policy_flag, "--pid", priority, &thread]).output()?;
     if result.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&result.stderr).trim())) }
 }
 

@@ -1,4 +1,4 @@
-//! Mutual TLS for calls to a fleet's internal listeners. The router's S3 listener does not use it.
+//! Mutual TLS for calls to a fleet's internal listeners, and TLS for S3 endpoints.
 
 use crate::{client::ByteStream, limits::CONNECT_TIMEOUT};
 use anyhow::Context as _;
@@ -50,7 +50,7 @@ impl TlsOptions {
     }
 }
 
-/// A TLS connector for a fleet's internal listeners. Cheap to clone.
+/// A TLS connector. Cheap to clone.
 #[derive(Clone)]
 pub struct TlsClient(TlsConnector);
 
@@ -73,8 +73,8 @@ impl TlsClient {
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Creates a connector that trusts a CA and presents no certificate. Tests use it to check that every internal
-    /// listener rejects such a client.
+    /// Creates a connector that trusts a CA and presents no certificate, like an S3 client. Every internal listener
+    /// must reject such a client.
     ///
     /// # Errors
     /// Fails if the file is unusable.

@@ -2,9 +2,9 @@
 //! commands.
 
 use crate::scenario::{
-    bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fault_rounds, fill, graynode, growth,
-    listing, load, moves, neighbours, null, overload, partition, powercut, racers, reclaim, rejection, rewind,
-    runbooks, sickcell, slowclients, standalone, warp, wipe,
+    bench, bigobject, chaos, coding, compare, corrupt, crash, deleted_keys, disks, events, fault_rounds, fill,
+    graynode, growth, listing, load, moves, neighbours, null, overload, partition, powercut, racers, reclaim,
+    rejection, rewind, runbooks, sickcell, slowclients, standalone, warp, wipe,
 };
 use bulkhead_loadtest::program;
 use clap::{Parser, Subcommand};
@@ -121,7 +121,17 @@ enum Command {
     /// Compare the performance of two S3 services
     ///
     /// Runs the same workload on each service alternately, and reports throughput, latency, CPU time and disk flushes.
+    /// Each round measures the sides in the order A, B, B, A.
     Compare(Box<compare::CompareOptions>),
+    /// Measure the performance of one S3 service
+    ///
+    /// Runs the workloads of `compare`. Fails if a request fails or is refused.
+    Measure(Box<compare::measure::MeasureOptions>),
+    /// Measure how a busy account affects a quiet account on any S3 service
+    ///
+    /// The quiet account sends 100 mixed requests of 64 KiB per second. Each round measures each account alone, and
+    /// both together. Fails if a request fails or is refused.
+    Fairness(Box<compare::fairness::FairnessOptions>),
     /// Run a closed-loop workload equivalent to MinIO's `warp mixed`
     Warp(warp::WarpOptions),
     #[command(flatten)]
@@ -130,6 +140,11 @@ enum Command {
     ///
     /// Lists with and without a delimiter, and counts the index entries that the cell reads.
     Listing(listing::ListingOptions),
+    /// Check that deleted keys do not slow down listings
+    ///
+    /// Deletes many keys in front of a page of live keys. Fails if listing that page then takes more than twice as
+    /// long as in a bucket that never had them.
+    DeletedKeys(deleted_keys::DeletedKeysOptions),
     /// Measure performance and memory use as a bucket grows
     Growth(growth::GrowthOptions),
 }
@@ -185,9 +200,12 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Graynode(options) => graynode::run(&options).await,
         Command::Slowclients(options) => slowclients::run(&options).await,
         Command::Compare(options) => compare::run(&options).await,
+        Command::Measure(options) => compare::measure::run(&options).await,
+        Command::Fairness(options) => compare::fairness::run(&options).await,
         Command::Warp(options) => warp::run(&options).await,
         Command::Certification(command) => command.run().await,
         Command::Listing(options) => listing::run(&options).await,
+        Command::DeletedKeys(options) => deleted_keys::run(&options).await,
         Command::Growth(options) => growth::run(&options).await,
     }
 }

@@ -98,7 +98,7 @@ async fn measure_both(
         duration: Duration::from_secs_f64(seconds),
         rounds: 2,
         pause: Duration::from_millis(100),
-        deletes_per_window: 0,
+        deletes_per_window: None,
     };
 
     let [tested_account, reference_account] =

@@ -51,7 +51,7 @@ pub struct S3Target {
     credentials: Credentials,
     /// The source address of connections; `None` lets the kernel choose.
     source_ip: Option<IpAddr>,
-    /// The TLS client for connecting directly to nodes whose S3 listener is meant for routers and requires mutual TLS.
+    /// The TLS client, for HTTPS endpoints and for nodes whose S3 listener requires mutual TLS.
     tls: Option<TlsClient>,
 }
 
@@ -118,9 +118,14 @@ impl S3Target {
         Ok(Self { address, other_addresses: other_addresses.into(), host, credentials, source_ip: None, tls: None })
     }
 
+    /// Returns the number of addresses over which sessions are spread.
+    pub fn address_count(&self) -> usize {
+        self.other_addresses.len() + 1
+    }
+
     /// Returns the address at `address_index`, wrapping around.
     fn address_at(&self, address_index: usize) -> SocketAddr {
-        match address_index % (self.other_addresses.len() + 1) {
+        match address_index % self.address_count() {
             0 => self.address,
             other => self.other_addresses[other - 1],
         }
@@ -187,6 +192,12 @@ impl Session {
     /// Uses connections and time from `network` instead of the real network and clock.
     pub fn with_network(mut self, network: Arc<dyn CustomNetwork>) -> Self {
         self.transport = Transport::Custom(network);
+        self
+    }
+
+    /// Connects first to the target's address with this index, wrapping around.
+    pub fn with_address_index(mut self, address_index: usize) -> Self {
+        self.address_index = address_index;
         self
     }
 

@@ -40,13 +40,19 @@ pub fn key_to_delete(number: u64) -> String {
     format!("doomed/{number:06}")
 }
 
+fn select_session(sessions: &mut [Session], request_number: u64) -> &mut Session {
+    let index = request_number as usize % sessions.len();
+    &mut sessions[index]
+}
+
 /// The outcome of a request: the amount transferred, or the first mismatch of a read.
 type VerifiedOutcome = Outcome<Result<u64, ContentMismatch>>;
 
 /// A client of one of the two services. `client_or_key_number` is the number of the client, or in the DELETE benchmark
 /// the number of the key that it deletes next.
 pub struct Client {
-    session: Session,
+    /// The client's requests use these sessions in turn.
+    sessions: Vec<Session>,
     bucket: String,
     case: BenchmarkCase,
     client_or_key_number: u64,
@@ -56,9 +62,16 @@ pub struct Client {
 }
 
 impl Client {
+    /// Clients are spread over the service's nodes. If the case has fewer clients than there are nodes, each client
+    /// uses all nodes in turn, so that the result does not depend on which node it has got.
     pub fn new(service: &ComparedService, case: BenchmarkCase, index: usize) -> Self {
+        let node_count = service.target.address_count();
+        let session_count = if case.clients() < node_count { node_count } else { 1 };
+        let session =
+            |node| Session::new(Arc::clone(&service.target), PayloadSigning::Unsigned).with_address_index(node);
+
         Self {
-            session: Session::new(Arc::clone(&service.target), PayloadSigning::Unsigned),
+            sessions: (index..index + session_count).map(session).collect(),
             bucket: service.bucket.clone(),
             case,
             client_or_key_number: index as u64,
@@ -73,9 +86,16 @@ impl Client {
         self
     }
 
+    /// Sets the number of the next request, which determines its node, its key and its operation in the mix.
+    pub fn set_request_number(&mut self, number: u64) -> &mut Self {
+        self.request_number = number;
+        self
+    }
+
     async fn put(&mut self, bytes: u64) -> VerifiedOutcome {
         let key = self.next_key_to_write(bytes);
-        self.session.put(&PutRequest::with_generated_content(&self.bucket, &key, 1, bytes)).await.map(|_| Ok(bytes))
+        let session = select_session(&mut self.sessions, self.request_number);
+        session.put(&PutRequest::with_generated_content(&self.bucket, &key, 1, bytes)).await.map(|_| Ok(bytes))
     }
 
     fn next_key_to_write(&self, bytes: u64) -> String {
@@ -90,15 +110,19 @@ impl Client {
 
     async fn get(&mut self, bytes: u64) -> VerifiedOutcome {
         let key = self.next_key_to_read(bytes);
-        self.session.get_verified(&self.bucket, &key, ObjectContent::new(&key, 1, bytes)).await
+        let session = select_session(&mut self.sessions, self.request_number);
+        session.get_verified(&self.bucket, &key, ObjectContent::new(&key, 1, bytes)).await
     }
 
     async fn head(&mut self, bytes: u64) -> VerifiedOutcome {
-        self.session.head(&self.bucket, &self.next_key_to_read(bytes)).await.map(|_| Ok(0))
+        let key = self.next_key_to_read(bytes);
+        let session = select_session(&mut self.sessions, self.request_number);
+        session.head(&self.bucket, &key).await.map(|_| Ok(0))
     }
 
     async fn delete(&mut self, key: &str) -> VerifiedOutcome {
-        self.session.delete(&self.bucket, key).await.map(|()| Ok(0))
+        let session = select_session(&mut self.sessions, self.request_number);
+        session.delete(&self.bucket, key).await.map(|()| Ok(0))
     }
 
     /// Chooses the operation from a fixed cycle of 100 requests, so that every window has the same mix.
@@ -120,7 +144,8 @@ impl Client {
             max_keys: None,
         };
         let token = self.continuation_token.take();
-        let page = self.session.list_page(&query, token.as_deref()).await;
+        let session = select_session(&mut self.sessions, self.request_number);
+        let page = session.list_page(&query, token.as_deref()).await;
         page.map(|page| {
             self.continuation_token = page.next_continuation_token;
             (page.objects.len() + page.prefixes.len()) as u64

@@ -8,7 +8,7 @@ use crate::{
 use std::{path::PathBuf, sync::Arc};
 
 /// An S3 service, with the bucket to use and the server processes whose resource usage is measured.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ComparedService {
     pub name: String,
     pub target: Arc<S3Target>,

@@ -12,7 +12,7 @@ FORWARDED = [
     *("bench", "chaos", "runbooks", "crash", "partition", "powercut", "corrupt", "wipe", "disks", "coding", "moves"),
     *("events", "events-bench", "fill", "reclaim", "rewind", "racers", "load", "null", "bigobject", "neighbours"),
     *("overload", "refusal", "sickcell", "graynode", "slowclients", "compare", "warp", "listing", "growth"),
-    "standalone",
+    *("standalone", "measure", "fairness", "deleted-keys"),
 ]
 ALIASES = {"drill": "chaos", "restore": "rewind"}
 

@@ -1,5 +1,7 @@
 """Short runs of the commands of `bulkhead-loadtest` that inject no faults."""
 
+import json
+
 import pytest
 from support.drills import drill
 from support.fleet import one_cell
@@ -52,3 +54,27 @@ def test_comparison_accepts_a_chosen_key_and_lists_objects_of_the_requested_size
     s3 = server.root().s3
     listings = [s3.list_objects_v2(Bucket=bucket["Name"])["Contents"] for bucket in s3.list_buckets()["Buckets"]]
     assert [[entry["Size"] for entry in listing] for listing in listings] == [[20 << 10] * 3] * 2
+
+
+def measure(server, scratch, options):
+    connection = ["--endpoints", server.s3_url, "--access-key-id", ROOT_USER, "--secret-access-key", ROOT_PASSWORD]
+    results = scratch / "measure.json"
+    process = server.loadtest("measure", *connection, *options.split(), "--rounds=1", "--pause-ms=0", "--json", results, check=False)
+    return process, json.loads(results.read_text())[0]
+
+
+def test_deletes_are_measured_for_the_requested_time(server, scratch):
+    process, window = measure(server, scratch, "--operations delete --clients 16 --seconds 0.5")
+
+    assert process.returncode == 0, process.stderr
+    assert window["seconds"] >= 0.5
+
+
+def test_measurement_with_refused_requests_fails(server, scratch):
+    server.run("account", "quota", "root", "--bytes", "1KiB")
+
+    process, window = measure(server, scratch, "--operations put --sizes 4KiB --clients 1 --seconds 1")
+
+    assert window["errors"]
+    assert process.returncode == 1
+    assert "invalid" in process.stderr

@@ -7,6 +7,7 @@ pub mod coding;
 pub mod compare;
 pub mod corrupt;
 pub mod crash;
+pub mod deleted_keys;
 pub mod disks;
 pub mod events;
 pub mod fault_rounds;

@@ -1,17 +1,18 @@
 //! `compare`: runs the same work on two S3 services, called sides A and B, in measurement windows that alternate in the
 //! order A, B, B, A. Reports the ratio of their rates with its confidence interval.
 
+pub mod fairness;
+pub mod measure;
+mod options;
 mod side;
 mod table;
 
 use anyhow::Context as _;
-use bulkhead_loadtest::{
-    compare::{self, CaseMatrix, Operation, WindowOptions},
-    report::parse_size,
-};
+use bulkhead_loadtest::compare::{self, Comparison};
 use clap::Args;
+use options::{CaseOptions, RunOptions};
 use side::SideOptions;
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub struct CompareOptions {
@@ -49,92 +50,71 @@ pub struct CompareOptions {
     /// Data directory of side B, used to count disk flushes
     #[arg(long)]
     b_data: Option<PathBuf>,
-    /// Operations to measure
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,head,mixed,list,prefixes,delete")]
-    operations: Vec<Operation>,
-    /// Object sizes
-    #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,64KiB,1MiB,16MiB")]
-    sizes: Vec<u64>,
-    /// Client counts to test
-    #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
-    clients: Vec<usize>,
-    /// Number of keys in the listed buckets; each is filled once
-    #[arg(long, value_delimiter = ',', default_value = "10000,100000")]
-    list_keys: Vec<u64>,
-    /// Object size for the mixed workload
-    #[arg(long, value_parser = parse_size, default_value = "64KiB")]
-    mixed_size: u64,
-    /// Size of the listed objects
-    #[arg(long, value_parser = parse_size, default_value = "0")]
-    list_size: u64,
-    /// Size of the deleted objects
-    #[arg(long, value_parser = parse_size, default_value = "64")]
-    delete_size: u64,
-    /// Keys deleted per window
-    #[arg(long, default_value_t = 1_000)]
-    delete_keys: u64,
-    /// Seconds per measurement window; ramp-up adds another 25%
-    #[arg(long, default_value_t = 2.0)]
-    seconds: f64,
-    /// Number of rounds; each measures the sides in the order A, B, B, A
-    #[arg(long, default_value_t = 2)]
-    rounds: u32,
-    /// Pause between windows in milliseconds, so that background work of one side does not slow the other
-    #[arg(long, default_value_t = 300)]
-    pause_ms: u64,
-    /// Also write all results to this file, as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    /// CA certificate file of side A, for endpoints of the form https://IP:PORT
+    #[arg(long, value_name = "FILE")]
+    a_ca: Option<PathBuf>,
+    /// CA certificate file of side B, for endpoints of the form https://IP:PORT
+    #[arg(long, value_name = "FILE")]
+    b_ca: Option<PathBuf>,
+    #[command(flatten)]
+    cases: CaseOptions,
+    #[command(flatten)]
+    run: RunOptions,
+    /// Fail if a case is invalid, or if its whole confidence interval is below this ratio of A to B, such as 0.97
+    #[arg(long, value_name = "RATIO")]
+    fail_below: Option<f64>,
 }
 
 /// Runs the comparison and prints its table.
 ///
 /// # Errors
-/// Fails if a service cannot be used, or returned wrong bytes. Other request errors are only counted.
+/// Fails if a service cannot be used, or returned wrong bytes. Without `--fail-below`, other request errors are only
+/// counted.
 pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
-    anyhow::ensure!(options.seconds > 0.0 && options.seconds <= 600.0, "--seconds must be above 0 and at most 600");
-    anyhow::ensure!((1..=100).contains(&options.rounds), "--rounds must be 1 to 100");
-    let [a, b] =
-        [side::connect(options.side_a_options(), 'A').await?, side::connect(options.side_b_options(), 'B').await?];
-    let window_options = WindowOptions {
-        duration: Duration::from_secs_f64(options.seconds),
-        rounds: options.rounds,
-        pause: Duration::from_millis(options.pause_ms),
-        deletes_per_window: options.delete_keys,
-    };
-
-    let case_matrix = CaseMatrix {
-        operations: options.operations.clone(),
-        sizes: options.sizes.clone(),
-        client_counts: options.clients.clone(),
-        list_key_counts: options.list_keys.clone(),
-        mixed_object_bytes: options.mixed_size,
-        listed_object_bytes: options.list_size,
-        deleted_object_bytes: options.delete_size,
-    };
+    let window_options = options.run.window_options(options.cases.delete_keys)?;
+    anyhow::ensure!(options.fail_below.is_none_or(|ratio| ratio > 0.0), "--fail-below must be above 0");
+    let a = side::connect(options.side_a_options(), &options.a_name, side::unique_bucket("compare-a")).await?;
+    let b = side::connect(options.side_b_options(), &options.b_name, side::unique_bucket("compare-b")).await?;
 
     println!("{}", table::header(&a.name, &b.name));
     let mut comparisons = Vec::new();
-    for case in case_matrix.cases() {
-        let comparison = compare::compare(case, [&a, &b], window_options).await.with_context(|| case.to_string())?;
+    for case in options.cases.cases() {
+        let mut comparison =
+            compare::compare(case, [&a, &b], window_options).await.with_context(|| case.to_string())?;
+        if comparison.has_errors() {
+            comparison.ratio = None;
+        }
+
         println!("{}", table::format_row(&comparison));
         comparisons.push(comparison);
-        // Written after each case, so that an interrupted run keeps its results.
-        if let Some(path) = &options.json {
-            let text = serde_json::to_vec_pretty(&comparisons)?;
-            std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))?;
-        }
+        options.run.save(&comparisons)?;
     }
 
     println!("{}", table::footer());
-    table::check_no_wrong_reads(&comparisons)
+    table::check_no_wrong_reads(&comparisons)?;
+    options.fail_below.map_or(Ok(()), |ratio_min| check_not_slower(&comparisons, ratio_min))
+}
+
+fn check_not_slower(comparisons: &[Comparison], ratio_min: f64) -> anyhow::Result<()> {
+    let describe_failure = |comparison: &Comparison| match comparison.ratio {
+        None => Some(format!("{} is invalid, because a request failed or a window had none", comparison.case)),
+        Some(ratio) if ratio.high < ratio_min => {
+            Some(format!("{} has a ratio of at most {:.3}, which is below {ratio_min}", comparison.case, ratio.high))
+        }
+        Some(_) => None,
+    };
+
+    let failures: Vec<String> = comparisons.iter().filter_map(describe_failure).collect();
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
 }
 
 impl CompareOptions {
     fn side_a_options(&self) -> SideOptions {
         SideOptions {
             location: self.a.clone(),
-            name: Some(self.a_name.clone()),
+            flag_prefix: "a-",
+            ca: self.a_ca.clone(),
             access_key_id: self.a_access_key_id.clone(),
             secret_access_key: self.a_secret_access_key.clone(),
             region: self.a_region.clone(),
@@ -146,12 +126,39 @@ impl CompareOptions {
     fn side_b_options(&self) -> SideOptions {
         SideOptions {
             location: self.b.clone(),
-            name: Some(self.b_name.clone()),
+            flag_prefix: "b-",
+            ca: self.b_ca.clone(),
             access_key_id: self.b_access_key_id.clone(),
             secret_access_key: self.b_secret_access_key.clone(),
             region: self.b_region.clone(),
             pids: self.b_pids.clone(),
             data_dir: self.b_data.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_loadtest::compare::{BenchmarkCase, RateRatio};
+
+    fn passes(pairs: &[(f64, f64)]) -> bool {
+        let comparison = Comparison {
+            case: BenchmarkCase::Head { bytes: 0, clients: 1 },
+            unit: "requests",
+            object_bytes: None,
+            windows_a: Vec::new(),
+            windows_b: Vec::new(),
+            ratio: RateRatio::from_pairs(pairs),
+        };
+        check_not_slower(&[comparison], 0.97).is_ok()
+    }
+
+    #[test]
+    fn comparison_fails_only_if_it_is_certainly_slower_or_invalid() {
+        assert!(!passes(&[(90.0, 100.0), (91.0, 100.0), (92.0, 100.0)]));
+        assert!(!passes(&[(100.0, 0.0), (100.0, 100.0)]));
+        assert!(passes(&[(80.0, 100.0), (91.0, 100.0), (102.0, 100.0)]));
+        assert!(passes(&[(98.0, 100.0), (98.0, 100.0)]));
     }
 }

@@ -40,10 +40,8 @@ pub fn footer() -> &'static str {
 pub fn format_row(comparison: &Comparison) -> String {
     let a = MeanMetrics::from_windows(&comparison.windows_a);
     let b = MeanMetrics::from_windows(&comparison.windows_b);
-    let ratio = comparison.ratio.map_or("-".to_owned(), |ratio| {
-        if comparison.windows_a.iter().chain(&comparison.windows_b).any(|window| !window.errors.is_empty()) {
-            "invalid".to_owned()
-        } else if ratio.high.is_finite() {
+    let ratio = comparison.ratio.map_or("invalid".to_owned(), |ratio| {
+        if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)
         } else {
             format!("{:.2} [one pair]", ratio.ratio)

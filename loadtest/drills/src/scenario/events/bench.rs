@@ -107,7 +107,7 @@ async fn measure(options: &Options, fixture: &ScenarioFixture, part: Part) -> an
         duration: window_duration,
         rounds: options.rounds,
         pause: PAUSE_BETWEEN_WINDOWS,
-        deletes_per_window: 0,
+        deletes_per_window: None,
     };
     let bench =
         EventsBenchmark { options, fixture, window_options, without_notifications, with_notifications, queue_url };
