@@ -4,9 +4,7 @@
 //! This module must treat the stored data as opaque.
 
 use crate::{
-    limits::{
-        ELECTION_TIMEOUT_MAX, LEADER_RETRY_DELAY, LEGACY_ENTRY_BYTES_MAX, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT,
-    },
+    limits::{LEADER_RETRY_DELAY, LEGACY_ENTRY_BYTES_MAX, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
     machine::{StateMachine, StateObserver},
     medium::{Backend, StorageMedium},
     membership::{MembershipError, MembershipManager, leader_candidates},
@@ -27,7 +25,7 @@ use bulkhead_service::{Env, auth::Token, client::Client, tls::TransportSecurity}
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
-use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -370,14 +368,14 @@ impl Replica {
     }
 
     /// Returns whether this node is the leader, has not started a leadership transfer, and has heard from a majority
-    /// within [`ELECTION_TIMEOUT_MAX`]. In that case no other node can have been elected since, unless a follower
+    /// within the maximum election timeout. In that case no other node can have been elected since, unless a follower
     /// restarted meanwhile. Work that must not run on two nodes at once runs only while this is true.
     pub fn has_leader_lease(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
-        let has_recent_quorum =
-            metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < ELECTION_TIMEOUT_MAX);
+        let lease_duration = Duration::from_millis(self.inner.raft.config().election_timeout_max);
+        let has_recent_quorum = metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < lease_duration);
         let is_leader = metrics.current_leader == Some(self.inner.node_id.0)
             && self.inner.peer_rpc.may_act_as_leader(metrics.current_term);
         is_leader && (is_only_voter || has_recent_quorum)

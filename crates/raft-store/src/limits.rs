@@ -82,9 +82,12 @@ pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// A follower starts an election 1.7 to 2.2 s after it last heard from the leader: the
 /// leader's lease ([`ELECTION_TIMEOUT_MAX`]) plus a random time between this and [`ELECTION_TIMEOUT_MAX`].
+/// In a group with read leases, it starts [`READ_LEASE_WAIT`] earlier, because the new leader may wait that long.
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(600);
 /// See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(1100);
+/// Timeout of a request for a vote. The voter syncs its vote before it responds.
+pub const VOTE_TIMEOUT: Duration = Duration::from_millis(450);
 /// Time between two heartbeats. openraft derives their timeout from it.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader whose lease expired without a quorum alternates between pausing its heartbeats and sending them, each for
@@ -250,13 +253,15 @@ pub const CHECKPOINT_HEADER_BYTES_MAX: usize = 16 << 20;
 
 const _: () = assert!(APPLY_BATCH_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
 const _: () = assert!(
-    HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_TIMEOUT_MAX.as_millis(),
+    HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_TIMEOUT_MAX.as_millis() - READ_LEASE_WAIT.as_millis() / 2,
     "lost heartbeats must cause no election"
 );
 const _: () = assert!(
-    ELECTION_TIMEOUT_MAX.as_millis() * 2 + READ_LEASE_WAIT.as_millis() <= 2_500,
-    "writes must resume within 3 s after the leader fails"
+    VOTE_TIMEOUT.as_millis() < ELECTION_TIMEOUT_MIN.as_millis() - READ_LEASE_WAIT.as_millis() / 2,
+    "a vote must arrive before the next election starts"
 );
+const _: () =
+    assert!(ELECTION_TIMEOUT_MAX.as_millis() * 2 <= 2_500, "writes must resume within 3 s after the leader fails");
 const _: () = assert!(
     QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_TIMEOUT_MAX.as_millis() * 2,
     "the pause must be longer than an election"

@@ -274,7 +274,7 @@ impl MembershipManager<'_> {
         ]);
 
         // A later leader revokes only the read leases of members, so a node must not leave with one.
-        let _running_write = self.leader_ops.begin_write(None).await.map_err(MembershipError)?;
+        let _running_write = self.leader_ops.begin_write(None).await.map_err(membership_error)?;
         self.raft
             .change_membership_if(change, keeps_former_voters, precondition)
             .await

@@ -9,7 +9,8 @@ use crate::{
     handle::{OpenError, RaftStatus, ReplicaConfig},
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_TIMEOUT_MAX,
-        ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_ROUND_TIMEOUT,
+        ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_LEASE_WAIT,
+        READ_ROUND_TIMEOUT,
     },
     log_pins::LogPins,
     machine::StateMachine,
@@ -105,7 +106,8 @@ pub(crate) async fn open(
     let machine_checkpoints = Arc::clone(&checkpoints);
     let tasks = env.tasks.clone();
     let state_machine = StateMachineAdapter { store: machine_store, machine, checkpoints: machine_checkpoints, tasks };
-    let raft_settings = Arc::new(raft_config().validate().map_err(open_error("openraft's settings"))?);
+    let raft_settings =
+        Arc::new(raft_config(&*format_gate.machine).validate().map_err(open_error("openraft's settings"))?);
     let raft =
         Raft::new(node, raft_settings, factory, log.clone(), state_machine).await.map_err(open_error("consensus"))?;
 
@@ -202,12 +204,15 @@ fn start_state_maintenance(
     restart_token
 }
 
-fn raft_config() -> openraft::Config {
+fn raft_config(machine: &dyn StateMachine) -> openraft::Config {
+    // Start an election earlier by the time for which its winner waits for the read leases of the failed leader. An
+    // election starts after the sum of two timeouts, so each is reduced by half of that time.
+    let reduction = if read_leases::may_exist(machine) { READ_LEASE_WAIT / 2 } else { Duration::ZERO };
     let to_millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "bulkhead".into(),
-        election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
-        election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),
+        election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN - reduction),
+        election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX - reduction),
         heartbeat_interval: to_millis(HEARTBEAT_INTERVAL),
         quorum_loss_probe_interval: Some(to_millis(QUORUM_LOST_HEARTBEAT_PAUSE)),
         install_snapshot_timeout: to_millis(CHECKPOINT_TRANSFER_TIMEOUT),

@@ -9,7 +9,7 @@ use crate::{
     limits::{LEADER_RETRY_DELAY, OLD_LEADER_IN_FLIGHT_WAIT, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_IN_FLIGHT_MAX},
     network::{CallError, PeerRpc, ProposeResponse, path},
     quorum::{NO_QUORUM_MESSAGE, QuorumTracker},
-    read_leases::{GrantedLeases, HeldLeases},
+    read_leases::{GrantedLeases, HeldLeases, LeaseError},
     types::{Command, Peer, Raft},
 };
 use bulkhead_service::{Env, client};
@@ -71,8 +71,8 @@ impl LeaderOps {
         let scope = self.format_gate.machine.write_scope(&command);
         let running_write = time::timeout_at(deadline, self.begin_write(scope)).await;
         let running_write = running_write
-            .unwrap_or_else(|_| Err("read leases were not revoked within the deadline".into()))
-            .map_err(ProposeError::NotExecuted)?;
+            .unwrap_or(Err(LeaseError::RevocationTimedOut))
+            .map_err(|error| ProposeError::NotExecuted(error.to_string()))?;
 
         let write = async {
             let option = WriteOption::expect_leader(running_write.vote.leader_id);

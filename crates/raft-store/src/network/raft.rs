@@ -7,7 +7,10 @@ use super::{
     resumable_transfer::{CheckpointTransfer, TransferError},
 };
 use crate::{
-    limits::{APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES_MAX, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    limits::{
+        APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES_MAX, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT,
+        VOTE_TIMEOUT,
+    },
     log_pins::{LogPinGuard, LogPins},
     snapshot::{self, CheckpointHeader, StoredCheckpoint},
     types::{Peer, TypeConfig, Vote, position_after},
@@ -181,17 +184,17 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call_peer(RPCTypes::Vote, path::VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+        self.call_peer(RPCTypes::Vote, path::VOTE, &WireVoteRequest::from(rpc), VOTE_TIMEOUT).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call_peer(RPCTypes::Vote, path::PRE_VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+        self.call_peer(RPCTypes::Vote, path::PRE_VOTE, &WireVoteRequest::from(rpc), VOTE_TIMEOUT).await
     }
 
     async fn full_snapshot(

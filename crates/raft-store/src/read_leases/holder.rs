@@ -1,6 +1,6 @@
 //! The leases that this node holds, and the task that requests them.
 
-use super::{LeaseRequest, LeaseResponse, ReadScope};
+use super::{LeaseError, LeaseRequest, LeaseResponse, ReadScope};
 use crate::{
     limits::{LEASED_SCOPES_MAX, READ_LEASE_DURATION, READ_LEASE_REQUEST_INTERVAL, READS_PER_LEASE_REQUEST_MIN},
     network::path,
@@ -111,24 +111,24 @@ pub(crate) async fn renew_leases(proposer: Arc<Proposer>) {
         let expiry = Expiry::starting_now(clock);
         match timeout(READ_LEASE_DURATION, request_leases(&proposer, scopes)).await {
             Ok(Ok(response)) => held_leases.store(response, expiry, revocation_count, clock),
-            Ok(Err(reason)) => tracing::debug!(reason, "cannot get read leases"),
+            Ok(Err(error)) => tracing::debug!(%error, "cannot get read leases"),
             Err(_) => tracing::debug!("cannot get read leases in time"),
         }
     }
 }
 
-async fn request_leases(proposer: &Proposer, scopes: Vec<ReadScope>) -> Result<LeaseResponse, String> {
+async fn request_leases(proposer: &Proposer, scopes: Vec<ReadScope>) -> Result<LeaseResponse, LeaseError> {
     let raft = &proposer.leader_ops.raft;
-    let vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|stopped| stopped.to_string())?;
+    let vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(Box::new)?;
     let request = LeaseRequest { holder: FollowerVote { node: proposer.node_id, vote }, scopes };
 
     match current_leader(raft, proposer.node_id) {
         Leader::ThisNode => proposer.leader_ops.grant_leases(request, proposer.local_read_index()).await,
         Leader::Other(id, peer) => {
             let call = proposer.peer_rpc.send_message(id, &peer, path::REQUEST_LEASES, &request, READ_LEASE_DURATION);
-            call.await.map_err(|error| format!("node {id}: {error}"))
+            call.await.map_err(|source| LeaseError::Call { leader: id, source })
         }
-        Leader::Unknown => Err("no leader is known".into()),
+        Leader::Unknown => Err(LeaseError::NoLeader),
     }
 }
 

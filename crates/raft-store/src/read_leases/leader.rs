@@ -1,6 +1,6 @@
 //! Grants leases, and revokes them before a write.
 
-use super::{LeaseRequest, LeaseResponse, ReadScope};
+use super::{LeaseError, LeaseRequest, LeaseResponse, ReadScope, may_exist};
 use crate::{
     limits::{
         LEASE_PAUSE_AFTER_SLOW_REVOCATION, LEASE_PAUSE_AFTER_WRITE, LEASE_REVOCATION_SLOW_AFTER, LEASED_SCOPES_MAX,
@@ -112,7 +112,7 @@ impl LeaderOps {
     ///
     /// # Errors
     /// Fails if this node is not the leader.
-    pub async fn begin_write(&self, scope: Option<ReadScope>) -> Result<RunningWrite<'_>, String> {
+    pub async fn begin_write(&self, scope: Option<ReadScope>) -> Result<RunningWrite<'_>, LeaseError> {
         let (write, is_leased) = self.register_write(scope)?;
         if is_leased {
             let _lock = self.granted_leases.revocation_lock.lock().await;
@@ -128,18 +128,16 @@ impl LeaderOps {
     }
 
     /// Also returns whether a lease may conflict with the write.
-    fn register_write(&self, scope: Option<ReadScope>) -> Result<(RunningWrite<'_>, bool), String> {
+    fn register_write(&self, scope: Option<ReadScope>) -> Result<(RunningWrite<'_>, bool), LeaseError> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let vote = metrics.vote;
         if !vote.is_committed() || vote.leader_id.node_id != metrics.id {
-            return Err("this node is not the leader".into());
+            return Err(LeaseError::NotLeader);
         }
 
-        let machine = &self.format_gate.machine;
         let mut state = self.granted_leases.state.lock();
-        // This node may not have applied the format with which an earlier leader has granted leases.
-        if state.vote.replace(vote) != Some(vote) && machine.allows_read_leases(machine.newest_format()) {
+        if state.vote.replace(vote) != Some(vote) && may_exist(&*self.format_gate.machine) {
             let expires_at = self.env.clock.now() + READ_LEASE_WAIT;
             for (node, _) in metrics.membership_config.membership().nodes() {
                 state.holders.entry(*node).or_default().leases.insert(None, expires_at);
@@ -176,7 +174,7 @@ impl LeaderOps {
         }
     }
 
-    pub async fn grant_leases_to_peer(&self, request: LeaseRequest) -> Result<LeaseResponse, String> {
+    pub async fn grant_leases_to_peer(&self, request: LeaseRequest) -> Result<LeaseResponse, LeaseError> {
         let confirmation = self.read_index(Some(request.holder.clone()));
         self.grant_leases(request, confirmation).await
     }
@@ -186,7 +184,7 @@ impl LeaderOps {
         &self,
         LeaseRequest { holder, mut scopes }: LeaseRequest,
         confirmation: impl Future<Output = ReadIndexResult>,
-    ) -> Result<LeaseResponse, String> {
+    ) -> Result<LeaseResponse, LeaseError> {
         let vote = self.raft.metrics().borrow_watched().vote;
         scopes.truncate(LEASED_SCOPES_MAX);
         let scopes = self.register_leases(holder.node, scopes);
@@ -194,7 +192,7 @@ impl LeaderOps {
             return Ok(LeaseResponse::default());
         }
 
-        confirmation.await?;
+        confirmation.await.map_err(LeaseError::LeadershipUnconfirmed)?;
 
         // The last entry is used instead of the last committed one, because a write that has timed out may still
         // commit. Entries of earlier leaders that this log lacks cannot commit once an entry of this leader has.
@@ -206,7 +204,7 @@ impl LeaderOps {
             (has_led_throughout && has_committed && is_member).then(|| position_after(state.log_ids.last()))
         });
 
-        let position = position.await.map_err(|stopped| stopped.to_string())?;
+        let position = position.await.map_err(Box::new)?;
         Ok(position.map(|position| LeaseResponse { scopes, position }).unwrap_or_default())
     }
 

@@ -18,11 +18,35 @@ mod leader;
 pub(crate) use holder::{HeldLeases, renew_leases};
 pub(crate) use leader::GrantedLeases;
 
-use crate::read_index::FollowerVote;
+use crate::{machine::StateMachine, network::CallError, read_index::FollowerVote, types::TypeConfig};
+use openraft::errors::Fatal;
 use serde::{Deserialize, Serialize};
 
 /// A part of the state that can be leased by itself. Where it is optional, `None` stands for the whole state.
 pub type ReadScope = u64;
+
+/// Returns whether an earlier leader may have granted leases. The group's format version cannot tell, because this node
+/// may not have applied its latest change.
+pub(crate) fn may_exist(machine: &dyn StateMachine) -> bool {
+    machine.allows_read_leases(machine.newest_format())
+}
+
+/// Why leases were not granted or revoked.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LeaseError {
+    #[error("this node is not the leader")]
+    NotLeader,
+    #[error("no leader is known")]
+    NoLeader,
+    #[error("the leadership was not confirmed: {0}")]
+    LeadershipUnconfirmed(String),
+    #[error("node {leader}: {source}")]
+    Call { leader: u64, source: CallError },
+    #[error("read leases were not revoked within the deadline")]
+    RevocationTimedOut,
+    #[error("consensus has stopped: {0}")]
+    Stopped(#[from] Box<Fatal<TypeConfig>>),
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRequest {

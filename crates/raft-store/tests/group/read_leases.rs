@@ -5,7 +5,8 @@ use crate::{
     partition::SimulatedGroup,
 };
 use bulkhead_raft_store::{
-    ApplyOutput, ReadScope, Replica, StateColumnFamily, StateMachine, StateReader, StoreError, limits::READ_LEASE_WAIT,
+    ApplyOutput, ReadScope, Replica, StateColumnFamily, StateMachine, StateReader, StoreError,
+    limits::{ELECTION_TIMEOUT_MAX, READ_LEASE_WAIT},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -135,6 +136,30 @@ async fn new_leader_waits_for_the_leases_of_its_predecessor() {
     put(&group.nodes[successor], "k", "new").await;
     assert_eq!(leased_value(&group.nodes[follower]), None);
     group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_leader_stalls_writes_no_longer_than_without_leases() {
+    let election_start_max = ELECTION_TIMEOUT_MAX * 2;
+    let disk_delays_max = Duration::from_millis(20);
+
+    // Election timeouts are random. Only one follower can campaign, so that many rounds have a long one.
+    for _ in 0..40 {
+        let (group, [leader, successor, follower]) = start_with_leases().await;
+        group.set_cut_links([(follower, successor)]);
+        put(&group.nodes[leader], "x", "renews the leader's lease").await;
+        group.nodes[successor].linearizable_view(deadline()).await.expect("the successor has the whole log");
+
+        group.refuse_connections_to(leader);
+        group.set_cut_links([(leader, successor), (leader, follower), (follower, successor)]);
+        let died_at = now();
+        put(&group.nodes[successor], "k", "new").await;
+
+        let stall = now() - died_at;
+        assert!(stall <= election_start_max + disk_delays_max, "{stall:?}");
+        assert_eq!(leased_value(&group.nodes[leader]), None);
+        group.stop().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
