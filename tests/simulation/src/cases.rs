@@ -22,6 +22,9 @@ const CELL_CASES: &[Case] = &[
     ("standalone_cell_loses_nothing_in_crashes_and_power_cuts", || {
         run_seed_range(faults::STANDALONE_SEEDS.start, if is_extended_test_run() { 32 } else { 4 })
     }),
+    ("leased_reads_are_linearizable_with_slow_clocks_and_pauses", || {
+        run_seed_range(faults::LEASE_SEEDS.start, if is_extended_test_run() { 64 } else { 8 })
+    }),
     ("coding_loses_nothing_whatever_fails", erasure_coding_loses_no_data_under_faults),
     ("an_account_moves_whatever_fails", account_moves_succeed_under_faults),
     ("coding_survives_a_crash_or_power_cut_at_each_step", || run_seed_range(CodingScenario::Crashes.first_seed(), 3)),
@@ -121,7 +124,7 @@ pub fn with_extended_extras<T: Clone>(always: &[T], extended_only: &[T]) -> Vec<
 fn same_seed_gives_same_run() -> Result<(), String> {
     let seeds = with_extended_extras(
         &[cell_layout::FIRST_SEED_WITH_CODING, faults::FIRST_SEED_WITH_MOVES],
-        &[2, 3, 4, 6, 8, 9, cell_layout::FIRST_SEED_WITH_DISKS],
+        &[2, 3, 4, 6, 8, 9, cell_layout::FIRST_SEED_WITH_DISKS, faults::LEASE_SEEDS.start],
     );
 
     for seed in seeds {

@@ -4,7 +4,7 @@
 use crate::{
     coding::scenarios::CodingScenario,
     disk_slots,
-    faults::{FIRST_SEED_WITH_MOVES, PROFILE_CYCLE, STANDALONE_SEEDS},
+    faults::{FIRST_SEED_WITH_MOVES, LEASE_SEEDS, PROFILE_CYCLE, STANDALONE_SEEDS},
 };
 use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 
@@ -65,6 +65,12 @@ impl CellLayout {
     pub fn for_seed(seed: u64) -> Self {
         if STANDALONE_SEEDS.contains(&seed) {
             return Self { is_standalone: true, ..Self::MINIMAL };
+        }
+
+        if LEASE_SEEDS.contains(&seed) {
+            // Nodes without a vote hold leases too.
+            let with_learners = Self { nodes_per_az: 2, voter_count: Some(3), ..Self::MINIMAL };
+            return if seed % 8 == 7 { with_learners } else { Self::MINIMAL };
         }
 
         if let Some(scenario) = CodingScenario::for_seed(seed) {

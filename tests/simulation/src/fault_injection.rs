@@ -1,6 +1,7 @@
 //! Starts and ends the faults of the cell simulation, and restarts machines that have crashed.
 
 use crate::{
+    clocks::PauseKind,
     faults::{AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
     host::{CrashKind, Host, NORMAL_DISK_LATENCY_MAX},
     net::{AckKind, AckTrigger, CLIENT_HOST, HostId, is_node},
@@ -87,6 +88,10 @@ impl CellSimulation {
                 self.recorder.version_ledger().record_clock_skew(skew_ms);
                 self.hosts.iter_mut().for_each(|host| host.clock_skew_ms = if host.az == az { skew_ms } else { 0 })
             }
+            Fault::SlowClocks(az, permille) => {
+                self.nodes_in_az(az).into_iter().for_each(|id| self.hosts[id - 1].time.slowdown_permille = permille)
+            }
+            Fault::Pause(az, pause_kind) => self.set_pause(az, Some(pause_kind)),
             Fault::DiskError(az, fault) => {
                 let az = if matches!(fault, disk::DiskFault::ReadError(_)) { self.data_loss_az } else { az };
                 self.nodes_in_az(az)
@@ -148,12 +153,19 @@ impl CellSimulation {
             | Fault::RouterNodePartition(..)
             | Fault::RouterClientPartition(..)
             | Fault::RouterSlowLink(..) => self.heal_network(),
+            Fault::Pause(az, pause_kind) => {
+                self.set_pause(az, None);
+                if pause_kind == PauseKind::Machine {
+                    self.heal_network();
+                }
+            }
             Fault::RouterDown(router_index, _) => self.start_router(router_index),
             Fault::SlowDisk(az, _) => self.set_disk_latency(&self.nodes_in_az(az), NORMAL_DISK_LATENCY_MAX),
             Fault::SlowDisks(_) => self.set_disk_latency(&self.node_ids(), NORMAL_DISK_LATENCY_MAX),
             // These faults have no end: clocks stay wrong, a scheduled disk fault may still occur, and replacements
             // continue.
             Fault::ClockSkew(..)
+            | Fault::SlowClocks(..)
             | Fault::DiskError(..)
             | Fault::LogSyncFailure(_)
             | Fault::PowerCutDuringIo(_)
@@ -346,6 +358,14 @@ impl CellSimulation {
         ids.iter().for_each(|id| self.hosts[id - 1].set_disk_latency(max_latency));
     }
 
+    fn set_pause(&mut self, az: AzNumber, pause: Option<PauseKind>) {
+        let nodes = self.nodes_in_az(az);
+        nodes.iter().for_each(|id| self.hosts[id - 1].time.pause = pause);
+        if pause == Some(PauseKind::Machine) {
+            self.isolate(&nodes);
+        }
+    }
+
     fn isolate(&self, ids: &[HostId]) {
         let others = self.node_ids().into_iter().filter(|id| !ids.contains(id));
         self.block_links(others.flat_map(|other| ids.iter().flat_map(move |id| [(*id, other), (other, *id)])));
@@ -374,6 +394,7 @@ impl CellSimulation {
         self.network.0.lock().ack_trigger = None;
         self.network.heal();
         self.set_disk_latency(&self.node_ids(), NORMAL_DISK_LATENCY_MAX);
+        self.hosts.iter_mut().for_each(|host| host.time.pause = None);
         self.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.cancel_faults());
     }
 

@@ -1,6 +1,10 @@
 //! The faults of the cell simulation, and the profiles from which a run draws them at random.
 
-use crate::{host::CrashKind, net::AckKind};
+use crate::{
+    clocks::{PauseKind, SLOWDOWN_PERMILLE_MAX},
+    host::CrashKind,
+    net::AckKind,
+};
 use bulkhead_cell_chunks::disk;
 use bulkhead_service::env::Rng;
 use std::ops::Range;
@@ -54,6 +58,10 @@ pub enum Fault {
     /// From now on, the wall clocks of one AZ are off by this many milliseconds, and all other clocks are correct. Only
     /// one AZ is skewed at a time, because the cell would accept a wrong time on which two AZs agree.
     ClockSkew(AzNumber, i64),
+    /// From now on, both clocks of the nodes in an AZ lose this many milliseconds per second, until the node restarts.
+    SlowClocks(AzNumber, u64),
+    /// The nodes in an AZ do nothing while time passes.
+    Pause(AzNumber, PauseKind),
     /// The chunk store's disk fails once. Read errors are injected only in the AZ that is allowed to lose data, because
     /// a copy in another AZ may be the last intact one.
     DiskError(AzNumber, disk::DiskFault),
@@ -97,6 +105,7 @@ impl Fault {
             | Self::SlowLink(..)
             | Self::MessageLoss(_)
             | Self::ForcedElection
+            | Self::Pause(_, PauseKind::Machine)
             | Self::RouterNodePartition(..)
             | Self::RouterClientPartition(..)
             | Self::RouterSlowLink(..) => true,
@@ -107,6 +116,8 @@ impl Fault {
             | Self::SlowDisk(..)
             | Self::SlowDisks(_)
             | Self::ClockSkew(..)
+            | Self::SlowClocks(..)
+            | Self::Pause(_, PauseKind::Process)
             | Self::DiskError(..)
             | Self::LogSyncFailure(_)
             | Self::BitRot(_)
@@ -142,8 +153,12 @@ pub enum FaultProfile {
     Moves,
     /// The only node of a standalone cell crashes and loses power.
     Standalone,
+    /// All nodes read under leases while clocks run slowly, nodes are paused or cut off, and the leader changes.
+    Leases,
 }
 
+/// The seeds that use [`FaultProfile::Leases`].
+pub const LEASE_SEEDS: Range<u64> = 300_000..400_000;
 /// The seeds that use [`FaultProfile::Standalone`].
 pub const STANDALONE_SEEDS: Range<u64> = 400_000..500_000;
 /// The first of the seeds that use [`FaultProfile::Moves`].
@@ -177,6 +192,9 @@ impl FaultProfile {
         if STANDALONE_SEEDS.contains(&seed) {
             return Self::Standalone;
         }
+        if LEASE_SEEDS.contains(&seed) {
+            return Self::Leases;
+        }
         PROFILE_CYCLE[usize::try_from(seed % PROFILE_CYCLE.len() as u64).expect("the index fits in usize")]
     }
 
@@ -200,6 +218,7 @@ impl FaultProfile {
             Self::PowerCuts | Self::Elections | Self::Standalone => 80,
             Self::NoFaults | Self::Crashes | Self::Network | Self::Disks | Self::All => 250,
             Self::Routers | Self::Moves => 120,
+            Self::Leases => 400,
         }
     }
 
@@ -215,6 +234,7 @@ impl FaultProfile {
             | Self::Elections
             | Self::Routers
             | Self::Moves
+            | Self::Leases
             | Self::All => 64 << 10,
         }
     }
@@ -226,6 +246,8 @@ impl FaultProfile {
         let (fault, max_delay_ms, max_duration_ms) = match self {
             Self::NoFaults => return None,
             Self::Standalone => (standalone_fault(rng), 2_500, 1_000),
+            // Most of these faults outlast a lease, and some also an election timeout.
+            Self::Leases => (lease_fault(rng), 1_000, if rng.below(6) == 0 { 4_000 } else { 600 }),
             Self::Crashes => (pick(&[random_crash, random_crash, random_crash, random_router_crash]), 3_000, 6_000),
             Self::Network => (pick(&[network_fault, network_fault, router_link_fault]), 3_000, 6_000),
             Self::Disks => (
@@ -442,6 +464,21 @@ fn standalone_fault(rng: &Rng) -> Fault {
         4 | 5 => Fault::PowerCutDuringIo(1 + rng.below(8)),
         6 => Fault::LogSyncFailure(1),
         _ => slow_disks(rng),
+    }
+}
+
+fn lease_fault(rng: &Rng) -> Fault {
+    let (az, other_az) = random_az_pair(rng);
+    match rng.below(16) {
+        0 | 1 => Fault::SlowClocks(az, SLOWDOWN_PERMILLE_MAX),
+        2 => Fault::SlowClocks(az, rng.below(SLOWDOWN_PERMILLE_MAX)),
+        3 | 4 => Fault::Pause(az, PauseKind::Process),
+        5 | 6 => Fault::Pause(az, PauseKind::Machine),
+        7 | 8 => Fault::IsolateFromNodes(az),
+        9 | 10 => Fault::SlowLink(az, other_az, 50 + rng.below(300)),
+        11 => network_fault(rng),
+        12 => Fault::Crash(az, random_crash_kind(rng)),
+        _ => leadership_transfer(rng),
     }
 }
 

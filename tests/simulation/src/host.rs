@@ -6,6 +6,7 @@
 use crate::{
     builds::{FORMAT_BEFORE_SLOTS, SimulatedBuild},
     cell_layout::CellLayout,
+    clocks::LocalTime,
     coding::raw_space,
     connection::ConnectionHandler,
     disk_slots::DiskSlots,
@@ -52,7 +53,7 @@ use std::{
 };
 use tokio::{
     runtime::Runtime,
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, advance, sleep_until, timeout_at},
 };
 use tower::ServiceExt as _;
 
@@ -180,9 +181,19 @@ impl RunningMachine {
 
     /// Runs all tasks until simulated millisecond `until_ms`.
     pub fn run_until(&self, until_ms: u64, wall_skew_ms: i64) {
+        self.skip_and_run_until(0, until_ms, wall_skew_ms);
+    }
+
+    /// Like [`RunningMachine::run_until`], but the first `skipped_ms` pass before any task runs.
+    pub fn skip_and_run_until(&self, skipped_ms: u64, until_ms: u64, wall_skew_ms: i64) {
         self.clock.set_manual_time(Timestamp((START_WALL_TIME_MS + until_ms).saturating_add_signed(wall_skew_ms)));
         let deadline = self.start_ms_and_instant.1 + Duration::from_millis(until_ms - self.start_ms_and_instant.0);
-        self.runtime.block_on(async move { sleep_until(deadline).await });
+        self.runtime.block_on(async move {
+            if skipped_ms > 0 {
+                advance(Duration::from_millis(skipped_ms)).await;
+            }
+            sleep_until(deadline).await;
+        });
     }
 
     /// Like [`RunningMachine::run_until`], but also polls `work`. Returns whether `work` has finished.
@@ -209,6 +220,7 @@ pub struct Host {
     pub machine: Option<RunningMachine>,
     /// The offset of the machine's wall clock.
     pub clock_skew_ms: i64,
+    pub time: LocalTime,
     disk_latency: Duration,
     start_count: u64,
     /// The number of chunk copies that this machine's earlier processes have repaired.
@@ -248,6 +260,7 @@ impl Host {
             layout,
             machine: None,
             clock_skew_ms: 0,
+            time: LocalTime::default(),
             disk_latency: NORMAL_DISK_LATENCY_MAX,
             start_count: 0,
             repaired_copies: 0,
@@ -296,6 +309,7 @@ impl Host {
     /// Starts the machine, which begins to open the node.
     pub fn start(&mut self, now: u64, network: &Network) {
         self.start_count += 1;
+        self.time = LocalTime::default();
         let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.start_count));
         machine.disk_latency.set_max_delay(self.disk_latency);
 

@@ -10,7 +10,8 @@
 //!
 //! Seeds from 1,000,000 on have two cells, between which the account moves. Seeds from 500,000 and from 1,500,000 on
 //! have erasure coding, and those from 900,000 to 999,999 are its scripted scenarios. Seeds from
-//! 400,000 to 499,999 have a standalone cell.
+//! 400,000 to 499,999 have a standalone cell. Seeds from 300,000 to 399,999 test read leases with slow clocks and
+//! paused nodes.
 //!
 //! The routers, HTTP, the nodes' S3 layer with signatures, consensus, the index's `apply`, the object operations, the
 //! chunk store and its replication, and the wire formats between nodes are the real code. The network, disks, clocks
@@ -21,6 +22,7 @@ mod builds;
 mod cases;
 mod cell_layout;
 mod client;
+mod clocks;
 mod coding;
 mod connection;
 mod disk_slots;
@@ -32,6 +34,7 @@ mod feed_check;
 mod final_checks;
 mod fleet;
 mod host;
+mod leased_reads;
 mod moves;
 mod net;
 mod node_replacement;

@@ -181,6 +181,10 @@ pub fn new_content(client: &Client) -> u64 {
 
 async fn put(client: &mut Client, key: &'static str, precondition: Precondition) {
     let content_id = new_content(client);
+    put_content(client, key, content_id, precondition).await;
+}
+
+pub async fn put_content(client: &mut Client, key: &'static str, content_id: u64, precondition: Precondition) {
     let request =
         RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(content_id)));
     let request = with_condition(&to_write_condition(client, precondition), request);

@@ -10,8 +10,9 @@ use crate::{
     client::Client,
     coding::scenarios::CodingScenario,
     entropy::splitmix64,
-    faults::{AZ_COUNT, AzNumber, Fault, FaultProfile},
+    faults::{AZ_COUNT, AzNumber, Fault, FaultProfile, LEASE_SEEDS},
     host::{CELL_NAMES, Host, RunningMachine},
+    leased_reads::LeasedReadCounter,
     moves::Movers,
     net::{CLIENT_HOST, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
     node_replacement::NodeReplacement,
@@ -74,6 +75,7 @@ pub struct EventCounts {
     pub disks_rebuilt: u64,
     /// Referenced blobs that had been erasure-coded by the time the faults ended.
     pub blobs_coded: u64,
+    pub leased_reads: u64,
 }
 
 pub struct CellSimulation {
@@ -115,8 +117,13 @@ pub struct CellSimulation {
 /// Runs one seed. If `print_trace` is set, prints every event.
 pub fn run(seed: u64, print_trace: bool) -> Report {
     let mut simulation = CellSimulation::new(seed, print_trace);
-    if let Err(message) = simulation.simulate(CodingScenario::for_seed(seed)) {
-        simulation.recorder.record_violation(message);
+    let leased_reads = LeasedReadCounter::default();
+    let result = metrics::with_local_recorder(&leased_reads, || simulation.simulate(CodingScenario::for_seed(seed)));
+    simulation.recorder.record_if_violation(result);
+
+    simulation.event_counts.leased_reads = leased_reads.count();
+    if simulation.fault_profile == FaultProfile::Leases && leased_reads.count() == 0 {
+        simulation.recorder.record_violation("no read was served under a lease".into());
     }
 
     let (trace_events, trace_hash) = simulation.network.0.lock().trace.event_count_and_hash();
@@ -145,6 +152,9 @@ impl CellSimulation {
         let data_loss_az = rng.below(AZ_COUNT as u64);
         let (profile, bucket_kind, sharing_mode) = match CodingScenario::for_seed(seed) {
             Some(_) => (FaultProfile::NoFaults, BucketKind::Unversioned, DataSharingMode::Off),
+            None if LEASE_SEEDS.contains(&seed) => {
+                (FaultProfile::for_seed(seed), BucketKind::Unversioned, DataSharingMode::Off)
+            }
             None => (FaultProfile::for_seed(seed), BucketKind::for_seed(seed), DataSharingMode::for_seed(seed)),
         };
 
@@ -205,9 +215,13 @@ impl CellSimulation {
 
         (0..self.routers.len()).for_each(|router_index| self.start_router(router_index));
         let deadline_ms = self.now_ms + self.fault_profile.load_duration_ms();
-        let mut client_tasks: Vec<_> = (1..=CLIENT_COUNT)
-            .map(|id| self.client_machine.runtime.spawn(workload::run_client(self.new_client(id), deadline_ms)))
-            .collect();
+        let spawn_client =
+            |id| self.client_machine.runtime.spawn(workload::run_client(self.new_client(id), deadline_ms));
+        let mut client_tasks = if self.fault_profile == FaultProfile::Leases {
+            self.start_lease_clients(deadline_ms)
+        } else {
+            (1..=CLIENT_COUNT).map(spawn_client).collect()
+        };
         let shared_objects = (self.sharing_mode != DataSharingMode::Off).then(SharedObjects::default);
 
         if let Some(shared_objects) = &shared_objects {
@@ -262,10 +276,14 @@ impl CellSimulation {
     }
 
     pub fn new_client(&self, id: usize) -> Client {
+        self.new_client_of(id, &Vec::from_iter(self.routers.iter().map(|router| router.id)))
+    }
+
+    /// Creates a client that connects to these routers or nodes.
+    pub fn new_client_of(&self, id: usize, servers: &[HostId]) -> Client {
         let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.client_machine.env.clone() };
         let think_time = Duration::from_millis(self.fault_profile.think_time_max_ms());
-        let routers: Vec<HostId> = self.routers.iter().map(|router| router.id).collect();
-        Client::new(id, env, self.network.clone(), (Arc::clone(&self.recorder), self.bucket_kind), think_time, &routers)
+        Client::new(id, env, self.network.clone(), (Arc::clone(&self.recorder), self.bucket_kind), think_time, servers)
     }
 
     /// Adds a machine with a new id.
@@ -358,9 +376,9 @@ impl CellSimulation {
             }
         }
 
-        for host in &self.hosts {
+        for host in &mut self.hosts {
             if let Some(machine) = &host.machine {
-                machine.run_until(self.now_ms, host.clock_skew_ms);
+                host.time.step(machine, self.now_ms, host.clock_skew_ms);
             }
         }
 
