@@ -10,6 +10,7 @@ use super::{
     run::{LoadStats, prepare, run_clients},
     service::ComparedService,
 };
+use futures::future::try_join;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -98,7 +99,7 @@ pub async fn measure_fairness(
                 Window::BusyAlone => samples.busy_alone.add(&run_clients(load, busy, timing).await?.0),
                 Window::Together => {
                     let (quiet_stats, (busy_stats, _)) =
-                        tokio::try_join!(run_quiet_account(quiet, timing), run_clients(load, busy, timing))?;
+                        try_join(run_quiet_account(quiet, timing), run_clients(load, busy, timing)).await?;
                     samples.quiet_together.add(&quiet_stats);
                     samples.busy_together.add(&busy_stats);
                 }
