@@ -12,6 +12,7 @@ OBJECTS ?= 2000000
 A ?= .bulkhead
 B ?=
 COMMIT ?= 75cca00
+RELEASE ?= 0bfcaf21
 CRATE ?= cell-s3
 PARTS ?= sizes put get restic
 PROMETHEUS ?= 127.0.0.1:19090
@@ -32,8 +33,8 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARG
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-standalone certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
-.PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-peers bench-standalone bench-tables certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade deleted-keys fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills release-speed
 
 help: ## list all commands
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
@@ -72,8 +73,8 @@ test-console: test-build needs-clients ## test the web console in Chromium; part
 test-package: test-build needs-clients ## test each installation method on a clean system; part of e2e; needs root
 	@$(PYTEST) tests/e2e/package -m 'not release'
 
-release-check: ## run what CI leaves out: rustdoc and the following five targets, which take several hours
-	@$(MAKE) --jobs 1 --keep-going verify-docs release-package release-e2e release-sim release-drills mutants
+release-check: ## run what CI leaves out: rustdoc and the following six targets, which take several hours
+	@$(MAKE) --jobs 1 --keep-going verify-docs release-package release-e2e release-sim release-drills release-speed mutants
 
 release-package: package test-build needs-all-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
@@ -87,12 +88,15 @@ release-e2e: test-build needs-all-clients ## run the long end-to-end tests, the 
 release-sim: needs ## run the Rust tests with more seeds for the simulations and more random cases
 	@SIM_LONG=1 $(TEST_BUILD) .ci/nextest --workspace --tests
 
-release-drills: chaos crash partition corrupt wipe runbooks ## run the fault drills at their full length
+release-drills: chaos crash partition corrupt wipe runbooks deleted-keys ## run the fault drills at their full length
+
+release-speed: $(if $(PROGRAMS),,build) ## fail if requests are more than 3% slower than in the last release (RELEASE=COMMIT or DIR; PROGRAMS=DIR)
+	@.ci/compare-release $(or $(PROGRAMS),$(BIN)) $(RELEASE)
 
 mutants: needs ## compile the bugs of tests/mutants/list into a copy of the tree; the named test must catch each
 	@tests/mutants/run
 
-verify: verify-code verify-docs ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
+verify: verify-code verify-docs ## check formatting, lints, documentation, licences, patches of mutants, benchmark tables, alerts, and Terraform; changes no files
 
 # The part that CI runs.
 verify-code: verify-rust verify-scripts terraform
@@ -108,6 +112,7 @@ verify-docs: needs
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
 	@tests/mutants/run --check
+	@python3 benchmarks/peers/report.py --check
 
 terraform: ## check and test the Terraform modules with AWS mocked; part of verify
 	@$(STAGE) .ci/no-skips .ci/terraform
@@ -122,6 +127,12 @@ bench: build ## measure PUTs and GETs per second and their latency on a private 
 	@for size in 4KiB 1MiB 16MiB; do \
 		$(LOADTEST) bench --private-cluster --sizes $$size --seconds $(SECONDS_PER_POINT) || exit 1; \
 	done
+
+bench-peers: $(if $(PROGRAMS),,build) ## compare with Garage, MinIO and SeaweedFS; needs root and the peers in PATH (PROGRAMS=DIR RESULTS=DIR ROUNDS=2)
+	@benchmarks/peers/all $(or $(PROGRAMS),$(BIN)) $(or $(RESULTS),$(CARGO_TARGET_DIR)/peers)
+
+bench-tables: ## generate the benchmark tables of the README and the manual; RESULTS=DIR first publishes the results of bench-peers
+	@python3 benchmarks/peers/report.py --publish $(RESULTS)
 
 bench-standalone: ROUNDS = 3
 bench-standalone: SECONDS = 2
@@ -212,6 +223,9 @@ rewind: build ## damage 30% of a million objects, rewind their account to the mo
 
 downgrade: build ## roll this build out on the fleet of an earlier commit, write, roll back, and verify every object; needs boto3 (COMMIT=75cca00)
 	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
+
+deleted-keys: build ## delete a million keys on a private cluster; a minute later, a listing must take at most twice as long as without them
+	@$(LOADTEST) deleted-keys --private-cluster
 
 fill: build ## fill a cell to its maximum capacity, and its disks to their reserve; 15 minutes; the disks need root (SEED=1)
 	@$(LOADTEST) fill --private-cluster --seed $(SEED)
