@@ -13,10 +13,10 @@
 
 use super::cost::Cost;
 use bulkhead_cell_limits::{
-    CHUNK_SAMPLE_COST_MIN, CONCURRENCY_ADJUST_INTERVAL, CONCURRENCY_ADJUST_SAMPLES_MIN, CONCURRENCY_LIMIT_INITIAL,
-    CONCURRENCY_LIMIT_MAX, CONCURRENCY_LIMIT_MIN, COST_COMMIT, COST_SLICE_READ, DEFAULT_LATENCY_OBJECTIVE,
-    LATENCY_CALIBRATION_DURATION, LATENCY_CALIBRATION_INTERVAL, LATENCY_SAMPLE_COST_MAX, LATENCY_TARGET_MAX,
-    LATENCY_TARGET_MIN, SLOW_LATENCY_FACTOR,
+    CHUNK_SAMPLE_COST_MIN, COMMIT_TARGET_FACTOR, COMMIT_TARGET_MIN, CONCURRENCY_ADJUST_INTERVAL,
+    CONCURRENCY_ADJUST_SAMPLES_MIN, CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MAX, CONCURRENCY_LIMIT_MIN,
+    COST_COMMIT, COST_SLICE_READ, DEFAULT_LATENCY_OBJECTIVE, LATENCY_CALIBRATION_DURATION,
+    LATENCY_CALIBRATION_INTERVAL, LATENCY_SAMPLE_COST_MAX, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, SLOW_LATENCY_FACTOR,
     moves::{TAIL_LATENCY_SLOW_STAGES_MIN, TAIL_LATENCY_WINDOW},
 };
 use bulkhead_s3::CallClass;
@@ -84,6 +84,9 @@ pub struct ConcurrencyLimit {
     next_calibration_at: Instant,
     calibrating_until: Option<Instant>,
     tail_latency: TailLatencyDetector,
+    /// One bit for each of the last commits, which is set if it was delayed: it took over twice the target latency.
+    delayed_commit_bits: u32,
+    last_commit_at: Instant,
 }
 
 /// Detects high tail latency, by counting the slow samples that also exceed half the default latency objective. Tenants
@@ -178,12 +181,26 @@ impl ConcurrencyLimit {
             next_calibration_at: now + LATENCY_CALIBRATION_INTERVAL,
             calibrating_until: None,
             tail_latency: TailLatencyDetector { started_at: now, samples: 0, slow_samples: 0, high_until: now },
+            delayed_commit_bits: 0,
+            last_commit_at: now,
         }
     }
 
     /// Whether tenants' tail latency has recently been high.
     pub fn has_high_tail_latency(&self, now: Instant) -> bool {
         now < self.tail_latency.high_until
+    }
+
+    /// Returns the latency of a commit that shares its syncs with others, but does not wait in long queues. It is
+    /// stricter than the threshold that shrinks the limit.
+    pub fn commit_latency_target(&self) -> Duration {
+        let min_latency = self.min_latency[StageKind::Commit.index()].get().unwrap_or_default();
+        (min_latency * COMMIT_TARGET_FACTOR).max(COMMIT_TARGET_MIN)
+    }
+
+    /// Whether a quarter of the last 32 commits were delayed, and the last of them finished recently.
+    pub fn are_commits_delayed(&self, now: Instant) -> bool {
+        self.delayed_commit_bits.count_ones() >= u32::BITS / 4 && now < self.last_commit_at + TAIL_LATENCY_WINDOW
     }
 
     /// Returns the number of units that may currently execute at once.
@@ -213,6 +230,12 @@ impl ConcurrencyLimit {
         counts.samples += 1;
         counts.slow_samples += u32::from(latency > min_latency.slow_threshold());
         self.tail_latency.record_sample(now, latency > min_latency.slow_threshold().max(DEFAULT_LATENCY_OBJECTIVE / 2));
+        if kind == StageKind::Commit {
+            self.delayed_commit_bits =
+                (self.delayed_commit_bits << 1) | u32::from(latency > 2 * self.commit_latency_target());
+            self.last_commit_at = now;
+        }
+
         self.update_calibration(now);
         if self.window.samples() >= CONCURRENCY_ADJUST_SAMPLES_MIN
             && now >= self.window.started_at + CONCURRENCY_ADJUST_INTERVAL

@@ -11,6 +11,7 @@
 
 mod admission;
 mod admitted;
+mod busy_share;
 mod codel;
 mod concurrency_limit;
 pub mod cost;

@@ -6,6 +6,7 @@
 
 use crate::{
     ChunkId, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError, Topology,
+    bulk_turns::BulkTurns,
     disk::Disk,
     disk_space::DiskSpaceTracker,
     erasure::{self, ErasureLayout, ErasureLayoutSource, ReconstructionCache},
@@ -58,6 +59,7 @@ pub(super) struct ChunkStoreInner {
     /// The total number of `third_copy_memory_permits`, in bytes. The same limit applies to request bodies from peers.
     peer_buffer_bytes: AtomicUsize,
     pub hedge_delay: HedgeDelay,
+    bulk_turns: BulkTurns,
     pub repair_read_counts: RepairReadCounts,
     /// Looks up whether and how a chunk is erasure-coded. Set only in cells that use erasure coding.
     layout_source: OnceLock<Arc<dyn ErasureLayoutSource>>,
@@ -96,6 +98,7 @@ impl ChunkStore {
             third_copy_memory_permits: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
             peer_buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
             hedge_delay: HedgeDelay::default(),
+            bulk_turns: BulkTurns::default(),
             repair_read_counts: RepairReadCounts::default(),
             layout_source: OnceLock::new(),
             reconstruction_cache: ReconstructionCache::default(),
@@ -157,6 +160,7 @@ impl ChunkStore {
             return Err(PutError::InvalidSize { bytes: data.len(), max: max_bytes });
         }
 
+        self.wait_for_bulk_turn(data.len()).await;
         let chunk = Chunk { id, account, payload: Payload::with_crcs(data) };
         super::put::put(&self.inner, chunk, deadline).await
     }
@@ -183,6 +187,7 @@ impl ChunkStore {
     ) -> BoxFuture<'_, Result<Vec<Bytes>, GetError>> {
         Box::pin(async move {
             self.record_foreground_operation();
+            self.wait_for_bulk_turn(range.len()).await;
             let Some(layout_source) = self.inner.layout_source.get() else {
                 return super::get::get(&self.inner, id, range, deadline).await.map(|bytes| vec![bytes]);
             };
@@ -190,6 +195,11 @@ impl ChunkStore {
             let read = erasure::get(&self.inner, &**layout_source, id, range, deadline).boxed();
             tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::DeadlineExceeded))
         })
+    }
+
+    /// Waits for a turn to process `bytes` of chunk data in an async task, so that small requests go first.
+    pub async fn wait_for_bulk_turn(&self, bytes: usize) {
+        self.inner.bulk_turns.wait(bytes, &self.inner.env.tasks).await;
     }
 
     /// The store of this node's own chunks.

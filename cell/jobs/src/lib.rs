@@ -168,10 +168,12 @@ pub fn start_journal_jobs(node_cx: &NodeContext, journals: &Arc<Journals>, regio
     runner.start(log_delivery::LogDelivery::new(node_cx.clone(), Arc::clone(journals), region.to_owned()));
 }
 
-/// Creates a job runner. Jobs that set `YIELDS_TO_TRAFFIC` slow down while tenant requests use most of the node's
-/// capacity.
+/// Creates a job runner. Jobs that set `YIELDS_TO_TRAFFIC` slow down while tenant requests use much of the node's
+/// capacity, or are delayed.
 pub fn create_runner(admission: AdmissionGate, env: Env) -> JobRunner {
-    JobRunner::new(env).with_busy_check(move || admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX)
+    JobRunner::new(env).with_busy_check(move || {
+        admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX || admission.are_tenants_delayed()
+    })
 }
 
 /// Why a job failed to read or change the index.

@@ -36,22 +36,11 @@ pub const DOCUMENT_BYTES_PER_PART: u64 = 100;
 /// The maximum number of units of the concurrency limit that one stage holds, which equals the cost of writing 480 KiB.
 /// Larger stages, such as a chunk of 4 MiB, are capped at this, so that other work still fits under the smallest limit.
 pub const STAGE_UNITS_MAX: u64 = 15;
-/// The number of queues in which a node's requests wait for admission.
-pub const ADMISSION_QUEUE_COUNT: usize = 128;
-/// The number of admission queues that are assigned to each account (shuffle sharding).
-pub const QUEUES_PER_ACCOUNT: usize = 8;
-/// The number of accounts whose queue assignments are cached. Those of other accounts are recomputed.
-pub const SHUFFLE_SHARDS_CACHED_MAX: usize = 4_096;
-/// The maximum number of new requests in one queue. Stages of requests that have already started are counted
-/// separately, with twice this limit.
-pub const QUEUE_LENGTH_MAX: usize = 64;
-/// The maximum number of new requests in all queues. Stages of requests that have already started have a separate limit
-/// of the same size.
+/// The maximum number of new requests that wait for admission. Stages of requests that have already started have a
+/// separate limit of the same size.
 pub const QUEUED_REQUESTS_MAX: usize = 2_048;
-const _: () =
-    assert!(QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX * 4 <= QUEUED_REQUESTS_MAX, "one account fills at most a quarter");
-/// The units that are admitted from a queue in one round of the round robin: four small writes.
-pub const QUEUE_QUANTUM: u64 = 16;
+/// The maximum number of waiting new requests of one account. It may have twice as many waiting stages.
+pub const ACCOUNT_QUEUED_REQUESTS_MAX: usize = QUEUED_REQUESTS_MAX / 4;
 /// The scheduling weight of an account that has no service plan. Twice the weight gives twice the share.
 pub const DEFAULT_SCHEDULING_WEIGHT: u32 = 100;
 /// The initial concurrency limit of a node, in units. It then adapts between [`CONCURRENCY_LIMIT_MIN`] and
@@ -68,6 +57,19 @@ const _: () = assert!(
 /// The largest share of the concurrency limit that one account may hold, so that other accounts are admitted
 /// immediately.
 pub const ACCOUNT_SHARE_PERCENT: u64 = 75;
+/// The writes of busy accounts are limited further for this long after a request of a quiet account.
+pub const QUIET_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest interval between adjustments of that limit, which is called the busy share.
+pub const BUSY_SHARE_ADJUST_INTERVAL: Duration = Duration::from_millis(25);
+/// The units that the busy share allows beyond what the latency target permits. They keep the Raft log busy.
+pub const BUSY_SHARE_EXTRA_UNITS: u64 = 40;
+/// The latency target of commits is this multiple of the fastest recent one. Waiting for the fdatasync of earlier
+/// commits already doubles the time.
+pub const COMMIT_TARGET_FACTOR: u32 = 3;
+/// The lowest latency target. A lower one would leave too few commits to share each fdatasync.
+pub const COMMIT_TARGET_MIN: Duration = Duration::from_millis(4);
+/// Reading, writing or decrypting this many bytes waits until the node's other tasks have run.
+pub const BULK_BYTES_MIN: usize = 256 << 10;
 /// Interval between adjustments of the concurrency limit.
 pub const CONCURRENCY_ADJUST_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of latency samples that an adjustment needs. A kind of work is taken into account if it has at least a

@@ -94,6 +94,7 @@ impl AccountBlobStore {
         }
         let mut buffers = Vec::new();
         for slice in ChunkSlices::new(vec![source.segment], range, READ_SLICE_BYTES) {
+            let _permit = self.caller.admit_stage(Cost::for_read(slice.range.len() as u64)).await?;
             buffers.extend(
                 read_slice(&self.node, &self.caller, Some((&self.secret, source.origin_blob_id)), &slice).await?,
             );
@@ -247,15 +248,14 @@ fn read_with_budget<'a>(
             let len = slice.range.end - slice.range.start;
             let read = async move {
                 let (node, caller, secret) = &*read_context;
-                match origin_blob_id {
+                let permit = caller.admit_stage(Cost::for_read(len.into())).await?;
+                let buffers = match origin_blob_id {
                     Some(origin_blob_id) => {
-                        read_slice(node, caller, secret.as_ref().map(|secret| (secret, origin_blob_id)), &slice).await
+                        read_slice(node, caller, secret.as_ref().map(|secret| (secret, origin_blob_id)), &slice).await?
                     }
-                    None => caller
-                        .admit_stage(Cost::for_read(len.into()))
-                        .await
-                        .map(|_permit| vec![Bytes::from(vec![0_u8; len as usize])]),
-                }
+                    None => vec![Bytes::from(vec![0_u8; len as usize])],
+                };
+                Ok(download_body::hold_until_sent(permit, buffers, &node.env.tasks))
             };
 
             (len, read.boxed())
@@ -274,12 +274,12 @@ async fn read_slice(
     slice: &ChunkSlice,
 ) -> Result<Vec<Bytes>, OpError> {
     let ChunkSlice { blob, chunk, range } = slice;
-    let _permit = caller.admit_stage(Cost::for_read(u64::from(range.end - range.start))).await?;
     let id = chunk_id(*blob, chunk.index);
     let read_stored_range = |stored_range| node.chunks.get_buffers(id, stored_range, node.chunk_deadline());
     let Some((secret, origin_blob_id)) = key else { return Ok(read_stored_range(range.clone()).await?) };
 
     let ciphertext = read_stored_range(chunk.stored_range(range)).await?;
+    node.chunks.wait_for_bulk_turn(range.len()).await;
     let decrypt_result = BlobCipher::new(secret, origin_blob_id).decrypt_buffers(*chunk, range, ciphertext);
     let error = match decrypt_result {
         Ok(plaintext) => return Ok(plaintext),

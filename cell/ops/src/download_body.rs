@@ -1,13 +1,17 @@
 //! Streams a response body as a series of slices (byte ranges of an object) whose checksums have been verified, with
 //! bounded read-ahead.
 //!
-//! Fetching a slice from storage counts against the node's concurrency limit until it finishes. Slices are therefore
-//! fetched in separate tasks: inside the stream they would make progress only while the client consumes data, so a
-//! stalled client would use up the limit. The first slice is fetched before the response starts, so an unreadable
-//! object produces an error response. A later failure aborts the connection, which is the only remaining way to notify
-//! the client.
+//! A slice counts against the node's concurrency limit while it is fetched and sent. Slices are therefore fetched in
+//! separate tasks: inside the stream they would make progress only while the client consumes data, so a stalled client
+//! would use up the limit. The first slice is fetched before the response starts, so an unreadable object produces an
+//! error response. A later failure aborts the connection, which is the only remaining way to notify the client.
 
-use super::{OpError, memory_budget::MemoryBudget};
+use super::{
+    OpError,
+    memory_budget::{MemoryBudget, attach_to_buffers},
+};
+use bulkhead_cell_admission::AdmissionPermit;
+use bulkhead_cell_limits::{BULK_BYTES_MIN, RELEASE_UNITS_AFTER};
 use bulkhead_service::env::Tasks;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -16,6 +20,7 @@ use std::{
     pin::Pin,
     task::Poll,
 };
+use tokio::{sync::oneshot, time::timeout};
 
 /// Verified bytes of an object, in order.
 pub type ReadStream = Pin<Box<dyn Stream<Item = Result<Bytes, BodyReadError>> + Send>>;
@@ -29,6 +34,22 @@ pub struct BodyReadError(pub OpError);
 /// Returns a stream over a body that is already in memory.
 pub fn from_bytes(bytes: Bytes) -> ReadStream {
     if bytes.is_empty() { Box::pin(stream::empty()) } else { Box::pin(stream::iter([Ok(bytes)])) }
+}
+
+/// Keeps the `permit` of a large slice until its buffers have been sent, because sending costs as much as reading. A
+/// client that takes longer than [`RELEASE_UNITS_AFTER`] is slow, and waiting for it does not count.
+pub fn hold_until_sent(permit: Option<AdmissionPermit>, buffers: Vec<Bytes>, tasks: &Tasks) -> Vec<Bytes> {
+    let is_large = buffers.iter().map(Bytes::len).sum::<usize>() >= BULK_BYTES_MIN;
+    let Some(mut permit) = permit.filter(|_| is_large) else { return buffers };
+    permit.finish_latency_sample();
+
+    let (drop_sender, dropped) = oneshot::channel::<()>();
+    tasks.spawn_for_client("send a slice", async move {
+        // The permit is released whether the buffers were dropped or the time ran out.
+        drop(timeout(RELEASE_UNITS_AFTER, dropped).await);
+        drop(permit);
+    });
+    attach_to_buffers(drop_sender, buffers)
 }
 
 /// Opens a body made of `slices`, each given as its length and a future that reads it. Up to `read_ahead_slices` reads
@@ -61,12 +82,12 @@ where
             if slice_index == 0
                 && let Poll::Ready(bytes) = futures::poll!(&mut read)
             {
-                return Ok(memory_reservation.attach_to_buffers(bytes?));
+                return Ok(attach_to_buffers(memory_reservation, bytes?));
             }
 
             let bytes =
                 tasks.run_in_task(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
-            Ok(memory_reservation.attach_to_buffers(bytes))
+            Ok(attach_to_buffers(memory_reservation, bytes))
         }
     };
 
@@ -94,7 +115,7 @@ mod tests {
         },
         time::Duration,
     };
-    use tokio::{task::yield_now, time::timeout};
+    use tokio::task::yield_now;
 
     async fn open<F: Future<Output = Result<Bytes, OpError>> + Send + 'static>(
         slices: impl Iterator<Item = ChunkSlice> + Send + 'static,
@@ -194,8 +215,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn stalled_client_holds_no_share_of_concurrency_limit() {
+    async fn admit_download() -> (AdmissionGate, Arc<AdmittedRequest>) {
         let admission = AdmissionGate::new(Env::for_tests(1).clock, true);
         let request = AdmissionRequest {
             account: AccountId::new(AccountId::FIRST).expect("in range"),
@@ -207,6 +227,31 @@ mod tests {
         };
 
         let admitted = AdmittedRequest::admit(&admission, request).await.expect("the request is admitted");
+        (admission, admitted)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_slice_counts_until_it_is_sent_or_its_client_is_slow() {
+        let (admission, admitted) = admit_download().await;
+        for is_sent in [true, false] {
+            let permit = admitted.admit_stage(Cost::from_units(8)).await.expect("the stage is admitted");
+            let mut buffers = hold_until_sent(Some(permit), vec![vec![0; BULK_BYTES_MIN].into()], &Tasks::default());
+            yield_now().await;
+            assert_eq!(admission.load().units_in_use, 8);
+
+            if is_sent {
+                buffers.clear();
+            } else {
+                tokio::time::advance(RELEASE_UNITS_AFTER * 2).await;
+            }
+            yield_now().await;
+            assert_eq!(admission.load().units_in_use, 0, "sent: {is_sent}");
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_client_holds_no_share_of_concurrency_limit() {
+        let (admission, admitted) = admit_download().await;
         let fetch = move |slice: ChunkSlice| {
             let admitted = Arc::clone(&admitted);
             async move {

@@ -97,7 +97,7 @@ pub enum OpError {
     /// executed, and the router may try another node.
     #[error("too busy: {0}")]
     SlowDown(Reason),
-    /// Admission control rejected the request, because the account's queues are full or the request waited too long.
+    /// Admission control rejected the request, because the account's queue is full or the request waited too long.
     /// The call was not executed. The router must not try another node, since the retries of one busy account would
     /// overload all of them.
     #[error("overloaded: {0}")]

@@ -212,21 +212,21 @@ impl MemoryReservation {
         Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
     }
 
-    /// Ties the reservation to several buffers. It is released when all of them have been dropped.
-    pub fn attach_to_buffers(self, buffers: Vec<Bytes>) -> Vec<Bytes> {
-        let reservation = Arc::new(self);
-        buffers
-            .into_iter()
-            .map(|bytes| Bytes::from_owner(ReservedBytes { bytes, _reservation: Arc::clone(&reservation) }))
-            .collect()
-    }
-
     /// Ties the reservation to two buffers, such as the plaintext and the ciphertext of one chunk. It is released when
     /// both have been dropped, but each buffer frees its own memory when it is dropped.
     pub fn attach_to_pair(self, buffers: [Vec<u8>; 2]) -> [Bytes; 2] {
         let reservation = Arc::new(self);
         buffers.map(|bytes| Bytes::from_owner(ReservedBytes { bytes, _reservation: Arc::clone(&reservation) }))
     }
+}
+
+/// Ties `guard`, such as a reservation, to several buffers. It is dropped when all of them have been dropped.
+pub fn attach_to_buffers<G: Send + Sync + 'static>(guard: G, buffers: Vec<Bytes>) -> Vec<Bytes> {
+    let guard = Arc::new(guard);
+    buffers
+        .into_iter()
+        .map(|bytes| Bytes::from_owner(ReservedBytes { bytes, _reservation: Arc::clone(&guard) }))
+        .collect()
 }
 
 struct ReservedBytes<T, S> {

@@ -393,7 +393,7 @@ impl TransferService {
 
     fn is_busy(&self) -> bool {
         self.node.admission.utilisation_percent() > BUSY_UTILISATION_PERCENT
-            || self.node.admission.has_high_tail_latency()
+            || self.node.admission.are_tenants_delayed()
     }
 
     async fn status(&self, account: AccountId) -> Result<AccountStatus, TransferError> {

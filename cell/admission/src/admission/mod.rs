@@ -1,6 +1,6 @@
-//! The admission gate, which admits, queues or rejects requests using [`FairQueue`], [`ConcurrencyLimit`] and
-//! [`CoDel`]. It reads the clock, wakes requests and keeps the counters. Cost is measured in units of one 4 KiB GET,
-//! and a stage is a step of a request that is admitted separately.
+//! The admission gate, which admits, queues or rejects requests using [`FairQueue`], [`ConcurrencyLimit`],
+//! [`BusyShare`] and [`CoDel`]. It reads the clock, wakes requests and keeps the counters. Cost is measured in units of
+//! one 4 KiB GET, and a stage is a step of a request that is admitted separately.
 //!
 //! - While work executes, it holds as many units of the concurrency limit as it costs. It releases them whether it
 //!   succeeds, fails or is cancelled.
@@ -9,17 +9,19 @@
 //!   if there is a standing queue (one that does not drain). While only one account is waiting, its requests wait until
 //!   shortly before their deadline, because rejecting them would help no other account.
 
+mod permit;
+
+pub use permit::AdmissionPermit;
+
 use super::{
+    busy_share::BusyShare,
     codel::CoDel,
     concurrency_limit::{ConcurrencyLimit, StageKind},
     cost::Cost,
-    queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork, shuffle_shard},
+    queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork},
     top_accounts::{AccountAdmissionStats, TopAccounts},
 };
-use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX,
-    SINGLE_ACCOUNT_DEADLINE_MARGIN, STAGE_WAIT_MAX,
-};
+use bulkhead_cell_limits::{ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, SINGLE_ACCOUNT_DEADLINE_MARGIN, STAGE_WAIT_MAX};
 use bulkhead_model::AccountId;
 use bulkhead_s3::CallClass;
 use bulkhead_service::{env::Clock, faults::injected_faults};
@@ -40,7 +42,7 @@ use tokio::{
 /// The reason that a request was not admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
-    #[error("the account's queues are full")]
+    #[error("the account's queue is full")]
     QueueFull,
     #[error("the request waited too long in the queue")]
     QueuedTooLong,
@@ -110,14 +112,12 @@ struct Waiter {
 struct State {
     queue: FairQueue<Waiter>,
     concurrency_limit: ConcurrencyLimit,
+    busy_share: BusyShare,
     codel: CoDel,
     /// The units of the concurrency limit that are held, in total and by account. Accounts that hold none are absent.
     held_units: u64,
     held_units_by_account: HashMap<AccountId, u64>,
     top_accounts: TopAccounts,
-    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Without it, computing the
-    /// shuffle shard would take a third of the time needed to admit a request.
-    shuffle_shard_cache: HashMap<AccountId, [usize; QUEUES_PER_ACCOUNT]>,
     rejection_counts: [u64; 3],
     /// The number of requests rejected before they reached the gate, by the account limit that they exceeded.
     over_limit_counts: BTreeMap<&'static str, u64>,
@@ -125,28 +125,53 @@ struct State {
 }
 
 impl State {
-    fn cached_shuffle_shard(&mut self, account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
-        if self.shuffle_shard_cache.len() >= SHUFFLE_SHARDS_CACHED_MAX
-            && !self.shuffle_shard_cache.contains_key(&account)
-        {
-            self.shuffle_shard_cache.clear();
+    fn units_held_by(&self, account: AccountId) -> u64 {
+        self.held_units_by_account.get(&account).copied().unwrap_or(0)
+    }
+
+    /// Whether `account` has no work running while another account has. The control plane's probes are not tenants, and
+    /// count as neither.
+    fn is_quiet_beside_others(&self, account: AccountId) -> bool {
+        account != AccountId::PROBE
+            && self.units_held_by(account) == 0
+            && self.held_units > self.units_held_by(AccountId::PROBE)
+    }
+
+    fn record_sample(&mut self, now: Instant, kind: StageKind, latency: Duration) {
+        self.concurrency_limit.record_sample(now, kind, latency);
+        if kind == StageKind::Commit {
+            self.busy_share.record_commit(latency);
         }
-        *self.shuffle_shard_cache.entry(account).or_insert_with(|| shuffle_shard(account))
     }
 
     fn acquire_units(&mut self, shared: &Arc<Shared>, queued_work: &QueuedWork) -> AdmissionPermit {
         let units = units_to_hold(queued_work.cost);
         self.held_units += units;
-        *self.held_units_by_account.entry(queued_work.account).or_default() += units;
+        let account_units = self.held_units_by_account.entry(queued_work.account).or_default();
+        *account_units += units;
+        if queued_work.is_write {
+            self.busy_share.record_write(*account_units, queued_work.weight);
+        }
+
         // Do not count probe requests. The control plane treats this count as tenant load, and its own probes must not
         // make it close the cell to new accounts.
         self.admitted_count += u64::from(queued_work.account != AccountId::PROBE);
         AdmissionPermit { shared: Arc::downgrade(shared), account: queued_work.account, units, timing: None }
     }
+
+    fn release_units(&mut self, account: AccountId, units: u64) {
+        self.held_units -= units;
+        if let Some(account_units) = self.held_units_by_account.get_mut(&account) {
+            *account_units -= units;
+            if *account_units == 0 {
+                self.held_units_by_account.remove(&account);
+            }
+        }
+    }
 }
 
-/// Returns the account whose queues a request uses. This is the request's own account, unless an injected fault makes
-/// all accounts share the same queues.
+/// Returns the account for which a request is queued. This is the request's own account, unless an injected fault makes
+/// all accounts share one queue.
 fn queueing_account(account: AccountId) -> AccountId {
     if injected_faults().is_scheduling_unfair() {
         AccountId::new(AccountId::FIRST).expect("AccountId::FIRST is a valid id")
@@ -176,61 +201,6 @@ fn check_capacity(limit: u64, total_held: u64, account_held: u64, cost: u64) -> 
     }
 }
 
-/// The units of the concurrency limit that a request or stage holds. They are released on drop.
-#[derive(Debug)]
-pub struct AdmissionPermit {
-    shared: Weak<Shared>,
-    account: AccountId,
-    units: u64,
-    /// The kind of stage under which the duration is sampled, and the time at which the work started.
-    timing: Option<(StageKind, Instant)>,
-}
-
-impl AdmissionPermit {
-    /// Whether the permit holds enough units for work of this cost.
-    pub fn covers(&self, cost: Cost) -> bool {
-        self.units >= cost.held_units()
-    }
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Admission").field("enabled", &self.enabled).finish_non_exhaustive()
-    }
-}
-
-impl AdmissionPermit {
-    /// Disables latency sampling, for work whose duration is not comparable with that of reading or writing a chunk of
-    /// the same cost.
-    #[must_use]
-    pub fn without_latency_sample(mut self) -> Self {
-        self.timing = None;
-        self
-    }
-}
-
-impl Drop for AdmissionPermit {
-    fn drop(&mut self) {
-        let Some(shared) = self.shared.upgrade() else { return };
-        let now = shared.clock.now();
-        let mut state = shared.state.lock();
-        if let Some((kind, started_at)) = self.timing {
-            state.concurrency_limit.record_sample(now, kind, now - started_at);
-        }
-
-        state.codel.record_completion(now);
-        state.held_units -= self.units;
-        if let Some(units) = state.held_units_by_account.get_mut(&self.account) {
-            *units -= self.units;
-            if *units == 0 {
-                state.held_units_by_account.remove(&self.account);
-            }
-        }
-
-        Shared::dispatch(&shared, state, now);
-    }
-}
-
 /// The current state and the counters of a node's admission gate.
 #[derive(Debug, Clone)]
 pub struct AdmissionLoad {
@@ -253,11 +223,11 @@ impl AdmissionGate {
         let state = State {
             queue: FairQueue::default(),
             concurrency_limit: ConcurrencyLimit::new(now),
+            busy_share: BusyShare::new(now),
             codel: CoDel::default(),
             held_units: 0,
             held_units_by_account: HashMap::new(),
             top_accounts: TopAccounts::new(now),
-            shuffle_shard_cache: HashMap::new(),
             rejection_counts: [0; 3],
             over_limit_counts: BTreeMap::new(),
             admitted_count: 0,
@@ -280,7 +250,7 @@ impl AdmissionGate {
     /// is for requests whose signature has not been verified yet.
     ///
     /// # Errors
-    /// Fails if the deadline has passed, or if the account's queues are full.
+    /// Fails if the deadline has passed, or if the account's queue is full.
     pub fn check_before_authentication(&self, account: AccountId, deadline: Instant) -> Result<(), AdmissionError> {
         let shared = &self.0;
         if !shared.enabled {
@@ -289,7 +259,7 @@ impl AdmissionGate {
 
         let reason = if deadline <= shared.clock.now() {
             AdmissionError::DeadlineExceeded
-        } else if shared.state.lock().queue.is_full(|| shuffle_shard(queueing_account(account))) {
+        } else if shared.state.lock().queue.is_full(queueing_account(account)) {
             AdmissionError::QueueFull
         } else {
             return Ok(());
@@ -348,8 +318,9 @@ impl AdmissionGate {
 
         let (decision_sender, receiver) = oneshot::channel();
         let AdmissionRequest { weight, cost, priority, .. } = request;
+        let is_write = request.class.is_mutation();
         let queued_work =
-            QueuedWork { account: queueing_account(request.account), weight, cost: cost.units(), priority };
+            QueuedWork { account: queueing_account(request.account), weight, cost: cost.units(), priority, is_write };
         let Some(position) = Shared::enqueue(shared, queued_work, Waiter { queued_at: started_at, decision_sender })
         else {
             return Err(shared.reject(request.account, request.class, AdmissionError::QueueFull, Duration::ZERO));
@@ -382,7 +353,7 @@ impl AdmissionGate {
         if let Some(kind) = StageKind::for_request(class, cost) {
             let now = self.0.clock.now();
             let mut state = self.0.state.lock();
-            state.concurrency_limit.record_sample(now, kind, latency);
+            state.record_sample(now, kind, latency);
             Shared::dispatch(&self.0, state, now);
         }
     }
@@ -413,9 +384,12 @@ impl AdmissionGate {
         }
     }
 
-    /// Whether tenants' tail latency has recently been high.
-    pub fn has_high_tail_latency(&self) -> bool {
-        self.0.state.lock().concurrency_limit.has_high_tail_latency(self.now())
+    /// Whether tenants have recently been delayed by other work, even if they use little of the concurrency limit.
+    /// Background work should then slow down.
+    pub fn are_tenants_delayed(&self) -> bool {
+        let now = self.now();
+        let state = self.0.state.lock();
+        state.concurrency_limit.has_high_tail_latency(now) || state.concurrency_limit.are_commits_delayed(now)
     }
 
     pub fn load(&self) -> AdmissionLoad {
@@ -477,8 +451,11 @@ impl Shared {
     fn enqueue(shared: &Arc<Self>, queued_work: QueuedWork, waiter: Waiter) -> Option<QueuePosition> {
         let now = waiter.queued_at;
         let mut state = shared.state.lock();
-        let shard = state.cached_shuffle_shard(queued_work.account);
-        let (position, evicted) = match state.queue.try_enqueue(queued_work, &shard, waiter) {
+        if queued_work.priority == Priority::NewRequest && state.is_quiet_beside_others(queued_work.account) {
+            state.busy_share.record_quiet_request(now);
+        }
+
+        let (position, evicted) = match state.queue.try_enqueue(queued_work, waiter) {
             EnqueueResult::Queued(position) => (Some(position), None),
             EnqueueResult::QueuedWithEviction(position, evicted) => (Some(position), Some(evicted)),
             EnqueueResult::Rejected(_) => (None, None),
@@ -513,11 +490,18 @@ impl Shared {
             }
         }
 
+        let target_latency = state.concurrency_limit.commit_latency_target();
+        state.busy_share.adjust(now, target_latency);
         while let Some((queued_work, waiter)) = {
-            let State { queue, held_units, held_units_by_account, .. } = &mut *state;
+            let State { queue, held_units, held_units_by_account, busy_share, .. } = &mut *state;
             let held_by = |account| held_units_by_account.get(&account).copied().unwrap_or(0);
             queue.pop_next(|queued_work| {
-                check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost)
+                let account_held = held_by(queued_work.account);
+                let share = busy_share.units(now, queued_work.weight).filter(|_| queued_work.is_write);
+                if share.is_some_and(|share| account_held + units_to_hold(queued_work.cost) > share) {
+                    return CapacityStatus::AccountShareExhausted;
+                }
+                check_capacity(limit, *held_units, account_held, queued_work.cost)
             })
         } {
             decisions.push((waiter.decision_sender, Ok(state.acquire_units(shared, &queued_work))));
@@ -582,5 +566,7 @@ impl Drop for QueueGuard<'_> {
     }
 }
 
+#[cfg(test)]
+mod neighbour_tests;
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,8 @@
 use super::*;
 use crate::AdmittedRequest;
 use bulkhead_cell_limits::{
-    CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MIN, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX, QUEUE_WAIT_MAX,
-    QUEUED_REQUESTS_MAX, QUEUES_PER_ACCOUNT, RELEASE_UNITS_AFTER, STAGE_UNITS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS,
+    ACCOUNT_QUEUED_REQUESTS_MAX, CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MIN, DEFAULT_SCHEDULING_WEIGHT,
+    QUEUE_WAIT_MAX, QUEUED_REQUESTS_MAX, RELEASE_UNITS_AFTER, STAGE_UNITS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS,
     STANDING_QUEUE_STARTS_AFTER, STANDING_QUEUE_WAIT_MAX,
 };
 use bulkhead_service::Env;
@@ -15,11 +15,11 @@ use tokio::{task::JoinSet, time::sleep};
 
 const LONG_DURATION: Duration = Duration::from_secs(60);
 
-fn new_gate() -> AdmissionGate {
+pub(super) fn new_gate() -> AdmissionGate {
     AdmissionGate::new(Env::for_tests(1).clock, true)
 }
 
-fn new_request(gate: &AdmissionGate, account: u64, cost: u64) -> AdmissionRequest {
+pub(super) fn new_request(gate: &AdmissionGate, account: u64, cost: u64) -> AdmissionRequest {
     AdmissionRequest {
         account: AccountId::new(AccountId::FIRST + account).expect("in range"),
         weight: DEFAULT_SCHEDULING_WEIGHT,
@@ -119,7 +119,7 @@ async fn full_queue_rejects_immediately() {
     let gate = new_gate();
     let permits = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
-        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
+        (0..ACCOUNT_QUEUED_REQUESTS_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
     assert!(poll!(&mut queued_requests).is_pending());
     assert_eq!(
@@ -129,7 +129,7 @@ async fn full_queue_rejects_immediately() {
 
     assert!(
         gate.admit(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()),
-        "another account's queues are not full"
+        "another account's queue is not full"
     );
 
     let rejection_before_authentication = |account, time_to_deadline| {
@@ -158,7 +158,7 @@ async fn retry_with_unknown_outcome_bypasses_full_queue() {
     let gate = new_gate();
     let mut permits = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
-        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
+        (0..ACCOUNT_QUEUED_REQUESTS_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
     assert!(poll!(&mut queued_requests).is_pending());
     assert_eq!(

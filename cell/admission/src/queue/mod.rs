@@ -1,37 +1,26 @@
-//! Fair queueing decides which waiting request is served next. Requests wait in queues chosen by account, and the
-//! queues are served by surplus round robin. Costs are in units of one 4 KiB GET. A stage is a later step of a request
-//! that has already been admitted. This module does no I/O and reads no clock.
+//! Fair queueing decides which waiting request is served next. Costs are in units of one 4 KiB GET. A stage is a later
+//! step of a request that has already been admitted. This module does no I/O and reads no clock.
 //!
-//! - Shuffle sharding: an account uses [`QUEUES_PER_ACCOUNT`] of the [`ADMISSION_QUEUE_COUNT`] queues (its *shuffle
-//!   shard*), chosen by a hash with a fixed key, and joins the shortest. Two accounts have the same shard with a
-//!   probability of 7·10⁻¹³. Eight busy accounts cover all queues of a ninth with a probability of less than 1 in
-//!   1,800.
-//! - In each round, every queue may spend [`QUEUE_QUANTUM`] units. A queue with any credit left is served. If its
-//!   request costs more than the credit, the queue goes into debt and waits until the debt is paid off. A large request
-//!   therefore waits for one round, like a small one.
-//! - A request is charged its cost, divided by its account's weight and multiplied by the number of queues in which the
-//!   account waits. An account therefore gets a share that matches its weight, however many queues it fills.
-//! - If an account had no waiting request and its queue is empty, its request goes first, so an account that sends few
-//!   requests does not wait behind backlogs.
-//! - All queues are bounded. When the total limit is reached, the newest request of the longest queue is evicted,
-//!   unless the new request's queue is equally long. Stages of started requests are counted separately, so they never
-//!   take space from new requests.
-//! - Within a queue, such stages and new requests are served alternately, stages first. Otherwise a request would wait
-//!   the full queue time for each stage, holding memory meanwhile. The first stages of a request go ahead of everything
-//!   in all queues, because the request has already waited once. A request of ordinary size therefore waits only once,
-//!   and the later stages of a very large one are limited to its account's share.
+//! - Accounts are served by start-time fair queueing. Each account has a virtual time, which advances by the cost of its
+//!   work divided by its weight, and the account with the earliest virtual time goes next. An account that sends few
+//!   requests therefore does not wait behind backlogs.
+//! - The new requests of one account are served in the order of their arrival, so none of them starves.
+//! - The first stages of a request go ahead of all other work, because the request has already waited once. Later stages
+//!   alternate with the new requests of their account. Otherwise a request would wait the full queue time for each stage,
+//!   holding memory meanwhile.
+//! - The queue is bounded. When it is full, the newest request of the account with the most requests is evicted. Stages
+//!   are counted separately, so they never take space from new requests.
 
 use bulkhead_cell_limits::{
-    ADMISSION_QUEUE_COUNT, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX, QUEUE_QUANTUM, QUEUED_REQUESTS_MAX,
-    QUEUES_PER_ACCOUNT, STANDING_QUEUE_EXEMPT_REQUESTS,
+    ACCOUNT_QUEUED_REQUESTS_MAX, DEFAULT_SCHEDULING_WEIGHT, QUEUED_REQUESTS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS,
 };
 use bulkhead_model::AccountId;
-use sha2::{Digest as _, Sha256};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-const DEFAULT_WEIGHT: u64 = DEFAULT_SCHEDULING_WEIGHT as u64;
-/// Credit that a queue gets per round.
-const CREDIT_PER_ROUND: i64 = (QUEUE_QUANTUM * DEFAULT_WEIGHT) as i64;
+/// The virtual time that one unit of work takes at the default weight.
+const VIRTUAL_TIME_PER_UNIT: u64 = 1_000;
+/// Beyond this number of accounts, the virtual times of those with no waiting work are forgotten.
+const TRACKED_ACCOUNTS_MAX: usize = 4 * QUEUED_REQUESTS_MAX;
 
 /// The properties of a request or stage that determine its position in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,18 +31,19 @@ pub struct QueuedWork {
     /// The cost in units.
     pub cost: u64,
     pub priority: Priority,
+    /// Whether the request changes data.
+    pub is_write: bool,
 }
 
-/// The priority of a request or stage in its queue, highest first. Every priority except `NewRequest` belongs to a
-/// request that has already been admitted. These stages have their own queue space; their number is bounded by the
-/// memory available for request bodies.
+/// The priority of a request or stage, highest first. Every priority except `NewRequest` belongs to a request that has
+/// already been admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// The first stage of a request that gave up its units of the concurrency limit because its client was slow. It is
     /// served like `EarlyStage`, but is not charged, because its cost was charged when the request was admitted.
     PrepaidStage,
     /// One of the first stages of a request, or a retry of a request that may have been executed. It is served as soon
-    /// as there is capacity, and its queue is charged the cost.
+    /// as there is capacity, and its account is charged the cost.
     EarlyStage,
     LaterStage,
     /// A request that has not been admitted yet.
@@ -61,7 +51,6 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// Whether a stage with this priority goes ahead of everything else in all queues.
     fn is_prepaid_or_early(self) -> bool {
         matches!(self, Self::PrepaidStage | Self::EarlyStage)
     }
@@ -72,10 +61,11 @@ impl Priority {
     }
 }
 
-/// The position of a waiting request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The position of waiting work. Positions sort by account, then by priority, then by arrival.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueuePosition {
-    queue_index: usize,
+    account: AccountId,
+    priority: Priority,
     sequence: u64,
 }
 
@@ -89,398 +79,234 @@ pub enum CapacityStatus {
     Exhausted,
 }
 
-/// The outcome of joining a queue.
+/// The outcome of joining the queue.
 #[derive(Debug)]
 pub enum EnqueueResult<T> {
     Queued(QueuePosition),
-    /// The request was queued, and a request of the longest queue was evicted to make space.
+    /// The request was queued, and a request of another account was evicted to make space.
     QueuedWithEviction(QueuePosition, T),
-    /// All queues of the account's shuffle shard are full, or the total limit is reached and no queue is longer than
-    /// the request's own.
+    /// The account has too much waiting work, or the queue is full and no other account has more.
     Rejected(T),
 }
 
-struct Entry<T> {
-    work: QueuedWork,
-    sequence: u64,
-    waiter: T,
-}
-
-struct Queue<T> {
-    entries: VecDeque<Entry<T>>,
-    /// The credit that the queue may still spend in this round, or its debt if negative. One cost unit is
-    /// [`DEFAULT_SCHEDULING_WEIGHT`] credits.
-    credit: i64,
-    /// The last round for which this queue has received its credit.
-    last_credited_round: u64,
-    /// The account whose request used up the credit and put the queue into debt.
-    debt_caused_by: Option<AccountId>,
-    /// The number of entries that are stages of started requests. They are at the front.
+#[derive(Default)]
+struct AccountState {
+    /// The virtual time at which the account's last served work ends.
+    virtual_time: u64,
+    new_request_count: usize,
     stage_count: usize,
-    /// Set if the entry served last had priority `LaterStage`, so that a new request is served next.
+    /// Set after a `LaterStage` was served, so that a new request is served next.
     new_request_is_next: bool,
+    /// The account's entry in [`FairQueue::turns`], if it has waiting work.
+    turn: Option<Turn>,
 }
 
-impl<T> Queue<T> {
-    /// The index of the entry that the queue serves next.
-    fn next_index(&self) -> Option<usize> {
-        let first_priority = self.entries.front()?.work.priority;
-        let yields_to_new_request =
-            first_priority == Priority::LaterStage && self.new_request_is_next && self.new_request_count() > 0;
-        Some(if yields_to_new_request { self.stage_count } else { 0 })
-    }
-
-    fn next_work(&self) -> Option<QueuedWork> {
-        self.entries.get(self.next_index()?).map(|entry| entry.work)
-    }
-
-    /// The number of new requests.
-    fn new_request_count(&self) -> usize {
-        self.entries.len() - self.stage_count
-    }
-
-    /// Whether the queue has no space for another entry of this priority.
-    fn is_full(&self, priority: Priority) -> bool {
-        match priority {
-            Priority::NewRequest => self.new_request_count() >= QUEUE_LENGTH_MAX,
-            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => {
-                self.stage_count >= QUEUE_LENGTH_MAX * 2
-            }
-        }
-    }
-
-    /// Returns the credit that the queue will have in `round`. Each round adds [`CREDIT_PER_ROUND`], even while the
-    /// queue is empty, so debts are paid off over time. Credit never exceeds [`CREDIT_PER_ROUND`].
-    fn credit_in_round(&self, round: u64) -> i64 {
-        let rounds = i64::try_from(round - self.last_credited_round).unwrap_or(i64::MAX);
-        match rounds {
-            0 => self.credit,
-            _ => self.credit.saturating_add(rounds.saturating_mul(CREDIT_PER_ROUND)).min(CREDIT_PER_ROUND),
-        }
-    }
+/// The next work of an account. Turns sort in the order in which they are served.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    /// `None` for a prepaid or early stage, which goes first.
+    virtual_time: Option<u64>,
+    sequence: u64,
+    position: QueuePosition,
 }
 
-/// The set of queues that all accounts share. `T` is the caller's handle for a waiting request.
+/// The waiting work of all accounts. `T` is the caller's handle for a waiting request.
 pub struct FairQueue<T> {
-    queues: Vec<Queue<T>>,
-    /// For each account with waiting requests: the indexes of the queues that it is using, each with its number of
-    /// requests in that queue.
-    queues_by_account: HashMap<AccountId, Vec<(usize, usize)>>,
-    /// The queues that are not empty, in the order in which they are served.
-    round_robin: VecDeque<usize>,
-    round: u64,
-    len: usize,
-    /// The number of entries that are stages of started requests, and the number of those with priority `PrepaidStage`
-    /// or `EarlyStage`.
-    stage_count: usize,
-    early_stage_count: usize,
+    entries: BTreeMap<QueuePosition, (QueuedWork, T)>,
+    /// The positions of all new requests, by sequence number.
+    new_requests: BTreeMap<u64, QueuePosition>,
+    accounts: BTreeMap<AccountId, AccountState>,
+    turns: BTreeSet<Turn>,
+    /// The virtual time at which the last served work started. An account that was idle continues from here, so it
+    /// cannot save up its share.
+    virtual_time: u64,
     next_sequence: u64,
-}
-
-/// Returns the queues of an account. The algorithm must not change, because that would change which accounts share
-/// queues.
-pub fn shuffle_shard(account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
-    let digest =
-        Sha256::new().chain_update(b"bulkhead queues 1").chain_update(account.value().to_le_bytes()).finalize();
-    let mut hash_bits = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
-    let mut queue_indexes: [usize; ADMISSION_QUEUE_COUNT] = std::array::from_fn(|queue| queue);
-    std::array::from_fn(|index| {
-        let remaining = (ADMISSION_QUEUE_COUNT - index) as u128;
-        let chosen_index =
-            index + usize::try_from(hash_bits % remaining).expect("the index is below the number of queues");
-        hash_bits /= remaining;
-        queue_indexes.swap(index, chosen_index);
-        queue_indexes[index]
-    })
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        let new_queue = |_| Queue {
-            entries: VecDeque::new(),
-            credit: 0,
-            last_credited_round: 0,
-            debt_caused_by: None,
-            stage_count: 0,
-            new_request_is_next: false,
-        };
-
         Self {
-            queues: (0..ADMISSION_QUEUE_COUNT).map(new_queue).collect(),
-            queues_by_account: HashMap::new(),
-            round_robin: VecDeque::with_capacity(ADMISSION_QUEUE_COUNT),
-            round: 1,
-            len: 0,
-            stage_count: 0,
-            early_stage_count: 0,
+            entries: BTreeMap::new(),
+            new_requests: BTreeMap::new(),
+            accounts: BTreeMap::new(),
+            turns: BTreeSet::new(),
+            virtual_time: 0,
             next_sequence: 0,
         }
     }
 }
 
 impl<T> FairQueue<T> {
-    /// Returns the number of waiting requests.
+    /// Returns the number of waiting requests and stages.
     pub fn len(&self) -> usize {
-        self.len
+        self.entries.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.entries.is_empty()
     }
 
     /// Whether more than one account is waiting. A single account delays no other account.
     pub fn has_multiple_accounts(&self) -> bool {
-        self.queues_by_account.len() > 1
+        self.turns.len() > 1
     }
 
-    /// Whether all queues of a shuffle shard are full for new requests.
-    pub fn is_full(&self, shuffle_shard: impl FnOnce() -> [usize; QUEUES_PER_ACCOUNT]) -> bool {
-        // Check the total first, because computing a shuffle shard is more expensive.
-        self.len >= QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX
-            && shuffle_shard().iter().all(|queue| self.queues[*queue].is_full(Priority::NewRequest))
+    /// Whether the account has as many new requests waiting as it may.
+    pub fn is_full(&self, account: AccountId) -> bool {
+        self.accounts.get(&account).is_some_and(|state| state.new_request_count >= ACCOUNT_QUEUED_REQUESTS_MAX)
     }
 
-    /// Queues a request in the shortest queue of its account's `shuffle_shard`. Stages of started requests go ahead of
-    /// new requests.
-    ///
-    /// Among equally short queues, one that is not in debt because of another account is preferred. The account's own
-    /// debts do not affect the choice, so that it cannot escape them by switching queues.
-    pub fn try_enqueue(
-        &mut self,
-        work: QueuedWork,
-        shuffle_shard: &[usize; QUEUES_PER_ACCOUNT],
-        waiter: T,
-    ) -> EnqueueResult<T> {
-        let sort_key = |queue: &&usize| {
-            let queue = &self.queues[**queue];
-            let entries_ahead =
-                if work.priority == Priority::NewRequest { queue.entries.len() } else { queue.stage_count };
-            let in_debt_from_other_account =
-                queue.debt_caused_by != Some(work.account) && queue.credit_in_round(self.round) <= 0;
-            (queue.is_full(work.priority), entries_ahead, in_debt_from_other_account)
-        };
+    pub fn try_enqueue(&mut self, work: QueuedWork, waiter: T) -> EnqueueResult<T> {
+        let (new_request_count, stage_count) =
+            self.accounts.get(&work.account).map_or((0, 0), |state| (state.new_request_count, state.stage_count));
 
-        let queue_index = *shuffle_shard.iter().min_by_key(sort_key).expect("a shuffle shard is not empty");
-        if self.queues[queue_index].is_full(work.priority) {
+        if work.priority != Priority::NewRequest {
+            let is_full = stage_count >= 2 * ACCOUNT_QUEUED_REQUESTS_MAX
+                || self.entries.len() - self.new_requests.len() >= QUEUED_REQUESTS_MAX;
+            return if is_full {
+                EnqueueResult::Rejected(waiter)
+            } else {
+                EnqueueResult::Queued(self.push(work, waiter))
+            };
+        }
+
+        if new_request_count >= ACCOUNT_QUEUED_REQUESTS_MAX {
             return EnqueueResult::Rejected(waiter);
         }
-
-        let total_queued = match work.priority {
-            Priority::NewRequest => self.len - self.stage_count,
-            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => self.stage_count,
-        };
-
-        if total_queued < QUEUED_REQUESTS_MAX {
-            return EnqueueResult::Queued(self.push(queue_index, work, waiter));
+        if self.new_requests.len() < QUEUED_REQUESTS_MAX {
+            return EnqueueResult::Queued(self.push(work, waiter));
         }
 
-        let evicted = match work.priority {
-            Priority::NewRequest => self.evict_from_longest(self.queues[queue_index].new_request_count() + 1),
-            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => None,
-        };
-
-        match evicted {
-            Some(evicted) => EnqueueResult::QueuedWithEviction(self.push(queue_index, work, waiter), evicted.waiter),
+        match self.evict_from_longest_backlog(new_request_count + 1) {
+            Some(evicted) => EnqueueResult::QueuedWithEviction(self.push(work, waiter), evicted),
             None => EnqueueResult::Rejected(waiter),
         }
     }
 
-    /// Evicts the most recent new request from the queue that has the most new requests, if that queue has more than
-    /// `length_threshold` of them.
-    fn evict_from_longest(&mut self, length_threshold: usize) -> Option<Entry<T>> {
-        let longest = (0..ADMISSION_QUEUE_COUNT).max_by_key(|queue| self.queues[*queue].new_request_count())?;
-        if self.queues[longest].new_request_count() <= length_threshold {
-            return None;
-        }
-        let newest =
-            self.queues[longest].entries.iter().rposition(|entry| entry.work.priority == Priority::NewRequest)?;
-        self.take(longest, newest)
+    /// Evicts the newest request of the account with the most new requests, if it has more than `threshold`.
+    fn evict_from_longest_backlog(&mut self, threshold: usize) -> Option<T> {
+        let (account, _) = self
+            .accounts
+            .iter()
+            .filter(|(_, state)| state.new_request_count > threshold)
+            .max_by_key(|(_, state)| state.new_request_count)?;
+        let newest = self.positions(*account, Priority::NewRequest).next_back()?;
+        self.remove(newest)
     }
 
-    fn push(&mut self, queue: usize, work: QueuedWork, waiter: T) -> QueuePosition {
-        let sequence = self.next_sequence;
+    /// Returns the positions of an account's work with this or a lower priority, in order.
+    fn positions(&self, account: AccountId, priority: Priority) -> impl DoubleEndedIterator<Item = QueuePosition> {
+        let first = QueuePosition { account, priority, sequence: 0 };
+        let last = QueuePosition { account, priority: Priority::NewRequest, sequence: u64::MAX };
+        self.entries.range(first..=last).map(|(position, _)| *position)
+    }
+
+    fn push(&mut self, work: QueuedWork, waiter: T) -> QueuePosition {
+        if self.accounts.len() >= TRACKED_ACCOUNTS_MAX {
+            self.accounts.retain(|_, state| state.turn.is_some());
+        }
+
+        let position = QueuePosition { account: work.account, priority: work.priority, sequence: self.next_sequence };
         self.next_sequence += 1;
-        self.len += 1;
+        self.entries.insert(position, (work, waiter));
 
-        let stage_increment = usize::from(work.priority != Priority::NewRequest);
-        self.stage_count += stage_increment;
-        self.early_stage_count += usize::from(work.priority.is_prepaid_or_early());
-
-        let account_queues = self.queues_by_account.entry(work.account).or_default();
-        let account_had_no_waiting_request = account_queues.is_empty();
-        match account_queues.iter_mut().find(|(queue_index, _)| *queue_index == queue) {
-            Some((_, count)) => *count += 1,
-            None => account_queues.push((queue, 1)),
+        let state = self.accounts.entry(work.account).or_default();
+        if work.priority == Priority::NewRequest {
+            state.new_request_count += 1;
+            self.new_requests.insert(position.sequence, position);
+        } else {
+            state.stage_count += 1;
         }
 
-        let target_queue = &mut self.queues[queue];
-        if target_queue.entries.is_empty() {
-            target_queue.credit = target_queue.credit_in_round(self.round);
-            target_queue.last_credited_round = self.round;
-            // Only an account with no other waiting request goes to the front of the round robin.
-            if account_had_no_waiting_request {
-                self.round_robin.push_front(queue)
-            } else {
-                self.round_robin.push_back(queue)
-            }
-        }
-
-        let index = target_queue.entries.partition_point(|entry| entry.work.priority <= work.priority);
-        target_queue.stage_count += stage_increment;
-        target_queue.entries.insert(index, Entry { work, sequence, waiter });
-        QueuePosition { queue_index: queue, sequence }
+        self.update_turn(work.account);
+        position
     }
 
-    /// Removes a request that has stopped waiting. Returns `None` if it had already been served.
+    /// Removes work that has stopped waiting, without charging its account. Returns `None` if it is no longer queued.
     pub fn remove(&mut self, position: QueuePosition) -> Option<T> {
-        let index =
-            self.queues[position.queue_index].entries.iter().position(|entry| entry.sequence == position.sequence)?;
-        self.take(position.queue_index, index).map(|entry| entry.waiter)
-    }
-
-    fn take(&mut self, queue: usize, index: usize) -> Option<Entry<T>> {
-        let entry = self.queues[queue].entries.remove(index)?;
-        let stage_decrement = usize::from(entry.work.priority != Priority::NewRequest);
-        self.queues[queue].stage_count -= stage_decrement;
-        self.stage_count -= stage_decrement;
-        self.early_stage_count -= usize::from(entry.work.priority.is_prepaid_or_early());
-        self.len -= 1;
-        if self.queues[queue].entries.is_empty() {
-            self.round_robin.retain(|queue_index| *queue_index != queue);
+        let (_, waiter) = self.entries.remove(&position)?;
+        let state = self.accounts.get_mut(&position.account).expect("an account with waiting work is tracked");
+        if self.new_requests.remove(&position.sequence).is_some() {
+            state.new_request_count -= 1;
+        } else {
+            state.stage_count -= 1;
         }
 
-        if let Some(account_queues) = self.queues_by_account.get_mut(&entry.work.account) {
-            account_queues
-                .iter_mut()
-                .filter(|(queue_index, _)| *queue_index == queue)
-                .for_each(|(_, count)| *count -= 1);
-            account_queues.retain(|(_, count)| *count > 0);
-            if account_queues.is_empty() {
-                self.queues_by_account.remove(&entry.work.account);
+        self.update_turn(position.account);
+        if self.entries.is_empty() {
+            self.accounts.clear();
+            self.virtual_time = 0;
+        }
+        Some(waiter)
+    }
+
+    /// Chooses the next work of an account after its waiting work or its virtual time has changed.
+    fn update_turn(&mut self, account: AccountId) {
+        let first = self.positions(account, Priority::PrepaidStage).next();
+        let first_new_request = self.positions(account, Priority::NewRequest).next();
+        let state = self.accounts.get_mut(&account).expect("the account is tracked");
+        if let Some(turn) = state.turn {
+            self.turns.remove(&turn);
+        }
+
+        let position = match first {
+            Some(first) if first.priority == Priority::LaterStage && state.new_request_is_next => {
+                first_new_request.or(Some(first))
             }
-        }
+            first => first,
+        };
 
-        Some(entry)
+        state.turn = position.map(|position| Turn {
+            virtual_time: (!position.priority.is_prepaid_or_early()).then_some(state.virtual_time),
+            sequence: position.sequence,
+            position,
+        });
+        self.turns.extend(state.turn);
     }
 
-    /// Removes one new request that has waited too long, from any queue, without charging that queue. Returns `None`
-    /// while no more than [`STANDING_QUEUE_EXEMPT_REQUESTS`] new requests are waiting, because they will be served
-    /// soon.
+    /// Removes the oldest new request if it has waited too long. Returns `None` while no more than
+    /// [`STANDING_QUEUE_EXEMPT_REQUESTS`] new requests are waiting, because they will be served soon.
     pub fn pop_overdue(&mut self, is_overdue: impl Fn(&T) -> bool) -> Option<T> {
-        if self.len - self.stage_count <= STANDING_QUEUE_EXEMPT_REQUESTS {
+        if self.new_requests.len() <= STANDING_QUEUE_EXEMPT_REQUESTS {
             return None;
         }
 
-        let has_overdue_request = |queue: &usize| {
-            let queue = &self.queues[*queue];
-            queue.entries.get(queue.stage_count).is_some_and(|entry| is_overdue(&entry.waiter))
-        };
-
-        let queue = self.round_robin.iter().copied().find(has_overdue_request)?;
-        let index = self.queues[queue].stage_count;
-        self.take(queue, index).map(|entry| entry.waiter)
+        let oldest = *self.new_requests.values().next()?;
+        let (_, waiter) = &self.entries[&oldest];
+        if is_overdue(waiter) { self.remove(oldest) } else { None }
     }
 
-    /// Removes and returns the next request in round-robin order, if there is capacity for it.
-    ///
-    /// If the next request does not fit, no other request is served in its place, unless its queue is in debt or its
-    /// account has used its share.
-    ///
-    /// The loop makes at most two passes over the queues. If the first pass finds all eligible queues in debt, the
-    /// round counter is advanced until one of them has credit. In the second pass, that queue's next request is either
-    /// served or blocks the others.
+    /// Removes and returns the next work, if there is capacity for it. Accounts that have used their share are skipped.
+    /// Otherwise, no work is served in place of work that does not fit.
     pub fn pop_next(&mut self, check_capacity: impl Fn(&QueuedWork) -> CapacityStatus) -> Option<(QueuedWork, T)> {
-        if let Some((queue, capacity_status)) = self.next_early_stage(&check_capacity) {
-            return (capacity_status == CapacityStatus::Available).then(|| self.serve(queue)).flatten();
-        }
-
-        loop {
-            // The number of rounds until the first queue is out of debt.
-            let mut rounds_needed = i64::MAX;
-            for _ in 0..self.round_robin.len() {
-                let queue = *self.round_robin.front()?;
-                let work = self.queues[queue].next_work()?;
-                let credit = self.queues[queue].credit;
-                match check_capacity(&work) {
-                    CapacityStatus::AccountShareExhausted => {}
-                    CapacityStatus::Available | CapacityStatus::Exhausted if credit <= 0 => {
-                        rounds_needed = rounds_needed.min(1 - credit / CREDIT_PER_ROUND)
-                    }
-                    CapacityStatus::Exhausted => return None,
-                    CapacityStatus::Available => return self.serve(queue),
+        for turn in &self.turns {
+            let position = turn.position;
+            let (work, _) = self.entries[&position];
+            match check_capacity(&work) {
+                CapacityStatus::AccountShareExhausted => {}
+                CapacityStatus::Exhausted => return None,
+                CapacityStatus::Available => {
+                    self.charge(&work);
+                    return self.remove(position).map(|waiter| (work, waiter));
                 }
-
-                self.round_robin.rotate_left(1);
             }
-
-            if rounds_needed == i64::MAX {
-                return None;
-            }
-            self.advance_rounds(rounds_needed.unsigned_abs());
-        }
-    }
-
-    /// Returns the queue with the longest-waiting entry of priority `PrepaidStage` or `EarlyStage`, and whether there
-    /// is capacity for that entry. Accounts that have used their share are skipped.
-    fn next_early_stage(
-        &self,
-        check_capacity: impl Fn(&QueuedWork) -> CapacityStatus,
-    ) -> Option<(usize, CapacityStatus)> {
-        if self.early_stage_count == 0 {
-            return None;
         }
 
-        let early_stage_at_front = |queue: &usize| {
-            let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_prepaid_or_early())?;
-            let capacity_status = check_capacity(&head.work);
-            (capacity_status != CapacityStatus::AccountShareExhausted).then_some((
-                head.sequence,
-                *queue,
-                capacity_status,
-            ))
-        };
-
-        let (_, queue, capacity_status) =
-            self.round_robin.iter().filter_map(early_stage_at_front).min_by_key(|(sequence, ..)| *sequence)?;
-        Some((queue, capacity_status))
+        None
     }
 
-    /// Removes and returns the next request of a queue, and charges the queue for it.
-    fn serve(&mut self, queue_index: usize) -> Option<(QueuedWork, T)> {
-        let entry_index = self.queues[queue_index].next_index()?;
-        let work = self.queues[queue_index].entries.get(entry_index)?.work;
-        let charge = self.charge_for(&work);
-        let charged_queue = &mut self.queues[queue_index];
+    fn charge(&mut self, work: &QueuedWork) {
+        let state = self.accounts.get_mut(&work.account).expect("an account with waiting work is tracked");
+        let starts_at = state.virtual_time.max(self.virtual_time);
+        let duration = work.priority.uncharged_cost(work.cost) * VIRTUAL_TIME_PER_UNIT;
+        let weighted_duration = (duration * u64::from(DEFAULT_SCHEDULING_WEIGHT)).div_ceil(work.weight.max(1).into());
+        state.virtual_time = starts_at.saturating_add(weighted_duration);
 
-        // An early stage does not affect the alternation between later stages and new requests.
+        // An early stage is served out of turn, so it must not change the order of other work.
         if !work.priority.is_prepaid_or_early() {
-            charged_queue.new_request_is_next = work.priority == Priority::LaterStage;
+            self.virtual_time = starts_at;
+            state.new_request_is_next = work.priority == Priority::LaterStage;
         }
-
-        charged_queue.credit = charged_queue.credit.saturating_sub(charge);
-        if charged_queue.credit <= 0 {
-            charged_queue.debt_caused_by = Some(work.account);
-        }
-        self.take(queue_index, entry_index).map(|entry| (entry.work, entry.waiter))
-    }
-
-    /// Advances the round counter, and gives each non-empty queue its credit for those rounds. Credit never exceeds
-    /// [`CREDIT_PER_ROUND`].
-    fn advance_rounds(&mut self, rounds: u64) {
-        self.round += rounds;
-        for queue in &self.round_robin {
-            let queue = &mut self.queues[*queue];
-            queue.credit = queue.credit_in_round(self.round);
-            queue.last_credited_round = self.round;
-        }
-    }
-
-    /// Returns the amount that a request deducts from its queue's credit.
-    fn charge_for(&self, work: &QueuedWork) -> i64 {
-        let queue_count = self.queues_by_account.get(&work.account).map_or(1, Vec::len) as u64;
-        let charge = (work.priority.uncharged_cost(work.cost) * queue_count * DEFAULT_WEIGHT * DEFAULT_WEIGHT)
-            .div_ceil(u64::from(work.weight.max(1)));
-        i64::try_from(charge).unwrap_or(i64::MAX)
     }
 }
 

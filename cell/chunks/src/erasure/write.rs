@@ -64,6 +64,7 @@ impl ChunkStore {
             .map_err(ErasureCodeError::EncodeFailed)?;
         drop(copy);
 
+        self.wait_for_bulk_turn(request.chunk_len as usize).await;
         let writes: Vec<_> = shards.iter().map(|shard| self.store_and_read_back(shard, class, deadline)).collect();
         join_all(writes).await.into_iter().collect()
     }
