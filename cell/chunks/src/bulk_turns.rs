@@ -54,7 +54,8 @@ mod tests {
         let finished_steps = Arc::new(AtomicUsize::new(0));
         let mut transfers = JoinSet::new();
         for _ in 0..TRANSFERS {
-            let (turns, finished_steps) = (Arc::clone(&turns), Arc::clone(&finished_steps));
+            let turns = Arc::clone(&turns);
+            let finished_steps = Arc::clone(&finished_steps);
             transfers.spawn(async move {
                 for _ in 0..STEPS {
                     turns.wait(BULK_BYTES_MIN, &Tasks::default()).await;

@@ -1,13 +1,13 @@
 //! Fair queueing decides which waiting request is served next. Costs are in units of one 4 KiB GET. A stage is a later
 //! step of a request that has already been admitted. This module does no I/O and reads no clock.
 //!
-//! - Accounts are served by start-time fair queueing. Each account has a virtual time, which advances by the cost of its
-//!   work divided by its weight, and the account with the earliest virtual time goes next. An account that sends few
-//!   requests therefore does not wait behind backlogs.
+//! - Accounts are served by start-time fair queueing. Each account has a virtual time, which advances by the cost of
+//!   its work divided by its weight, and the account with the earliest virtual time goes next. An account that sends
+//!   few requests therefore does not wait behind backlogs.
 //! - The new requests of one account are served in the order of their arrival, so none of them starves.
-//! - The first stages of a request go ahead of all other work, because the request has already waited once. Later stages
-//!   alternate with the new requests of their account. Otherwise a request would wait the full queue time for each stage,
-//!   holding memory meanwhile.
+//! - The first stages of a request go ahead of all other work, because the request has already waited once. Later
+//!   stages alternate with the new requests of their account. Otherwise a request would wait the full queue time for
+//!   each stage, holding memory meanwhile.
 //! - The queue is bounded. When it is full, the newest request of the account with the most requests is evicted. Stages
 //!   are counted separately, so they never take space from new requests.
 

@@ -1,6 +1,6 @@
-//! Tests of fair queueing. A *stage* is a further step of a request that was already admitted. *Early* stages are served
-//! before everything else, and *later* stages alternate with new requests. A *prepaid* stage is served like an early
-//! stage, but its cost was already charged when its request was admitted.
+//! Tests of fair queueing. A *stage* is a further step of a request that was already admitted. *Early* stages are
+//! served before everything else, and *later* stages alternate with new requests. A *prepaid* stage is served like an
+//! early stage, but its cost was already charged when its request was admitted.
 
 use super::*;
 use proptest::prelude::*;
