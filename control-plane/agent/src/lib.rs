@@ -12,6 +12,7 @@ pub mod check;
 pub mod client;
 pub mod config_check;
 pub mod configs;
+mod container;
 pub mod disks;
 mod endpoint;
 pub mod limits;

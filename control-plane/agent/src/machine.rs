@@ -35,9 +35,13 @@ pub fn cores() -> u64 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
 }
 
-/// Returns the total memory, or 0 if the kernel does not report it.
+/// Returns the total memory, or the memory limit of this container if that is lower. Returns 0 if the kernel reports
+/// neither.
 pub fn memory_bytes() -> u64 {
-    read_meminfo("MemTotal:").unwrap_or(0)
+    // Outside a container, these are the files of the root control group, which has no limit.
+    let limit_files = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
+    let limits = limit_files.into_iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+    limits.chain(read_meminfo("MemTotal:")).min().unwrap_or(0)
 }
 
 pub fn available_memory_bytes() -> Option<u64> {

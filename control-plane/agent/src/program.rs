@@ -1,7 +1,12 @@
 //! `bulkhead-host`, the host agent. It applies the desired state from the control plane, sends reports and downloads
 //! builds in three concurrent loops, so that a slow shutdown or download does not delay the reports.
 
-use super::{client::ControlPlaneClient, runner::Agent, secrets, supervisor};
+use super::{
+    client::ControlPlaneClient,
+    container::{self, ReadyFile},
+    runner::Agent,
+    secrets, supervisor,
+};
 use anyhow::Context as _;
 use bulkhead_hosting::{
     files::create_private_dir,
@@ -39,6 +44,13 @@ pub struct Arguments {
     /// Terraform. Builds are stored in --data.
     #[arg(long, value_name = "CONFIG", conflicts_with = "overrides", requires = "data")]
     supervise: Option<PathBuf>,
+    /// Run as the first process of a container: the processes log to the agent's output and stop with it, and a restart
+    /// ends a drain.
+    #[arg(long, conflicts_with = "supervise")]
+    container: bool,
+    /// Keep this file present while the host's router and nodes have caught up.
+    #[arg(long, value_name = "FILE", conflicts_with = "supervise")]
+    ready_file: Option<PathBuf>,
 }
 
 /// Runs the program with the arguments of this process.
@@ -94,13 +106,20 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let shared = Mutex::new(SharedState { desired_state: host_dir.load_desired_state()?, ..SharedState::default() });
     let initial_control_plane_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
+    let agent = if arguments.container { agent.in_container() } else { agent };
+    let ready_file = arguments.ready_file.map(ReadyFile::new).transpose()?;
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = reconcile_loop(agent, &control_plane_client.host_dir, Client::new(None, transport.client_config()), &shared, &env) => Ok(()),
-        () = report_loop(&control_plane_client, &initial_control_plane_addresses, &shared) => Ok(()),
-        () = fetch_builds_loop(&control_plane_client, &shared) => Ok(()),
-        signal_result = shutdown::wait_for_signal() => Ok(signal_result?),
+        () = reconcile_loop(agent, ready_file, &control_plane_client.host_dir, Client::new(None, transport.client_config()), &shared, &env) => {}
+        () = report_loop(&control_plane_client, &initial_control_plane_addresses, &shared) => {}
+        () = fetch_builds_loop(&control_plane_client, &shared) => {}
+        signal_result = shutdown::wait_for_signal() => signal_result?,
     }
+
+    if arguments.container {
+        container::stop_processes(&control_plane_client.host_dir.process_manager(), &env.clock).await?;
+    }
+    Ok(())
 }
 
 fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
@@ -110,12 +129,19 @@ fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
     Ok(lock)
 }
 
-async fn reconcile_loop(mut agent: Agent, host_dir: &HostDir, client: Client, shared: &Mutex<SharedState>, env: &Env) {
+async fn reconcile_loop(
+    mut agent: Agent,
+    mut ready_file: Option<ReadyFile>,
+    host_dir: &HostDir,
+    client: Client,
+    shared: &Mutex<SharedState>,
+    env: &Env,
+) {
     let mut loaded_rotation_step = None;
     loop {
         let desired_state = shared.lock().desired_state.clone();
         let mut reconcile_result = agent.reconcile(desired_state.as_ref()).await;
-        if let Some(step) = desired_state.and_then(|state| state.rotation)
+        if let Some(step) = desired_state.as_ref().and_then(|state| state.rotation.clone())
             && reconcile_result.has_stored_secrets
             && loaded_rotation_step.as_ref() != Some(&step.id)
         {
@@ -130,6 +156,12 @@ async fn reconcile_loop(mut agent: Agent, host_dir: &HostDir, client: Client, sh
         reconcile_result.report.processes.iter_mut().for_each(|process| {
             process.is_ready = process.running.is_some() && ready_processes.contains(&process.name)
         });
+
+        if let Some(Err(error)) =
+            ready_file.as_mut().map(|file| file.update(desired_state.as_ref(), &reconcile_result.report))
+        {
+            reconcile_result.report.errors.push(error.to_string());
+        }
 
         let previous_report = shared.lock().report.replace(reconcile_result.report.clone()).unwrap_or_default();
         for error in reconcile_result.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {

@@ -48,6 +48,8 @@ pub struct Agent {
     /// The latest configuration checks, by process name and override file.
     config_checks: BTreeMap<(String, PathBuf), CheckedConfig>,
     applied_desired_state_version: u64,
+    /// A drain ends when this changes.
+    boot_id: String,
     env: Env,
 }
 
@@ -90,8 +92,16 @@ impl Agent {
             restart_backoff,
             config_checks,
             applied_desired_state_version: 0,
+            boot_id: machine::boot_id(),
             env,
         }
+    }
+
+    /// Makes the processes log to the agent's output, and makes each start of the agent count as a reboot.
+    #[must_use]
+    pub fn in_container(self) -> Self {
+        let process_manager = ProcessManager::with_inherited_output(self.host_dir.file_path("run"));
+        Self { process_manager, boot_id: format!("{:032x}", self.env.rng.u128()), ..self }
     }
 
     /// Brings the machine one step closer to its desired state. Failures are added to the report and do not block the
@@ -122,7 +132,7 @@ impl Agent {
         desired_state: &HostDesiredState,
         reconcile_result: &mut ReconcileResult,
     ) -> Result<(), HostError> {
-        let is_drained = matches!(&desired_state.mode, HostMode::StopUntilReboot { boot_id: drained_boot_id } if *drained_boot_id == machine::boot_id());
+        let is_drained = matches!(&desired_state.mode, HostMode::StopUntilReboot { boot_id: drained_boot_id } if *drained_boot_id == self.boot_id);
         if is_drained || desired_state.mode == HostMode::StopPermanently {
             // If this host runs the fleet's only control-plane node, keep that node running during a drain, because
             // nothing else could tell the host to resume.
@@ -486,7 +496,7 @@ impl Agent {
 
     fn fill_report(&self, report: &mut HostReport) -> Result<(), HostError> {
         let outdated_processes = std::mem::take(&mut report.processes);
-        report.boot_id = machine::boot_id();
+        report.boot_id.clone_from(&self.boot_id);
         report.router_serves_only_plain_http = endpoint::router_serves_only_plain_http(&self.host_dir);
         report.agent_build = Some(build::current_build().into());
         report.nodes = self.host_dir.nodes()?;

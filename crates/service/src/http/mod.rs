@@ -191,12 +191,25 @@ impl ServerHandle {
     }
 }
 
+/// If this variable is set, a listener binds all addresses instead of its configured one. Others can then reach the
+/// process through an address that is forwarded to it, such as that of a Kubernetes Service.
+const FORWARDED_ADDRESS_VARIABLE: &str = "BULKHEAD_ADDRESS_IS_FORWARDED";
+
+fn address_to_bind(address: SocketAddr) -> SocketAddr {
+    if address.ip().is_loopback() || std::env::var_os(FORWARDED_ADDRESS_VARIABLE).is_none() {
+        return address;
+    }
+
+    let wildcard: std::net::IpAddr = if address.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
+    SocketAddr::new(wildcard, address.port())
+}
+
 /// Like [`TcpListener::bind`], but with a larger backlog. With the default backlog of 128, the kernel drops further
 /// connections in a burst, and those clients wait for seconds.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
+    socket.bind(address_to_bind(address))?;
     socket.listen(limits::LISTEN_BACKLOG)
 }
 
@@ -238,7 +251,7 @@ fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: Eras
     }
 
     let listener = listen(address).map_err(with_advice)?;
-    server.address = listener.local_addr()?;
+    server.address.set_port(listener.local_addr()?.port());
     tracing::info!(server = server.name, address = %server.address, "listening");
 
     let accept_loop = AcceptLoop {
