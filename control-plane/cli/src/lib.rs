@@ -39,6 +39,7 @@ mod host;
 mod import;
 mod jobs;
 mod key;
+mod kubernetes;
 mod lifecycle;
 mod limits;
 pub mod local_fleet;
@@ -290,6 +291,13 @@ enum Command {
     /// These commands are for tenants. They use S3 credentials as the AWS CLI does, and need no API token.
     #[command(subcommand, after_help = "Example: bulkhead dedup status s3://backups")]
     Dedup(Box<dedup::Command>),
+    /// Run the parts of a pod of the Helm chart.
+    #[command(
+        subcommand,
+        hide = true,
+        after_help = "Example: bulkhead kubernetes join --release bulkhead --pod bulkhead-a-0"
+    )]
+    Kubernetes(kubernetes::Command),
     /// Start or stop a development fleet on this machine.
     #[command(subcommand, after_help = "Example: bulkhead dev up --port 9000")]
     Dev(dev::Command),
@@ -406,6 +414,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Rollout(command) => command.run(&options.connect()?).await,
         Command::Backup(command) => command.run(&options.connect()?).await,
         Command::Import(command) => command.run(options.clone(), arguments.json).await,
+        Command::Kubernetes(command) => command.run(options).boxed().await,
         Command::Fleet => fleet::show(&options.connect()?).await,
         Command::Dns => dns::zone(&options.connect()?).await,
         Command::Operation(command) => command.run(&options.connect()?).await,

@@ -107,3 +107,16 @@ pub const IMPORT_REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long `tls revoke` waits for the other machines to confirm a revocation.
 pub const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The maximum duration of a call to the Kubernetes API.
+pub const KUBERNETES_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a pod of the Helm chart checks for work.
+pub const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An init container fails if it has not joined after this long, which shows in the pod's status.
+pub const KUBERNETES_JOIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Another pod becomes the controller if the lease has not been renewed for this long.
+pub const CONTROLLER_LEASE_DURATION: Duration = Duration::from_secs(15);
+/// The longest pause before the controller repeats a task that has failed.
+pub const CONTROLLER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often the controller checks whether a rotation or a new backup target has outdated the recovery file.
+pub const RECOVERY_FILE_SAVE_INTERVAL: Duration = Duration::from_secs(60);

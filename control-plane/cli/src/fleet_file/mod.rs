@@ -24,6 +24,7 @@ mod tables;
 mod tests;
 
 pub use export::Export;
+pub use plan::Report;
 
 use crate::{
     CliError, Connection, GlobalOptions, Output, account::format_created_account, custom_key::format_saved_key,
@@ -34,7 +35,7 @@ use bulkhead_hosting::{files::write_atomically, host_dir};
 use bulkhead_model::text::format_count;
 use clap::Args;
 use host_files::{CurrentHosts, HostFiles};
-use plan::{Change, Plan, Report};
+use plan::{Change, Plan};
 use schema::FleetFile;
 use source::Source;
 use std::path::{Path, PathBuf};
@@ -120,28 +121,42 @@ pub async fn apply_at_server_start(
     file: &Path,
     keys_file: &Path,
 ) -> Result<Vec<String>, CliError> {
-    let (api, plan) = read_and_plan(options, file, false).await?;
-    let reminder = plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned());
-    let mut report = Report { warnings: plan.warnings, ..Report::default() };
     let earlier_keys = host_dir::read_text(keys_file)?.unwrap_or_default();
     let mut saved_keys = String::new();
-
-    for change in plan.changes {
-        let result = Box::pin(make_changes(&api, vec![change], &mut report)).await;
-        let keys = format_keys(&report);
+    let save_keys = |report: &Report| {
+        let keys = format_keys(report);
         if keys != saved_keys {
             write_atomically(keys_file, &format!("{earlier_keys}{keys}"))?;
             saved_keys = keys;
         }
-        result?;
-    }
+        Ok(())
+    };
+    let report = apply_and_save_keys(options, file, save_keys).await?;
 
     let mut lines: Vec<_> = report.changes.iter().map(|change| format!("{}: {change}", file.display())).collect();
     if !saved_keys.is_empty() {
         lines.push(format!("The new access keys are in {}.", keys_file.display()));
     }
-    lines.extend(report.warnings.iter().chain(&reminder).map(|warning| format!("Warning: {warning}")));
+    lines.extend(report.warnings.iter().map(|warning| format!("Warning: {warning}")));
     Ok(lines)
+}
+
+/// Applies the file, and calls `save_keys` after each change, even after one that has failed.
+pub async fn apply_and_save_keys(
+    options: &GlobalOptions,
+    file: &Path,
+    mut save_keys: impl FnMut(&Report) -> Result<(), CliError>,
+) -> Result<Report, CliError> {
+    let (api, plan) = read_and_plan(options, file, false).await?;
+    let mut report = Report { warnings: plan.warnings, ..Report::default() };
+    for change in plan.changes {
+        let result = Box::pin(make_changes(&api, vec![change], &mut report)).await;
+        save_keys(&report)?;
+        result?;
+    }
+
+    report.warnings.extend(plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned()));
+    Ok(report)
 }
 
 async fn read_and_plan(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<(Connection, Plan), CliError> {

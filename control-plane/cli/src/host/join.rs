@@ -138,7 +138,7 @@ impl EnrolmentClient {
 
     /// Returns the requirements that the machine must meet, and the number of milliseconds by which the control plane's
     /// clock is ahead.
-    async fn fetch_requirements(&self, host_dir: &HostDir) -> Result<(JoinRequirements, i64), CliError> {
+    pub async fn fetch_requirements(&self, host_dir: &HostDir) -> Result<(JoinRequirements, i64), CliError> {
         let request = JoinRequirementsRequest {
             invitation: self.invitation.clone(),
             host_token: host_dir::read_text(&host_dir.token_file())?.map(Secret),

@@ -45,9 +45,10 @@ fn every_help_page_fits_on_a_screen() {
 }
 
 #[test]
-fn every_command_is_in_exactly_one_group() {
+fn every_visible_command_is_in_exactly_one_group() {
     let root = Arguments::command();
-    let mut commands: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+    let mut commands: Vec<&str> =
+        root.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name).collect();
     commands.sort_unstable();
 
     let mut grouped_commands: Vec<&str> =

@@ -1,4 +1,4 @@
-//! Stamps the fleet's first cell. If the machines are too slow for its blueprint, offers one with the measured rates.
+//! Stamps a cell of a new fleet. If the machines are too slow for its blueprint, offers one with the measured rates.
 
 use super::{
     capacity, measured_rates,
@@ -20,10 +20,12 @@ use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{Blueprint, CellId, Timestamp, text::format_bytes};
 
 const FIRST_CELL: &str = "c1";
-const RETRY_HINT: &str =
-    "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
 
-pub struct FirstCell<'a> {
+fn retry_hint(name: &CellId) -> String {
+    format!("\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown {name}`.")
+}
+
+pub struct CellStamper<'a> {
     pub api: &'a Connection,
     pub plan: &'a InitPlan,
     pub wait: WaitOption,
@@ -40,9 +42,9 @@ struct FailedLoadTest {
     report_location: String,
 }
 
-impl FirstCell<'_> {
+impl CellStamper<'_> {
     /// Does nothing if the fleet has ever had a cell in service.
-    pub async fn stamp(&self) -> Result<(), CliError> {
+    pub async fn stamp_first(&self) -> Result<(), CliError> {
         let name: CellId = FIRST_CELL.parse().expect("a valid cell name");
         let all_cells = self.api.call(cells::LIST).await?;
         if self.has_specified_capacity && !all_cells.is_empty() {
@@ -53,17 +55,23 @@ impl FirstCell<'_> {
         }
 
         let (blueprint, blueprint_text) = self.first_blueprint(all_cells.iter().find(|cell| cell.cell == name)).await?;
+        self.stamp(name, blueprint, blueprint_text).await
+    }
+
+    /// Stamps a cell and waits for its certification. `blueprint_text` is needed unless the control plane has it.
+    pub async fn stamp(&self, name: CellId, blueprint: String, blueprint_text: Option<String>) -> Result<(), CliError> {
+        let retry_hint = retry_hint(&name);
         let mut request = StampCell { name, blueprint, region: None, blueprint_text };
         let mut attempts_left = MEASURED_RATE_ATTEMPTS_MAX;
         loop {
             let stamping = self.api.call_with_body(cells::STAMP, &request).await?;
             let started_at = stamping.started_at;
-            let Err(error) = operation::watch(self.api, stamping, self.wait, RETRY_HINT).await else { return Ok(()) };
+            let Err(error) = operation::watch(self.api, stamping, self.wait, &retry_hint).await else { return Ok(()) };
             let Some(load_test) = self.find_failed_load_test(&request.name, started_at).await else {
                 return Err(error);
             };
 
-            let measured_blueprint = self.offer_measured_rates(&load_test, attempts_left)?;
+            let measured_blueprint = self.offer_measured_rates(&request.name, &load_test, attempts_left)?;
             attempts_left -= 1;
 
             let teardown = self.api.call(cells::TEAR_DOWN.with_ids(&request.name)).await?;
@@ -119,7 +127,13 @@ impl FirstCell<'_> {
     }
 
     /// Explains the failure. Returns the blueprint for the next attempt, if there is one and the operator accepts it.
-    fn offer_measured_rates(&self, load_test: &FailedLoadTest, attempts_left: u32) -> Result<Blueprint, CliError> {
+    fn offer_measured_rates(
+        &self,
+        name: &CellId,
+        load_test: &FailedLoadTest,
+        attempts_left: u32,
+    ) -> Result<Blueprint, CliError> {
+        let retry_hint = retry_hint(name);
         let FailedLoadTest { statement, blueprint: failed_blueprint, report_location } = load_test;
         let details = format!(
             "{}The full report is {report_location}.",
@@ -127,14 +141,14 @@ impl FirstCell<'_> {
         );
         if !measured_rates::failed_only_on_speed(&statement.criteria) {
             return Err(CliError::Failed(format!(
-                "cell {FIRST_CELL} failed its load test, and slow machines do not explain the result.\n{details}\n\
-                 Check the disks and the network.{RETRY_HINT}"
+                "cell {name} failed its load test, and slow machines do not explain the result.\n{details}\n\
+                 Check the disks and the network.{retry_hint}"
             )));
         }
 
         let served_rate = measured_rates::served_rate(statement);
         eprintln!(
-            "\nCell {FIRST_CELL} failed its load test: these machines are slower than blueprint {} declares.\nThey \
+            "\nCell {name} failed its load test: these machines are slower than blueprint {} declares.\nThey \
              served {served_rate} of {} requests per second, and missed these limits:\n{details}",
             failed_blueprint.name,
             failed_blueprint.capacity.requests_per_second()
@@ -144,7 +158,7 @@ impl FirstCell<'_> {
         if attempts_left == 0 || blueprint.check_feasible().is_err() {
             return Err(CliError::Failed(format!(
                 "these machines are too slow or too busy for a cell. Stop other programs on them, or use faster \
-                 disks.{RETRY_HINT}"
+                 disks.{retry_hint}"
             )));
         }
 

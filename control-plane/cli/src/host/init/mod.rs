@@ -32,8 +32,8 @@ use bulkhead_hosting::{
 use bulkhead_model::{NodeId, text::format_count};
 use bulkhead_service::build;
 use clap::Args;
-use first_cell::FirstCell;
-use options::{InitOptions, InitPlan};
+pub use first_cell::CellStamper;
+pub use options::{InitOptions, InitPlan};
 use std::path::PathBuf;
 
 /// The file in the host's data directory that stores the options of the first run.
@@ -131,7 +131,7 @@ impl Init {
 
         // Connect again, because the control plane now has all its nodes.
         let api = global_options.connect()?;
-        let first_cell = FirstCell {
+        let stamper = CellStamper {
             api: &api,
             plan: &plan,
             wait,
@@ -139,7 +139,7 @@ impl Init {
             accepts_measured_rates: self.accept_measured_rates,
             has_specified_capacity,
         };
-        first_cell.stamp().await?;
+        stamper.stamp_first().await?;
 
         Box::pin(finish::run(global_options, &host_dir, &plan, wait)).await
     }
@@ -151,7 +151,7 @@ fn save_options(host_dir: &HostDir, plan: &InitPlan) -> Result<(), CliError> {
 }
 
 /// Creates the fleet's secrets, and the desired state that makes this host's agent start the control plane.
-fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> Result<(), CliError> {
+pub fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> Result<(), CliError> {
     builds::install_running_program(host_dir, program)?;
     // Do this before the secrets are created, because it fails if the directory already contains a fleet's data.
     BootstrapMode::NewFleet.save(&host_dir.file_path(CONTROL_PLANE_PROCESS))?;
@@ -185,7 +185,7 @@ fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> 
 }
 
 /// Enrols the first host through the same API as every other host.
-async fn enrol_first_host(
+pub async fn enrol_first_host(
     api: &Connection,
     host_dir: &HostDir,
     plan: &InitPlan,

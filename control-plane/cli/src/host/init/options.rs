@@ -153,6 +153,11 @@ impl InitOptions {
         }
     }
 
+    /// Sets the name and the address of the first host.
+    pub fn on_host(self, name: HostName, address: IpAddr) -> Self {
+        Self { name: Some(name), address: Some(address.to_string()), ..self }
+    }
+
     pub fn specifies_capacity(&self) -> bool {
         self.size.is_some() || self.erasure.is_some()
     }

@@ -1,0 +1,188 @@
+//! Applies the release's fleet file, and copies generated access keys and the recovery file into Secrets.
+//!
+//! A key is shown only once. It is therefore saved on the pod's volume first, and stays there until the Secret has it.
+
+use super::{
+    Pod,
+    state::{RECOVERY_FILE_KEY, ReleaseState},
+};
+use crate::{CliError, fleet_file, recovery_file};
+use bulkhead_hosting::{
+    error::io_error_at,
+    files::{create_private_dir, write_atomically},
+    host_dir,
+};
+use bulkhead_model::{AccessKeyId, AccountId};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::{collections::BTreeMap, fs, path::Path};
+
+const PENDING_KEYS_DIR: &str = "pending-keys";
+const ID_SUFFIX: &str = ".access-key-id";
+const SECRET_SUFFIX: &str = ".secret-access-key";
+
+/// A generated key that is not in the Secret yet.
+#[derive(Serialize, Deserialize)]
+struct PendingKey {
+    account: AccountId,
+    /// The user, or the id of a declared key. `None` for the first key of an account.
+    label: Option<String>,
+    id: String,
+    secret: String,
+}
+
+/// Applies the fleet file if it or a mounted Secret has changed since `applied_digest` was set.
+pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -> Result<String, CliError> {
+    let mut hasher = Sha256::new();
+    hash_files(&pod.files_dir, &mut hasher)?;
+    let digest = hasher.finalize().to_vec();
+    if applied_digest.as_ref() == Some(&digest) {
+        return Ok(String::new());
+    }
+
+    let pending_dir = pod.host_dir.file_path(PENDING_KEYS_DIR);
+    create_private_dir(&pending_dir)?;
+    let save_keys = |report: &fleet_file::Report| {
+        for key in generated_keys(report) {
+            let name = hex::encode(Sha256::digest(&key.id));
+            host_dir::write_json(&pending_dir.join(name).with_extension("json"), &key)?;
+        }
+        Ok(())
+    };
+
+    let file = pod.files_dir.join("values/fleet.toml");
+    let report = fleet_file::apply_and_save_keys(&pod.options, &file, save_keys).await?;
+    *applied_digest = Some(digest);
+
+    let warnings = report.warnings.iter().map(|warning| format!("Warning: {warning}"));
+    let lines: Vec<_> = report.changes.iter().map(|change| format!("  {change}")).chain(warnings).collect();
+    Ok(format!("Applied the fleet file.\n{}", lines.join("\n")).trim_end().to_owned())
+}
+
+fn generated_keys(report: &fleet_file::Report) -> Vec<PendingKey> {
+    let mut keys = Vec::new();
+    let mut add = |account, label, id: &AccessKeyId, secret: &str| {
+        keys.push(PendingKey { account, label, id: id.to_string(), secret: secret.into() });
+    };
+
+    for account in report.accounts.iter().filter(|account| !account.secret_access_key.is_empty()) {
+        add(account.account_id, None, &account.access_key_id, &account.secret_access_key);
+    }
+    for new in &report.user_keys {
+        add(new.account_id, Some(new.key.user.clone()), &new.key.access_key_id, &new.key.secret_access_key);
+    }
+    for saved in &report.custom_keys {
+        if let Some(secret) = &saved.secret_access_key {
+            let id = &saved.key.access_key_id;
+            add(saved.key.account_id, Some(id.to_string()), id, &secret.0);
+        }
+    }
+    keys
+}
+
+/// Hashes the files of a mounted volume, without the directories in which the kubelet keeps their versions.
+fn hash_files(dir: &Path, hasher: &mut Sha256) -> Result<(), CliError> {
+    for path in host_dir::sorted_dir_entries(dir)? {
+        if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"..")) {
+            continue;
+        }
+
+        hasher.update(path.as_os_str().as_encoded_bytes());
+        match path.is_dir() {
+            true => hash_files(&path, hasher)?,
+            false => hasher.update(Sha256::digest(fs::read(&path).map_err(io_error_at(&path))?)),
+        }
+    }
+    Ok(())
+}
+
+/// Moves this pod's pending keys into the Secret `RELEASE-keys`.
+pub async fn publish_pending_keys(pod: &Pod) -> Result<String, CliError> {
+    let files = host_dir::sorted_dir_entries(&pod.host_dir.file_path(PENDING_KEYS_DIR))?;
+    let mut names = Vec::new();
+    for file in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "json")) {
+        let Some(key) = host_dir::read_json::<PendingKey>(file)? else { continue };
+        let accounts = pod.options.connect()?.list_accounts().await?;
+        let account = accounts.into_iter().find(|account| account.account_id == key.account);
+        let account_name = account.map_or_else(|| key.account.to_string(), |account| account.display_name);
+        let name = [Some(account_name), key.label].into_iter().flatten().collect::<Vec<_>>().join(".");
+
+        publish(pod, &name, &key.id, &key.secret).await?;
+        fs::remove_file(file).map_err(io_error_at(file))?;
+        names.push(name);
+    }
+
+    Ok(match names.is_empty() {
+        true => String::new(),
+        false => format!("Saved keys in Secret {}-keys: {}", pod.release, names.join(", ")),
+    })
+}
+
+/// Copies the root credentials that a standalone server has generated, if it has.
+pub async fn publish_root_key(pod: &Pod) -> Result<(), CliError> {
+    let text = host_dir::read_text(&pod.host_dir.file_path("root.env"))?.unwrap_or_default();
+    let variable = |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("export {name}=")));
+    match variable("BULKHEAD_ROOT_USER").zip(variable("BULKHEAD_ROOT_PASSWORD")) {
+        Some((id, secret)) => publish(pod, "root", id, secret).await,
+        None => Ok(()),
+    }
+}
+
+async fn publish(pod: &Pod, name: &str, id: &str, secret: &str) -> Result<(), CliError> {
+    let keys = pod.kubernetes.get_secret(&format!("{}-keys", pod.release)).await?;
+    let changes = changed_entries(&keys.entries, name, id, secret);
+    pod.kubernetes.update_secret(&keys, changes.into_iter().map(|(key, value)| (key, Some(value)))).await
+}
+
+/// Returns the entries that store a key under `name`. Another key with that name is kept, under name and id.
+fn changed_entries(entries: &BTreeMap<String, String>, name: &str, id: &str, secret: &str) -> Vec<(String, String)> {
+    let entry_name = |name: &str, suffix: &str| {
+        name.replace(|character: char| !character.is_ascii_alphanumeric() && !"._-".contains(character), "-") + suffix
+    };
+    let pair = |name: &str, id: &str, secret: &str| {
+        [(entry_name(name, ID_SUFFIX), id.to_owned()), (entry_name(name, SECRET_SUFFIX), secret.to_owned())]
+    };
+
+    let mut changes = Vec::from(pair(name, id, secret));
+    let previous = entries.get(&entry_name(name, ID_SUFFIX)).zip(entries.get(&entry_name(name, SECRET_SUFFIX)));
+    if let Some((previous_id, previous_secret)) = previous.filter(|(previous_id, _)| *previous_id != id) {
+        changes.extend(pair(&format!("{name}.{previous_id}"), previous_id, previous_secret));
+    }
+    changes.retain(|(key, value)| entries.get(key) != Some(value));
+    changes
+}
+
+/// Updates the recovery file in the Secret `RELEASE-state`. The file of another fleet is never replaced.
+pub async fn save_recovery_file(pod: &Pod) -> Result<String, CliError> {
+    let state = ReleaseState::read(pod).await?;
+    let saved_text = state.secret.entries.get(RECOVERY_FILE_KEY);
+    let dir = tempfile::tempdir_in(&pod.host_dir.dir).map_err(io_error_at(&pod.host_dir.dir))?;
+    let file = dir.path().join(RECOVERY_FILE_KEY);
+    saved_text.map(|text| write_atomically(&file, text)).transpose()?;
+
+    recovery_file::save(&pod.options, &file).await?;
+    let text = fs::read_to_string(&file).map_err(io_error_at(&file))?;
+    if saved_text == Some(&text) {
+        return Ok(String::new());
+    }
+
+    state.set(pod, RECOVERY_FILE_KEY, text).await?;
+    Ok(format!("Saved {RECOVERY_FILE_KEY} in Secret {}-state. Keep a copy outside the cluster.", pod.release))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_never_overwrites_another_with_the_same_name() {
+        let mut entries = BTreeMap::new();
+        for (id, secret) in [("first", "1"), ("second", "2")] {
+            entries.extend(changed_entries(&entries, "team a", id, secret));
+        }
+
+        assert_eq!(entries["team-a.secret-access-key"], "2");
+        assert_eq!(entries["team-a.first.secret-access-key"], "1");
+        assert!(changed_entries(&entries, "team a", "second", "2").is_empty());
+    }
+}
