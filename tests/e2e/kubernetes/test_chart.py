@@ -1,0 +1,50 @@
+"""The Helm chart, against a real Kubernetes control plane. `hosts/kubelet.py` runs the pods."""
+
+import sys
+from pathlib import Path
+
+import pytest
+from support.namespaces import isolated
+from support.tools import CLIENTS, REPOSITORY, require, run_tool
+
+CHART = REPOSITORY / "deploy/helm/bulkhead"
+HELM = CLIENTS / "kubernetes-helm/bin/helm"
+ALL_OPTIONS = [
+    "ingress.enabled=true,ingress.hosts={s3.example.org},networkPolicy.enabled=true",
+    "tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca,tls.certManager.dnsNames={s3.example.org}",
+]
+
+
+@pytest.mark.parametrize("mode", ["mode=standalone,serviceMonitor.enabled=true", "mode=fleet,fleet.zones={a,b,c}"])
+def test_chart_passes_the_linter_and_always_renders_the_same(mode, scratch):
+    options = [f"--set={values}" for values in (mode, *ALL_OPTIONS)]
+    run_tool(HELM, "lint", "--strict", CHART, *options, home=scratch)
+
+    first, second = (run_tool(HELM, "template", CHART, *options, home=scratch).stdout for _ in range(2))
+    assert first == second and "kind: Certificate" in first
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ("mode=cluster", "mode"),
+        ("fleet.zones={a,b}", "zones"),
+        ("fleet.replicas=3", "replicas"),
+        ("ingress.enabled=true", "ingress.hosts must list"),
+        ("fleet.blueprint=text,fleet.cellSize=1TiB", "remove fleet.cellSize"),
+    ],
+)
+def test_invalid_values_are_rejected(values, message, scratch):
+    process = run_tool(HELM, "template", CHART, f"--set={values}", home=scratch, check=False)
+    assert process.returncode != 0 and message in process.stderr
+
+
+@pytest.mark.load
+@pytest.mark.timeout(2400, func_only=True)
+@pytest.mark.parametrize("scenario", ["standalone", "fleet_failures", pytest.param("fleet_changes", marks=pytest.mark.release)])
+def test_release_keeps_its_data_and_keys(scenario, programs, scratch):
+    for program in (HELM, CLIENTS / "kubernetes-server/bin/kube-apiserver", "bwrap", "nft"):
+        require(program)
+
+    script = Path(__file__).with_name("hosts") / "main.py"
+    run_tool(*isolated(sys.executable, "-Bu", script, scenario, programs, scratch), home=scratch, timeout=2300)
