@@ -4,9 +4,9 @@
 //! agent then sends reports to the control plane, receives the desired state, and derives each process's configuration
 //! and build from it.
 //!
-//! The agent opens no ports, and constructs every path and command line itself. It saves the last desired state, so a
-//! fleet can start without its control plane. It stops or deletes a node only if the desired state explicitly requires
-//! that.
+//! The agent accepts no commands over the network, and constructs every path and command line itself. It saves the last
+//! desired state, so a fleet can start without its control plane. It stops or deletes a node only if the desired state
+//! explicitly requires that.
 
 pub mod check;
 pub mod client;
@@ -17,6 +17,7 @@ pub mod disks;
 mod endpoint;
 pub mod limits;
 pub mod machine;
+mod metrics;
 pub mod node_files;
 mod node_limits;
 pub mod overrides;

@@ -9,6 +9,9 @@ pub const LOG_BYTES_MAX: u64 = 64 << 20;
 pub const DISK_TEST_DURATION: Duration = Duration::from_secs(1);
 pub const DISK_TEST_BYTES: u64 = 128 << 20;
 pub const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limits for reading the metrics of one process. Prometheus waits for ten seconds by default.
+pub const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+pub const METRICS_BYTES_MAX: usize = 64 << 20;
 /// A machine cannot join if it is below this or another `_MIN` value. Below a `_RECOMMENDED` value, it gets a warning.
 pub const DISK_BYTES_MIN: u64 = 8 << 30;
 pub const MEMORY_BYTES_MIN: u64 = 1 << 30;

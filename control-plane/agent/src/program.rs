@@ -4,6 +4,7 @@
 use super::{
     client::ControlPlaneClient,
     container::{self, ReadyFile},
+    metrics,
     runner::Agent,
     secrets, supervisor,
 };
@@ -18,13 +19,22 @@ use bulkhead_hosting::{
 use bulkhead_service::{
     Env,
     client::Client,
-    config, health, open_files, shutdown,
+    config, health,
+    http::{self, ListenerOptions},
+    open_files, shutdown,
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
     tls::TransportSecurity,
 };
 use clap::Parser;
 use parking_lot::Mutex;
-use std::{fs::File, net::IpAddr, path::PathBuf, process::ExitCode, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    process::ExitCode,
+    sync::Arc,
+};
 use tokio::time::sleep;
 
 /// Runs the Bulkhead processes that the control plane assigns to this machine.
@@ -51,6 +61,9 @@ pub struct Arguments {
     /// Keep this file present while the host's router and nodes have caught up.
     #[arg(long, value_name = "FILE", conflicts_with = "supervise")]
     ready_file: Option<PathBuf>,
+    /// Serve the metrics of all of the host's processes at /metrics on this address, without authentication.
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "supervise")]
+    metrics_address: Option<SocketAddr>,
 }
 
 /// Runs the program with the arguments of this process.
@@ -66,6 +79,7 @@ struct SharedState {
     /// The latest report, or `None` until the agent has run its first reconciliation pass.
     report: Option<HostReport>,
     build_download_error: Option<String>,
+    admin_addresses: BTreeMap<String, SocketAddr>,
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
@@ -103,14 +117,23 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         host_dir: host_dir.clone(),
     };
 
-    let shared = Mutex::new(SharedState { desired_state: host_dir.load_desired_state()?, ..SharedState::default() });
+    let shared = SharedState { desired_state: host_dir.load_desired_state()?, ..SharedState::default() };
+    let shared = Arc::new(Mutex::new(shared));
+    let process_client = Client::new(None, transport.client_config());
+    if let Some(address) = arguments.metrics_address {
+        let shared = shared.clone();
+        let routes = metrics::routes(process_client.clone(), move || shared.lock().admin_addresses.clone());
+        let listener = http::serve(&env, address, ListenerOptions::new("metrics"), routes).await;
+        listener.with_context(|| format!("cannot listen on {address}"))?;
+    }
+
     let initial_control_plane_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     let agent = if arguments.container { agent.in_container() } else { agent };
     let ready_file = arguments.ready_file.map(ReadyFile::new).transpose()?;
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = reconcile_loop(agent, ready_file, &control_plane_client.host_dir, Client::new(None, transport.client_config()), &shared, &env) => {}
+        () = reconcile_loop(agent, ready_file, &control_plane_client.host_dir, process_client, &shared, &env) => {}
         () = report_loop(&control_plane_client, &initial_control_plane_addresses, &shared) => {}
         () = fetch_builds_loop(&control_plane_client, &shared) => {}
         signal_result = shutdown::wait_for_signal() => signal_result?,
@@ -163,6 +186,7 @@ async fn reconcile_loop(
             reconcile_result.report.errors.push(error.to_string());
         }
 
+        shared.lock().admin_addresses = reconcile_result.admin_addresses;
         let previous_report = shared.lock().report.replace(reconcile_result.report.clone()).unwrap_or_default();
         for error in reconcile_result.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {
             tracing::warn!("{error}");

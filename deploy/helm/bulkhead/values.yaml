@@ -89,7 +89,7 @@ networkPolicy:
   # The peers that may use S3, the console and the metrics. Default: all.
   from: []
 
-# Only for a standalone server.
+# Each pod serves the metrics of its processes on port 9090, without authentication.
 serviceMonitor:
   enabled: false
   labels: {}

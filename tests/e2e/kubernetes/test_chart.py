@@ -10,12 +10,12 @@ from support.tools import CLIENTS, REPOSITORY, require, run_tool
 CHART = REPOSITORY / "deploy/helm/bulkhead"
 HELM = CLIENTS / "kubernetes-helm/bin/helm"
 ALL_OPTIONS = [
-    "ingress.enabled=true,ingress.hosts={s3.example.org},networkPolicy.enabled=true",
+    "ingress.enabled=true,ingress.hosts={s3.example.org},networkPolicy.enabled=true,serviceMonitor.enabled=true",
     "tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca,tls.certManager.dnsNames={s3.example.org}",
 ]
 
 
-@pytest.mark.parametrize("mode", ["mode=standalone,serviceMonitor.enabled=true", "mode=fleet,fleet.zones={a,b,c}"])
+@pytest.mark.parametrize("mode", ["mode=standalone", "mode=fleet,fleet.zones={a,b,c}"])
 def test_chart_passes_the_linter_and_always_renders_the_same(mode, scratch):
     options = [f"--set={values}" for values in (mode, *ALL_OPTIONS)]
     run_tool(HELM, "lint", "--strict", CHART, *options, home=scratch)

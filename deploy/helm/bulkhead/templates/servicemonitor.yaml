@@ -1,7 +1,4 @@
 {{- if .Values.serviceMonitor.enabled }}
-{{- if eq .Values.mode "fleet" }}
-{{- fail "serviceMonitor works only for a standalone server; Prometheus discovers a fleet's processes through its control plane" }}
-{{- end }}
 {{- $name := include "bulkhead.name" . }}
 # The metrics need no authentication, so they have a Service that is never exposed.
 apiVersion: v1
@@ -13,6 +10,7 @@ metadata:
     bulkhead/metrics: {{ $name }}
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector: {{- include "bulkhead.selector" . | nindent 4 }}
   ports:
     - { name: metrics, port: 9090, targetPort: metrics }
@@ -28,4 +26,5 @@ spec:
       bulkhead/metrics: {{ $name }}
   endpoints:
     - port: metrics
+      honorLabels: true
 {{- end }}

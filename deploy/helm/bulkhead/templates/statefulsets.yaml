@@ -65,9 +65,7 @@ spec:
             - { name: s3, containerPort: 9000 }
             - { name: s3-tls, containerPort: 9443 }
             - { name: console, containerPort: 9009 }
-            {{- if not $isFleet }}
             - { name: metrics, containerPort: 9090 }
-            {{- end }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/bulkhead }
             - { name: tmp, mountPath: /tmp }
@@ -77,7 +75,7 @@ spec:
               exec:
                 command: [sleep, "5"]
           {{- if $isFleet }}
-          command: [bulkhead-host, --container, --ready-file, /tmp/ready]
+          command: [bulkhead-host, --container, --ready-file, /tmp/ready, --metrics-address, "0.0.0.0:9090"]
           env:
             - { name: BULKHEAD_DATA, value: /var/lib/bulkhead/host }
             - { name: BULKHEAD_ADDRESS_IS_FORWARDED, value: "true" }

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from pathlib import Path
 
 import boto3
@@ -308,6 +309,14 @@ def enable_tls(release, writer):
     writer.verify()
 
 
+def check_metrics(release):
+    address = release.pods()["bulkhead-a-0"]["status"]["podIP"]
+    with urllib.request.urlopen(f"http://{address}:9090/metrics", timeout=60) as response:
+        metrics = response.read().decode()
+    for process in ("control-plane", "router", "c1-1"):
+        assert f'bulkhead_build_info{{process="{process}",' in metrics, process
+
+
 def install_fleet(programs, directory, **settings):
     settings |= {"blueprint": BLUEPRINT.read_text(), "rollout": {"bakeSeconds": 0, "requests": 10}}
     release = Release(programs, directory, mode="fleet", fleet=settings)
@@ -320,6 +329,7 @@ def fleet_failures(programs, directory):
     release, writer = install_fleet(programs, directory)
     state = release.lasting_state()
 
+    check_metrics(release)
     delete_pods(release, writer)
     lose_volume(release, writer)
     assert release.lasting_state() == state
