@@ -102,16 +102,19 @@ pub fn track_overwrite(
     // withdrawn access.
     let may_have_same_contents =
         may_be_same_object && (old.etag == new.etag || access_limiting_encryption_key(new).is_some());
-    if may_have_same_contents && restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)? {
+    if may_have_same_contents {
         let has_acls = transaction
             .get(&keys::buckets::access(bucket))?
             .is_some_and(|access| access.ownership != ObjectOwnership::BucketOwnerEnforced);
-        record_bucket_restrictions(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
-        record_bucket_restrictions(
-            transaction,
-            state,
-            (!new.attributes.tags.is_empty()).then_some(ConfigItemKind::ObjectTags),
-        )?;
+        let has_tags = !new.attributes.tags.is_empty();
+
+        // The search for unsent writes comes last, because it needs two cursors.
+        if (has_acls || has_tags)
+            && restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)?
+        {
+            record_bucket_restrictions(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
+            record_bucket_restrictions(transaction, state, has_tags.then_some(ConfigItemKind::ObjectTags))?;
+        }
     }
 
     let kinds = withdrawn_access_kinds(&old.attributes, &new.attributes)
