@@ -116,7 +116,9 @@ pub const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const KUBERNETES_JOIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Another pod becomes the controller if the lease has not been renewed for this long.
 pub const CONTROLLER_LEASE_DURATION: Duration = Duration::from_secs(15);
-/// The longest pause before the controller repeats a task that has failed.
+/// The longest pause before a pod repeats a task that has failed.
 pub const CONTROLLER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long a controller that is stopped waits for a fleet file that it is applying. The pod's grace period is longer.
+pub const CONTROLLER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the controller checks whether a rotation or a new backup target has outdated the recovery file.
 pub const RECOVERY_FILE_SAVE_INTERVAL: Duration = Duration::from_secs(60);

@@ -95,6 +95,15 @@ impl Command {
 
 /// Writes the recovery file, and returns a message that tells the operator what to do with it.
 pub async fn save(options: &GlobalOptions, file: &Path) -> Result<String, CliError> {
+    save_and_confirm(options, file, true).await
+}
+
+/// Writes a recovery file that stays within the fleet, so `bulkhead health` still asks for a current copy.
+pub async fn save_internal_copy(options: &GlobalOptions, file: &Path) -> Result<(), CliError> {
+    save_and_confirm(options, file, false).await.map(drop)
+}
+
+async fn save_and_confirm(options: &GlobalOptions, file: &Path, confirms: bool) -> Result<String, CliError> {
     let host_dir = HostDir::new(&options.data)?;
     // Check this host's files first, because that error is the more helpful one on a machine that lacks them.
     RecoveryFile::from_host(&host_dir)?;
@@ -114,7 +123,9 @@ pub async fn save(options: &GlobalOptions, file: &Path) -> Result<String, CliErr
         false => "",
     };
     recovery_file.write(&host_dir, file)?;
-    if let Some(secrets) = secrets.filter(|secrets| secrets.is_recovery_file_outdated && secrets.rotation.is_none()) {
+    if confirms
+        && let Some(secrets) = secrets.filter(|secrets| secrets.is_recovery_file_outdated && secrets.rotation.is_none())
+    {
         api.call_with_body(rotation::CONFIRM_RECOVERY_FILE, &SavedRecoveryFile { revision: secrets.revision }).await?;
     }
 

@@ -68,7 +68,8 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Serves HTTPS on port 9443, in addition to HTTP on port 9000.
+# Serves HTTPS on port 9443, in addition to HTTP on port 9000. The certificate must cover the first of the `domains` in
+# `fleetFile`.
 tls:
   # A Secret of type kubernetes.io/tls. Default with cert-manager: RELEASE-tls.
   secretName: ""

@@ -43,8 +43,10 @@ def test_invalid_values_are_rejected(values, message, scratch):
 @pytest.mark.timeout(2400, func_only=True)
 @pytest.mark.parametrize("scenario", ["standalone", "fleet_failures", pytest.param("fleet_changes", marks=pytest.mark.release)])
 def test_release_keeps_its_data_and_keys(scenario, programs, scratch):
-    for program in (HELM, CLIENTS / "kubernetes-server/bin/kube-apiserver", "bwrap", "nft"):
+    for program in (HELM, CLIENTS / "kubernetes-server/bin/kube-apiserver", "bwrap", "nft", "mkfs.ext4"):
         require(program)
+    if not Path("/dev/loop-control").exists():
+        pytest.skip("the volumes need loop devices")
 
     script = Path(__file__).with_name("hosts") / "main.py"
     run_tool(*isolated(sys.executable, "-Bu", script, scenario, programs, scratch), home=scratch, timeout=2300)

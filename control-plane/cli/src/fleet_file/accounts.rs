@@ -57,7 +57,7 @@ pub fn parse<'a>(source: &'a Source, file: &'a FleetFile) -> Result<Vec<Declared
 }
 
 impl DeclaredAccount<'_> {
-    fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.table.name.as_deref().unwrap_or(self.label)
     }
 

@@ -92,6 +92,21 @@ pub fn first_root_key(account: &DeclaredAccount<'_>) -> Result<Option<SetKey>, C
     Ok(requests.find(|request| request.user.is_none() && request.policy.is_none()))
 }
 
+/// Returns a name for each key of a new account whose secret is generated. It is `ACCOUNT` for the first root key, and
+/// otherwise `ACCOUNT.USER` or `ACCOUNT.KEY-ID`.
+pub fn generated_key_names(account: &DeclaredAccount<'_>) -> Result<Vec<String>, CliError> {
+    let first_key = first_root_key(account)?;
+    let first_id = first_key.as_ref().and_then(|key| key.access_key_id.as_ref());
+    let mut other_keys = declared_keys(account)?;
+    other_keys.retain(|key| key.request.secret_access_key.is_none() && Some(&key.id) != first_id);
+
+    let users = account.table.users.iter().filter(|(_, user)| user.has_generated_key());
+    let labels = users.map(|(name, _)| name.clone()).chain(other_keys.iter().map(|key| key.id.to_string()));
+    let mut names: Vec<_> = labels.map(|label| format!("{}.{label}", account.name())).collect();
+    names.extend(first_key.is_none_or(|key| key.secret_access_key.is_none()).then(|| account.name().to_owned()));
+    Ok(names)
+}
+
 pub async fn plan(
     api: &Connection,
     account: &DeclaredAccount<'_>,

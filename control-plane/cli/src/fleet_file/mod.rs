@@ -101,6 +101,14 @@ pub fn first_domain(file: &Path) -> Result<Option<String>, CliError> {
     Ok(file.domains.into_iter().flatten().next())
 }
 
+/// Returns the [names](keys::generated_key_names) of all keys whose secrets are generated when the file is first applied.
+pub fn generated_key_names(file: &Path) -> Result<Vec<String>, CliError> {
+    let (source, file) = Source::read(file)?;
+    let names =
+        accounts::parse(&source, &file)?.iter().map(keys::generated_key_names).collect::<Result<Vec<_>, _>>()?;
+    Ok(names.concat())
+}
+
 /// Applies the file for `init`, which saves the recovery file itself. `before_accounts` runs before any key is created.
 pub async fn apply_to_new_fleet(
     options: &GlobalOptions,

@@ -251,7 +251,7 @@ fn plan_users(
 ) -> Result<Vec<String>, CliError> {
     let mut skipped_users = Vec::new();
     for (name, user) in &account.table.users {
-        let with_key = user.key.unwrap_or(user.keys.is_empty());
+        let with_key = user.has_generated_key();
         match find_user(users, name) {
             None if recorded_users.contains(&name.to_ascii_lowercase()) => {
                 plan.warnings.push(format!(

@@ -210,6 +210,12 @@ pub struct User {
     pub keys: BTreeMap<String, Key>,
 }
 
+impl User {
+    pub fn has_generated_key(&self) -> bool {
+        self.key.unwrap_or(self.keys.is_empty())
+    }
+}
+
 /// A custom access key.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

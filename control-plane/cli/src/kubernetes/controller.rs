@@ -7,23 +7,34 @@ use super::{Pod, StatusLog, cells, invitations, keys, lease::Lease, upgrade};
 use crate::{
     CliError,
     endpoints::cells::LIST as LIST_CELLS,
-    limits::{CONTROLLER_RETRY_PAUSE_MAX, KUBERNETES_POLL_INTERVAL, RECOVERY_FILE_SAVE_INTERVAL},
+    limits::{
+        CONTROLLER_RETRY_PAUSE_MAX, CONTROLLER_STOP_TIMEOUT, KUBERNETES_POLL_INTERVAL, RECOVERY_FILE_SAVE_INTERVAL,
+    },
 };
 use bulkhead_control_plane::directory::rules::cell::is_routed;
 use bulkhead_hosting::{host_dir::HostIdentity, protocol::FleetSecret, server_state::ServerState};
 use bulkhead_service::shutdown;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryFutureExt as _};
 use std::{convert::Infallible, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Runs until the process receives a shutdown signal.
 pub async fn run(pod: &Pod) -> Result<(), CliError> {
     tokio::select! {
-        result = shutdown::wait_for_signal() => result.map_err(|error| CliError::Failed(error.to_string())),
-        never = repeat(KUBERNETES_POLL_INTERVAL, || keys::publish_pending_keys(pod)) => match never {},
+        result = wait_until_stopped(pod) => result,
+        never = repeat(KUBERNETES_POLL_INTERVAL, || keys::publish_pending_keys(pod).map_ok(|()| String::new())) => match never {},
         never = repeat(KUBERNETES_POLL_INTERVAL, || finish_joining(pod)) => match never {},
         never = lead(pod).boxed() => match never {},
     }
+}
+
+/// After the signal, waits for a fleet file that is being applied, because a generated key would otherwise be lost.
+async fn wait_until_stopped(pod: &Pod) -> Result<(), CliError> {
+    shutdown::wait_for_signal().await.map_err(|error| CliError::Failed(error.to_string()))?;
+    if timeout(CONTROLLER_STOP_TIMEOUT, pod.keys_lock.lock()).await.is_err() {
+        eprintln!("The fleet file was applied only in part. The next controller will continue.");
+    }
+    Ok(())
 }
 
 /// Repeats a task, and logs each new status that it returns. The pause grows while the task fails.
@@ -122,13 +133,9 @@ async fn configure(pod: &Pod) -> Infallible {
         }
 
         // Save the recovery file at once, because the fleet file may have created a backup key.
-        let status = keys::apply_fleet_file(pod, &mut applied_digest).await?;
-        match status.is_empty() {
-            true => Ok(status),
-            false => {
-                eprintln!("{status}");
-                keys::save_recovery_file(pod).await
-            }
+        match keys::apply_fleet_file(pod, &mut applied_digest).await? {
+            true => keys::save_recovery_file(pod).await,
+            false => Ok(String::new()),
         }
     };
 

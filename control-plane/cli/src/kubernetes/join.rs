@@ -1,4 +1,5 @@
-//! The init container: founds the fleet, or joins it with an invitation from the controller.
+//! The init container: founds the fleet, or joins it with an invitation from the controller. For a standalone server, it
+//! only checks the volume.
 //!
 //! A host's address is the cluster IP of the Service that has its pod's name, because the pod's own address changes.
 
@@ -14,7 +15,7 @@ use crate::{
         init,
         join::{EnrolmentClient, require_checks_pass},
     },
-    limits::{KUBERNETES_JOIN_TIMEOUT, KUBERNETES_POLL_INTERVAL},
+    limits::{CONTROLLER_RETRY_PAUSE_MAX, KUBERNETES_JOIN_TIMEOUT, KUBERNETES_POLL_INTERVAL},
 };
 use bulkhead_agent::check::PlannedHost;
 use bulkhead_control_plane::secrets;
@@ -23,6 +24,7 @@ use bulkhead_hosting::{
     files::{create_private_dir, write_atomically},
     host_dir::{self, HostIdentity},
     protocol::{HostRoles, InviteResponse, MachineHardware},
+    server_state::ServerState,
 };
 use bulkhead_model::HostName;
 use bulkhead_service::env::{Clock, Rng};
@@ -67,8 +69,7 @@ fn next_step<'a>(
 }
 
 pub async fn run(pod: &Pod) -> Result<String, CliError> {
-    let host = pod.host_of(&pod.name);
-    let host = host.ok_or_else(|| CliError::Failed(format!("{} is not a host pod of {}", pod.name, pod.release)))?;
+    let Some(host) = pod.host_of(&pod.name) else { return check_standalone_volume(pod).await };
     if let Some(identity) = pod.host_dir.load_identity()? {
         check_identity(pod, &host, &identity).await?;
         return Ok(format!("This pod is host {host} at {}.", identity.address));
@@ -78,16 +79,39 @@ pub async fn run(pod: &Pod) -> Result<String, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + KUBERNETES_JOIN_TIMEOUT;
     let mut log = StatusLog::default();
+    let mut retry_pause = KUBERNETES_POLL_INTERVAL;
     while clock.now() < deadline {
+        let mut pause = KUBERNETES_POLL_INTERVAL;
         match advance(pod, &host).await {
             Ok(Ok(outcome)) => return Ok(outcome),
             Ok(Err(status)) => log.report(status.into()),
-            Err(error) => log.report(format!("Cannot join yet: {error}")),
+            // An attempt may include a benchmark of the disk.
+            Err(error) => {
+                log.report(format!("Cannot join yet: {error}"));
+                pause = retry_pause;
+                retry_pause = CONTROLLER_RETRY_PAUSE_MAX.min(retry_pause * 3 / 2);
+            }
         }
-        tokio::time::sleep(KUBERNETES_POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 
     Err(CliError::Failed(format!("the pod has not joined. {}", log.last_message)))
+}
+
+/// Fails if a standalone server would start empty although the release has stored data.
+async fn check_standalone_volume(pod: &Pod) -> Result<String, CliError> {
+    if ServerState::exists_at(&pod.host_dir.dir) {
+        return Ok("This pod has the server's volume.".into());
+    }
+
+    match ReleaseState::read(pod).await?.founder() {
+        None => Ok("This is a new server.".into()),
+        Some(_) => Err(CliError::Failed(format!(
+            "this pod's volume is empty, but the release has stored data before. To start an empty server, first save \
+             the recovery file, then delete the Secrets {0}-state and {0}-keys, and run `helm upgrade`",
+            pod.release
+        ))),
+    }
 }
 
 /// Takes one step. Returns the outcome once the volume belongs to a host, and otherwise what the pod is waiting for.

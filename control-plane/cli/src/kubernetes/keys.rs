@@ -15,7 +15,11 @@ use bulkhead_hosting::{
 use bulkhead_model::{AccessKeyId, AccountId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
 const PENDING_KEYS_DIR: &str = "pending-keys";
 const ID_SUFFIX: &str = ".access-key-id";
@@ -31,14 +35,21 @@ struct PendingKey {
     secret: String,
 }
 
-/// Applies the fleet file if it or a mounted Secret has changed since `applied_digest` was set.
-pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -> Result<String, CliError> {
+/// Applies the fleet file if it or a mounted Secret has changed since `applied_digest` was set. Returns whether it did.
+pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -> Result<bool, CliError> {
     let mut hasher = Sha256::new();
     hash_files(&pod.files_dir, &mut hasher)?;
     let digest = hasher.finalize().to_vec();
     if applied_digest.as_ref() == Some(&digest) {
-        return Ok(String::new());
+        return Ok(false);
     }
+
+    // A failure may leave a part of this file in effect, so the previous one counts as applied no longer.
+    applied_digest.take();
+    ReleaseState::read(pod).await?.set_applied_file(pod, None).await?;
+    let file = pod.files_dir.join("values/fleet.toml");
+    let file_hash = hex::encode(Sha256::digest(fs::read(&file).map_err(io_error_at(&file))?));
+    let key_names = unique_entry_names(&fleet_file::generated_key_names(&file)?)?;
 
     let pending_dir = pod.host_dir.file_path(PENDING_KEYS_DIR);
     create_private_dir(&pending_dir)?;
@@ -50,13 +61,47 @@ pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -
         Ok(())
     };
 
-    let file = pod.files_dir.join("values/fleet.toml");
+    let keys_guard = pod.keys_lock.lock().await;
     let report = fleet_file::apply_and_save_keys(&pod.options, &file, save_keys).await?;
-    *applied_digest = Some(digest);
+    drop(keys_guard);
+    eprintln!("Applied the fleet file.");
+    report.changes.iter().for_each(|change| eprintln!("  {change}"));
+    report.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
 
-    let warnings = report.warnings.iter().map(|warning| format!("Warning: {warning}"));
-    let lines: Vec<_> = report.changes.iter().map(|change| format!("  {change}")).chain(warnings).collect();
-    Ok(format!("Applied the fleet file.\n{}", lines.join("\n")).trim_end().to_owned())
+    publish_pending_keys(pod).await?;
+    warn_about_missing_keys(pod, &key_names).await?;
+    ReleaseState::read(pod).await?.set_applied_file(pod, Some(file_hash)).await?;
+    *applied_digest = Some(digest);
+    Ok(true)
+}
+
+/// Replaces the characters that Kubernetes does not allow in the entries of a Secret.
+fn entry_name(key_name: &str) -> String {
+    key_name.replace(|character: char| !character.is_ascii_alphanumeric() && !"._-".contains(character), "-")
+}
+
+/// Fails if two keys would get the same entry, because one tenant could then receive the key of another.
+fn unique_entry_names(key_names: &[String]) -> Result<Vec<String>, CliError> {
+    let mut entry_names = BTreeSet::new();
+    for name in key_names {
+        if !entry_names.insert(entry_name(name)) {
+            return Err(CliError::Failed(format!(
+                "two generated keys would both be saved as {}; rename an account or a user, or choose a key's secret",
+                entry_name(name)
+            )));
+        }
+    }
+    Ok(entry_names.into_iter().collect())
+}
+
+/// A key is missing if its owner existed before it was declared, or if the response with its secret was lost.
+async fn warn_about_missing_keys(pod: &Pod, entry_names: &[String]) -> Result<(), CliError> {
+    let secret_name = format!("{}-keys", pod.release);
+    let entries = pod.kubernetes.get_secret(&secret_name).await?.entries;
+    for name in entry_names.iter().filter(|name| !entries.contains_key(&format!("{name}{SECRET_SUFFIX}"))) {
+        eprintln!("Warning: Secret {secret_name} has no key {name}. If you need one, declare a key with a new id.");
+    }
+    Ok(())
 }
 
 fn generated_keys(report: &fleet_file::Report) -> Vec<PendingKey> {
@@ -97,9 +142,9 @@ fn hash_files(dir: &Path, hasher: &mut Sha256) -> Result<(), CliError> {
 }
 
 /// Moves this pod's pending keys into the Secret `RELEASE-keys`.
-pub async fn publish_pending_keys(pod: &Pod) -> Result<String, CliError> {
+pub async fn publish_pending_keys(pod: &Pod) -> Result<(), CliError> {
+    let _keys_guard = pod.keys_lock.lock().await;
     let files = host_dir::sorted_dir_entries(&pod.host_dir.file_path(PENDING_KEYS_DIR))?;
-    let mut names = Vec::new();
     for file in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "json")) {
         let Some(key) = host_dir::read_json::<PendingKey>(file)? else { continue };
         let accounts = pod.options.connect()?.list_accounts().await?;
@@ -109,13 +154,9 @@ pub async fn publish_pending_keys(pod: &Pod) -> Result<String, CliError> {
 
         publish(pod, &name, &key.id, &key.secret).await?;
         fs::remove_file(file).map_err(io_error_at(file))?;
-        names.push(name);
+        eprintln!("Saved key {} in Secret {}-keys.", entry_name(&name), pod.release);
     }
-
-    Ok(match names.is_empty() {
-        true => String::new(),
-        false => format!("Saved keys in Secret {}-keys: {}", pod.release, names.join(", ")),
-    })
+    Ok(())
 }
 
 /// Copies the root credentials that a standalone server has generated, if it has.
@@ -136,9 +177,7 @@ async fn publish(pod: &Pod, name: &str, id: &str, secret: &str) -> Result<(), Cl
 
 /// Returns the entries that store a key under `name`. Another key with that name is kept, under name and id.
 fn changed_entries(entries: &BTreeMap<String, String>, name: &str, id: &str, secret: &str) -> Vec<(String, String)> {
-    let entry_name = |name: &str, suffix: &str| {
-        name.replace(|character: char| !character.is_ascii_alphanumeric() && !"._-".contains(character), "-") + suffix
-    };
+    let entry_name = |name: &str, suffix: &str| entry_name(name) + suffix;
     let pair = |name: &str, id: &str, secret: &str| {
         [(entry_name(name, ID_SUFFIX), id.to_owned()), (entry_name(name, SECRET_SUFFIX), secret.to_owned())]
     };
@@ -160,7 +199,7 @@ pub async fn save_recovery_file(pod: &Pod) -> Result<String, CliError> {
     let file = dir.path().join(RECOVERY_FILE_KEY);
     saved_text.map(|text| write_atomically(&file, text)).transpose()?;
 
-    recovery_file::save(&pod.options, &file).await?;
+    recovery_file::save_internal_copy(&pod.options, &file).await?;
     let text = fs::read_to_string(&file).map_err(io_error_at(&file))?;
     if saved_text == Some(&text) {
         return Ok(String::new());
@@ -184,5 +223,20 @@ mod tests {
         assert_eq!(entries["team-a.secret-access-key"], "2");
         assert_eq!(entries["team-a.first.secret-access-key"], "1");
         assert!(changed_entries(&entries, "team a", "second", "2").is_empty());
+    }
+
+    #[test]
+    fn keys_of_different_owners_never_share_an_entry() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("fleet.toml");
+        let entries_with = |other_account: &str| {
+            let team = "[accounts.team]\nemail = 'a@example.org'\nusers.ci = {}\nusers.app.keys.upload = {}";
+            fs::write(&file, format!("{team}\n[accounts.'{other_account}']\nemail = 'b@example.org'"))
+                .expect("writable");
+            unique_entry_names(&fleet_file::generated_key_names(&file).expect("a valid file"))
+        };
+
+        assert_eq!(entries_with("team b").expect("unique"), ["team", "team-b", "team.ci", "team.upload"]);
+        assert!(entries_with("team.ci").is_err());
     }
 }

@@ -28,7 +28,7 @@ const CONTROL_PLANE_HOSTS: [&str; 3] = ["a-0", "b-0", "c-0"];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make this pod a host of the release's fleet, unless it is one already.
+    /// Check this pod's volume. In a fleet, make the pod a host unless it is one already.
     #[command(after_help = "Example: bulkhead kubernetes join --release bulkhead --pod bulkhead-a-0")]
     Join(PodOptions),
     /// Keep the fleet or the standalone server consistent with the release's values.
@@ -57,6 +57,8 @@ struct Pod {
     release: String,
     name: String,
     files_dir: PathBuf,
+    /// Held while keys are generated or copied into the Secret.
+    keys_lock: tokio::sync::Mutex<()>,
 }
 
 impl Command {
@@ -81,6 +83,7 @@ impl Pod {
             release,
             name: pod,
             files_dir: files,
+            keys_lock: tokio::sync::Mutex::default(),
         })
     }
 

@@ -12,6 +12,10 @@ use std::collections::BTreeMap;
 pub const FOUNDER_KEY: &str = "founder";
 pub const UNKNOWN_FOUNDER: &str = "unknown";
 pub const RECOVERY_FILE_KEY: &str = "bulkhead-recovery.toml";
+/// The uid of the last pod whose host the controller has drained.
+pub const DRAINED_POD_KEY: &str = "drained-pod";
+/// Followed by the SHA-256 hash of the fleet file that is in effect. `helm test` waits for this entry.
+const APPLIED_KEY_PREFIX: &str = "applied.";
 const JOIN_KEY_PREFIX: &str = "join.";
 
 /// How far a pod with an empty volume has come.
@@ -54,9 +58,16 @@ impl ReleaseState {
         self.secret.entries.get(FOUNDER_KEY).map(String::as_str).or(has_recovery_file.then_some(UNKNOWN_FOUNDER))
     }
 
-    /// Fails if the Secret has changed since it was read. The same applies to `set_join`.
+    /// Fails if the Secret has changed since it was read. The same applies to the following methods.
     pub async fn set(&self, pod: &Pod, key: &str, value: String) -> Result<(), CliError> {
         pod.kubernetes.update_secret(&self.secret, [(key.to_owned(), Some(value))]).await
+    }
+
+    pub async fn set_applied_file(&self, pod: &Pod, hash: Option<String>) -> Result<(), CliError> {
+        let old_keys = self.secret.entries.keys().filter(|key| key.starts_with(APPLIED_KEY_PREFIX));
+        let new_entry = hash.map(|hash| (format!("{APPLIED_KEY_PREFIX}{hash}"), Some("true".into())));
+        let changes: Vec<_> = old_keys.map(|key| (key.clone(), None)).chain(new_entry).collect();
+        pod.kubernetes.update_secret(&self.secret, changes).await
     }
 
     pub async fn set_join(&self, pod: &Pod, host: &HostName, progress: Option<JoinProgress>) -> Result<(), CliError> {

@@ -8,6 +8,7 @@ use super::{
     Pod,
     api::{APPS, CORE},
     settings::Settings,
+    state::{DRAINED_POD_KEY, ReleaseState},
 };
 use crate::{
     CliError, Connection, WaitOption,
@@ -31,7 +32,7 @@ use std::{collections::BTreeMap, path::Path};
 #[derive(Debug, Clone)]
 struct HostPod {
     host: HostName,
-    uid: Value,
+    uid: String,
     is_outdated: bool,
     is_ready: bool,
     is_terminating: bool,
@@ -40,7 +41,7 @@ struct HostPod {
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Evict(usize),
-    Drain(HostName),
+    Drain(usize),
     Wait(String),
     /// Every pod matches its StatefulSet, and every host is serving.
     Done,
@@ -64,22 +65,21 @@ fn next_step(pods: &[HostPod], host_states: &BTreeMap<HostName, HostState>) -> S
         return Step::Wait(format!("Waiting until host {host} is in service; see `bulkhead host list`."));
     }
 
-    let outdated_pod = pods.iter().find(|pod| pod.is_outdated && host_states.contains_key(&pod.host));
-    outdated_pod.map_or(Step::Done, |pod| Step::Drain(pod.host.clone()))
+    let outdated_pod = pods.iter().position(|pod| pod.is_outdated && host_states.contains_key(&pod.host));
+    outdated_pod.map_or(Step::Done, Step::Drain)
 }
 
 pub async fn advance(pod: &Pod) -> Result<String, CliError> {
     let api = pod.options.connect()?;
     let status = api.call(rollouts::STATUS).await?;
-    if let Some(rollout) = status.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) {
-        return Ok(format!("Rolling out build {}; see `bulkhead rollout status`.", rollout.build));
-    }
-
-    let Some(pods) = list_pods(pod).await? else { return Ok(String::new()) };
+    let state = ReleaseState::read(pod).await?;
+    let Some(pods) = list_pods(pod, state.secret.entries.get(DRAINED_POD_KEY)).await? else { return Ok(String::new()) };
     let all_hosts = api.call(hosts::LIST).await?;
     let host_states = all_hosts.iter().map(|host: &Host| (host.name.clone(), host.state)).collect();
-    match next_step(&pods, &host_states) {
-        Step::Evict(index) => {
+    let running_rollout = status.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    match (next_step(&pods, &host_states), running_rollout) {
+        // A rollout may be waiting for this pod.
+        (Step::Evict(index), _) => {
             let name = format!("{}-{}", pod.release, pods[index].host);
             let eviction = json!({
                 "apiVersion": "policy/v1",
@@ -90,17 +90,22 @@ pub async fn advance(pod: &Pod) -> Result<String, CliError> {
             pod.kubernetes.call(Method::POST, CORE, &format!("pods/{name}/eviction"), Some(&eviction)).await?;
             Ok(format!("Evicted the outdated pod {name}."))
         }
-        Step::Drain(host) => {
-            api.call(hosts::DRAIN.with_ids(&host)).await?;
+        (_, Some(rollout)) => Ok(format!("Rolling out build {}; see `bulkhead rollout status`.", rollout.build)),
+        (Step::Drain(index), None) => {
+            let HostPod { host, uid, .. } = &pods[index];
+            state.set(pod, DRAINED_POD_KEY, uid.clone()).await?;
+            api.call(hosts::DRAIN.with_ids(host)).await?;
             Ok(format!("Draining host {host}, whose pod is outdated."))
         }
-        Step::Wait(status) => Ok(status),
-        Step::Done => roll_out_own_build(pod, &api, &status).await,
+        (Step::Wait(status), None) => Ok(status),
+        (Step::Done, None) => roll_out_own_build(pod, &api, &status).await,
     }
 }
 
 /// Returns `None` while a StatefulSet has a change that Kubernetes has not processed yet.
-async fn list_pods(pod: &Pod) -> Result<Option<Vec<HostPod>>, CliError> {
+///
+/// Only a restart ends a drain, so the pod with `drained_uid` stays outdated even if the release is rolled back.
+async fn list_pods(pod: &Pod, drained_uid: Option<&String>) -> Result<Option<Vec<HostPod>>, CliError> {
     let mut current_revisions = Vec::new();
     for az in ["a", "b", "c"] {
         let set = pod.kubernetes.get(APPS, &format!("statefulsets/{}-{az}", pod.release)).await?;
@@ -114,10 +119,12 @@ async fn list_pods(pod: &Pod) -> Result<Option<Vec<HostPod>>, CliError> {
     let parse = |item: &Value| {
         let metadata = &item["metadata"];
         let mut conditions = item["status"]["conditions"].as_array().into_iter().flatten();
+        let uid = metadata["uid"].as_str()?.to_owned();
+        let has_current_revision = current_revisions.contains(&metadata["labels"]["controller-revision-hash"]);
         Some(HostPod {
             host: pod.host_of(metadata["name"].as_str()?)?,
-            uid: metadata["uid"].clone(),
-            is_outdated: !current_revisions.contains(&metadata["labels"]["controller-revision-hash"]),
+            is_outdated: !has_current_revision || drained_uid == Some(&uid),
+            uid,
             is_ready: conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True"),
             is_terminating: !metadata["deletionTimestamp"].is_null(),
         })
@@ -162,7 +169,7 @@ mod tests {
         let names: [HostName; 3] = ["a-0", "b-0", "c-0"].map(|name| name.parse().expect("valid"));
         let mut pods = names.clone().map(|host| HostPod {
             host,
-            uid: Value::Null,
+            uid: String::new(),
             is_outdated: true,
             is_ready: true,
             is_terminating: false,
@@ -175,7 +182,7 @@ mod tests {
 
     #[test]
     fn no_host_is_drained_while_another_is_out_of_service() {
-        assert_eq!(step_with(true, Some(HostState::Serving), false), Step::Drain("a-0".parse().expect("valid")));
+        assert_eq!(step_with(true, Some(HostState::Serving), false), Step::Drain(0));
         for (is_ready, state) in
             [(false, HostState::Serving), (true, HostState::Starting), (false, HostState::Unreachable)]
         {

@@ -1,5 +1,9 @@
 {{- $name := include "bulkhead.name" . }}
 {{- $isFleet := eq .Values.mode "fleet" }}
+{{- $otherClaim := printf "data-%s-%s-0" $name ($isFleet | ternary "server" "a") }}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace $otherClaim }}
+{{- fail (printf "mode is %s, but the release has the volume %s of the other mode; the mode cannot be changed" .Values.mode $otherClaim) }}
+{{- end }}
 {{- range $index, $az := $isFleet | ternary (list "a" "b" "c") (list "server") }}
 ---
 apiVersion: apps/v1
@@ -52,11 +56,11 @@ spec:
                 matchLabels: {{- include "bulkhead.selector" $ | nindent 18 }}
                 matchExpressions:
                   - { key: bulkhead/az, operator: NotIn, values: [{{ $az }}] }
+      {{- end }}
       initContainers:
         - {{- include "bulkhead.helperContainer" (list $ "join") | nindent 10 }}
           # This container reports the pod's memory and cores to the fleet.
           resources: {{ toJson $.Values.resources }}
-      {{- end }}
       containers:
         - name: bulkhead
           {{- include "bulkhead.container" $ | nindent 10 }}

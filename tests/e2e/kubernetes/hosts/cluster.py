@@ -5,10 +5,12 @@ import json
 import os
 import ssl
 import subprocess
+import sys
 import time
 from pathlib import Path
 
-CLIENTS = Path.home() / ".cache/bulkhead/clients"
+# `.ci/clients` installs the programs into the virtual environment of the tests.
+CLIENTS = Path(sys.prefix)
 NAMESPACE = "storage"
 # The address of the API server and of this script on the pods' bridge.
 GATEWAY = "10.244.0.1"

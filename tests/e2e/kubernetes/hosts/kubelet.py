@@ -251,9 +251,11 @@ class Kubelet:
             metadata = claim["metadata"]
             if metadata["uid"] not in self.claims:
                 self.claims.add(metadata["uid"])
+                volume = self.dir / f"volume-{metadata['uid']}"
+                sh(f"mkdir {volume}; mkfs.ext4 -q -E lazy_journal_init {volume}.img 20G >/dev/null; mount -o loop,noinit_itable {volume}.img {volume}")
                 spec = {"capacity": claim["spec"]["resources"]["requests"], "accessModes": claim["spec"]["accessModes"]}
                 spec |= {"hostPath": {"path": "/unused"}, "claimRef": {key: metadata[key] for key in ("name", "namespace", "uid")}}
-                self.cluster.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": f"volume-{metadata['uid']}"}, "spec": spec})
+                self.cluster.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": volume.name}, "spec": spec})
 
     def sync_pods(self):
         resources = {pod["metadata"]["uid"]: pod for pod in self.cluster.list("pods") if "nodeName" in pod["spec"]}

@@ -143,6 +143,9 @@ class Release:
 
         wait(f"{count} ready pods", are_ready)
 
+    def wait_for_log(self, container, text):
+        wait(f"{text!r} in the log of {container}", lambda: text in (self.kubelet.dir / f"{container}.log").read_text())
+
     def bulkhead(self, *command):
         """Runs a command in the first pod that can answer it."""
         pods = [f"bulkhead-{host}-0" for host in "abc"]
@@ -181,6 +184,7 @@ class Release:
         for log in self.kubelet.dir.glob("*.log"):
             text = log.read_text()
             assert not any(secret in text for secret in [*secrets, CHOSEN_SECRET]), f"{log.name} has a secret"
+            assert "has no key" not in text, log.name
         assert not self.kubelet.unclean_stops, self.kubelet.unclean_stops
 
 
@@ -202,8 +206,33 @@ def standalone(programs, directory):
 
     release.reinstall(writer, 1)
     enable_tls(release, writer)
+    break_fleet_file(release)
+    refuse_empty_store(release)
     assert release.lasting_state() == state
     release.check_logs()
+
+
+def break_fleet_file(release):
+    step("upgrade to a fleet file that cannot be applied")
+
+    def applied_files():
+        return [name for name in release.secret("state") if name.startswith("applied.")]
+
+    wait("the present file to be applied", applied_files)
+    release.values["fleetFile"] += '[accounts."team-a.reader"]\nemail = "other@example.org"\n'
+    release.helm("upgrade")
+    release.wait_for_log("bulkhead-server-0.controller", "would both be saved")
+    assert not applied_files(), "`helm test` would pass"
+
+
+def refuse_empty_store(release):
+    step("change the mode, and lose the volume")
+    result = release.cluster.helm("upgrade", "bulkhead", CHART, "--set=mode=fleet", check=False)
+    assert "the mode cannot be changed" in result.stderr
+
+    release.cluster.kubectl("delete", "persistentvolumeclaim", "data-bulkhead-server-0", "--wait=false")
+    release.cluster.kubectl("delete", "pod", "bulkhead-server-0")
+    release.wait_for_log("bulkhead-server-0.join", "the release has stored data before")
 
 
 def hosts_by_name(release):
@@ -271,6 +300,15 @@ def upgrade(release, writer, pod_count):
     writer.verify()
 
 
+def roll_back_during_drain(release):
+    """Makes the state that a rollback leaves if it comes between the drain of a pod and its eviction."""
+    step("roll back during a drain")
+    uid = release.pods()["bulkhead-b-0"]["metadata"]["uid"]
+    release.cluster.call("PATCH", "secrets/bulkhead-state", {"stringData": {"drained-pod": uid}})
+    wait("another pod", lambda: uid not in [pod["metadata"]["uid"] for pod in release.pods().values()])
+    release.wait_for_pods(3)
+
+
 def add_cell(release, writer):
     step("add a cell")
     release.values["fleet"]["replicasPerAz"] = 2
@@ -286,8 +324,7 @@ def delete_service(release):
     release.cluster.kubectl("delete", "service", "bulkhead-c-0")
     release.helm("upgrade")
     release.cluster.kubectl("delete", "pod", "bulkhead-c-0")
-    advice = f"--set fleet.clusterIPs.c-0={address}"
-    wait("the advice", lambda: advice in (release.kubelet.dir / "bulkhead-c-0.join.log").read_text())
+    release.wait_for_log("bulkhead-c-0.join", f"--set fleet.clusterIPs.c-0={address}")
 
     release.cluster.kubectl("delete", "service", "bulkhead-c-0")
     release.values["fleet"]["clusterIPs"] = {"c-0": address}
@@ -299,9 +336,10 @@ def enable_tls(release, writer):
     step("enable TLS")
     certificate, key = (release.values_file.with_name(name) for name in ("tls.crt", "tls.key"))
     sh(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=s3 -keyout {key} -out {certificate} \
-           -addext subjectAltName=IP:{release.service_address()} -addext basicConstraints=critical,CA:FALSE 2>/dev/null""")
+           -addext subjectAltName=DNS:s3.example.org,IP:{release.service_address()} -addext basicConstraints=critical,CA:FALSE 2>/dev/null""")
     release.cluster.kubectl("create", "secret", "tls", "s3", "--cert", certificate, "--key", key)
     release.values["tls"] = {"secretName": "s3"}
+    release.values["fleetFile"] = 'domains = ["s3.example.org"]' + release.values["fleetFile"]
     release.helm("upgrade")
 
     url = f"https://{release.service_address()}:9443/minio/health/live"
@@ -342,6 +380,7 @@ def fleet_changes(programs, directory):
 
     drain_node(release, writer)
     delete_service(release)
+    roll_back_during_drain(release)
     upgrade(release, writer, 3)
     enable_tls(release, writer)
     add_cell(release, writer)

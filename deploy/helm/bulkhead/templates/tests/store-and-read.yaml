@@ -14,8 +14,11 @@ spec:
     - name: test
       {{- include "bulkhead.container" . | nindent 6 }}
       resources: {{ toJson .Values.controllerResources }}
-      # The pod does not start until the controller has saved this key.
+      # The pod does not start until the controller has applied the fleet file and saved this key.
       env:
+        - name: IS_APPLIED
+          valueFrom:
+            secretKeyRef: { name: {{ $name }}-state, key: applied.{{ include "bulkhead.fleetFile" . | sha256sum }} }
         - name: KEY_ID
           valueFrom:
             secretKeyRef: { name: {{ $name }}-keys, key: helm-test.access-key-id }
