@@ -13,6 +13,7 @@ ALL_OPTIONS = [
     "ingress.enabled=true,ingress.hosts={s3.example.org},networkPolicy.enabled=true,serviceMonitor.enabled=true",
     "tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca,tls.certManager.dnsNames={s3.example.org}",
 ]
+RELEASE_SCENARIOS = [pytest.param(name, marks=pytest.mark.release) for name in ("fleet_changes", "fleet_defaults")]
 
 
 @pytest.mark.parametrize("mode", ["mode=standalone", "mode=fleet,fleet.zones={a,b,c}"])
@@ -41,7 +42,7 @@ def test_invalid_values_are_rejected(values, message, scratch):
 
 @pytest.mark.load
 @pytest.mark.timeout(2400, func_only=True)
-@pytest.mark.parametrize("scenario", ["standalone", "fleet_failures", pytest.param("fleet_changes", marks=pytest.mark.release)])
+@pytest.mark.parametrize("scenario", ["standalone", "fleet_failures", *RELEASE_SCENARIOS])
 def test_release_keeps_its_data_and_keys(scenario, programs, scratch):
     for program in (HELM, CLIENTS / "kubernetes-server/bin/kube-apiserver", "bwrap", "nft", "mkfs.ext4"):
         require(program)

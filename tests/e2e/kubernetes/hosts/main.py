@@ -389,8 +389,15 @@ def fleet_changes(programs, directory):
     release.check_logs()
 
 
+def fleet_defaults(programs, directory):
+    """The cell gets a blueprint that is fitted to the pods."""
+    release = Release(programs, directory, mode="fleet")
+    release.install(3)
+    release.check_logs()
+
+
 if __name__ == "__main__":
-    scenarios = {"standalone": standalone, "fleet_failures": fleet_failures, "fleet_changes": fleet_changes}
+    scenarios = {scenario.__name__: scenario for scenario in (standalone, fleet_failures, fleet_changes, fleet_defaults)}
     scenario, programs, directory = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
     try:
         scenarios[scenario](programs, directory)
