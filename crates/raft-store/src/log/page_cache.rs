@@ -31,20 +31,16 @@ pub(super) fn sync_and_evict(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::io::{Errno, ReadWriteFlags, preadv2};
-    use std::{fs, io::IoSliceMut};
+    use std::fs;
 
     /// The file system type of tmpfs, whose files exist only in the page cache.
     const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 
-    /// Whether the first bytes of a file are in the page cache.
-    fn is_cached(path: &Path) -> bool {
-        let file = File::open(path).expect("readable");
-        match preadv2(&file, &mut [IoSliceMut::new(&mut [0; 512])], 0, ReadWriteFlags::NOWAIT) {
-            Ok(_) => true,
-            Err(Errno::AGAIN) => false,
-            Err(error) => panic!("{error}"),
-        }
+    /// Returns the bytes that this thread has read from disks.
+    fn disk_bytes_read() -> u64 {
+        let counters = fs::read_to_string("/proc/thread-self/io").expect("I/O accounting");
+        let bytes = counters.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+        bytes.expect("a counter").parse().expect("a number")
     }
 
     #[test]
@@ -59,9 +55,10 @@ mod tests {
 
         let path = dir.path().join("r-0.wal");
         fs::write(&path, vec![7; 1 << 20]).expect("written");
-        assert!(is_cached(&path), "a file that was just written is cached");
         sync_and_evict(dir.path()).expect("synced and evicted");
-        assert!(!is_cached(&path));
+
+        let bytes_before = disk_bytes_read();
         assert_eq!(fs::read(&path).expect("readable"), vec![7; 1 << 20]);
+        assert!(disk_bytes_read() - bytes_before >= 1 << 20);
     }
 }
