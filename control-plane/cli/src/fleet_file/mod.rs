@@ -101,7 +101,7 @@ pub fn first_domain(file: &Path) -> Result<Option<String>, CliError> {
     Ok(file.domains.into_iter().flatten().next())
 }
 
-/// Returns the [names](keys::generated_key_names) of all keys whose secrets are generated when the file is first applied.
+/// Returns the [names](keys::generated_key_names) of all keys whose secrets the file leaves to be generated.
 pub fn generated_key_names(file: &Path) -> Result<Vec<String>, CliError> {
     let (source, file) = Source::read(file)?;
     let names =

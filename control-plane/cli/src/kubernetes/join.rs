@@ -1,5 +1,5 @@
-//! The init container: founds the fleet, or joins it with an invitation from the controller. For a standalone server, it
-//! only checks the volume.
+//! The init container: founds the fleet, or joins it with an invitation from the controller. For a standalone server,
+//! it only checks the volume.
 //!
 //! A host's address is the cluster IP of the Service that has its pod's name, because the pod's own address changes.
 

@@ -28,7 +28,7 @@ const CONTROL_PLANE_HOSTS: [&str; 3] = ["a-0", "b-0", "c-0"];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Check this pod's volume. In a fleet, make the pod a host unless it is one already.
+    /// Check this pod's volume, and make a new pod of a fleet a host.
     #[command(after_help = "Example: bulkhead kubernetes join --release bulkhead --pod bulkhead-a-0")]
     Join(PodOptions),
     /// Keep the fleet or the standalone server consistent with the release's values.
