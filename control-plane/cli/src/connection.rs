@@ -50,6 +50,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 const DEFAULT_DATA_DIR: &str = ".bulkhead";
@@ -251,6 +252,7 @@ pub struct Connection {
     /// The session from `bulkhead login`. If it is set, requests are sent through the web console.
     session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
+    response_timeout: Duration,
     /// The TLS certificates that the CLI itself uses.
     pub tls_certificates_in_use: Vec<TlsCertificateInfo>,
 }
@@ -267,8 +269,15 @@ impl Connection {
             token_file,
             session: None,
             idempotency_key: None,
+            response_timeout: CLI_REQUEST_TIMEOUT,
             tls_certificates_in_use: Vec::new(),
         }
+    }
+
+    /// Returns a connection that waits this long for a response.
+    #[must_use]
+    pub fn with_response_timeout(&self, response_timeout: Duration) -> Self {
+        Self { response_timeout, ..self.clone() }
     }
 
     /// Returns a separate connection for each address.
@@ -359,7 +368,10 @@ impl Connection {
         let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
             let request = self.client.build_request(target.method.clone(), *address, &target.path, full_body(""));
-            match self.client.open_stream(request.map_err(|error| self.to_cli_error(error))?, CLI_REQUEST_TIMEOUT).await
+            match self
+                .client
+                .open_stream(request.map_err(|error| self.to_cli_error(error))?, self.response_timeout)
+                .await
             {
                 Ok(response) => {
                     let mut body = response.into_body();
@@ -435,7 +447,7 @@ impl Connection {
             headers.insert(IDEMPOTENCY_KEY_HEADER, idempotency_key.clone());
         }
 
-        let response = self.client.call(request, CLI_REQUEST_TIMEOUT, API_RESPONSE_BYTES_MAX).await?;
+        let response = self.client.call(request, self.response_timeout, API_RESPONSE_BYTES_MAX).await?;
         let status = response.status();
         let body = response.into_body();
         if status.is_success() {
