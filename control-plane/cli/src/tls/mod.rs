@@ -27,7 +27,7 @@ pub enum TlsCommand {
     WithCaKey(Command),
     /// Get a TLS certificate for this machine from the control plane.
     ///
-    /// The control plane needs an [enrolment] section. Hosts get their certificates automatically.
+    /// The control plane needs an `[enrolment]` section. Hosts get their certificates automatically.
     #[command(after_help = "Example: bulkhead tls request --role router --role-token-file router.token \
                       --address 10.64.0.11 --from 10.64.33.10:9004 --out tls")]
     Request(request::Request),
