@@ -132,7 +132,7 @@ impl Node {
         Self::open_and_serve(config, env, metrics, None).boxed()
     }
 
-    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated).
+    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated_machine).
     pub fn start_simulated(
         config: Config,
         env: Env,

@@ -1,6 +1,6 @@
 //! Measures the load that tenants put on this node, and limits the rate of background work.
 //!
-//! Each disk also has a rate limiter of its own, in [`bulkhead_cell_chunks::pace`].
+//! Each disk also has a rate limiter of its own, in [`bulkhead_cell_chunks::io_pacer`].
 
 use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;

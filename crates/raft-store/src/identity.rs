@@ -30,7 +30,7 @@ pub(crate) struct NodeIdentity {
     pub node: u64,
     #[serde(rename = "life")]
     pub incarnation: u64,
-    /// The newest format that the node can read; see [`crate::version`].
+    /// The newest format that the node can read; see [`crate::format_version`].
     pub newest_format: u8,
     /// The machine's wall clock.
     #[serde(rename = "clock")]

@@ -2,7 +2,7 @@
 //!
 //! CAs limit duplicate certificates and failed validations, so all routers share one certificate, and one back-off
 //! between orders, through the control plane. Each router polls this state in the [`shared_store`] and keeps a copy in
-//! its [`local_store`]. [`bulkhead_service::tls::public`] reloads the local certificate file when it changes. When an
+//! its [`local_store`]. [`bulkhead_service::tls`] reloads the local certificate file when it changes. When an
 //! order is due, the router that first records an attempt in the shared state places the order.
 //!
 //! A second [`CertificateManager`] obtains the wildcard certificate of account names, which nodes fetch from the

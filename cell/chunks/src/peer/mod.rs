@@ -11,7 +11,7 @@
 //! | `GET /chunks/room` | – | `204` if this node has free space beyond its reserve, else `507` |
 //!
 //! `blob` is 32 hex digits, and `index` is decimal. Every call carries a bearer token and its deadline, and the
-//! receiver verifies every byte. The repair job marks its calls with an I/O priority [class](crate::pace::IoClass), so
+//! receiver verifies every byte. The repair job marks its calls with an I/O priority class, so
 //! that the disk that serves them can throttle them.
 
 pub mod client;

@@ -68,7 +68,7 @@ pub struct RepairTask {
     pub missing_ids: Vec<ChunkId>,
     pub target: Member,
     /// The number of further copies or shards that the chunk can lose; `None` if too few were found to read it. See
-    /// [`crate::survey_with_chunks::RedundancyMargin::tolerable_losses`].
+    /// [`crate::chunk_survey::RedundancyMargin::tolerable_losses`].
     pub tolerable_losses: Option<usize>,
 }
 

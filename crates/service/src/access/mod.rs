@@ -29,7 +29,7 @@ impl MachineCaller {
     }
 }
 
-/// Returns its argument, a path, and does not compile unless the [table](crate::access::table) lists that path.
+/// Returns its argument, a path, and does not compile unless the [`table`] lists that path.
 #[macro_export]
 macro_rules! listed {
     ($path:expr) => {

@@ -1,5 +1,5 @@
 //! Repairs chunks that are damaged on all nodes of a cell, using the account's copies in other cells and its backups.
-//! See [`bulkhead_transfer::lost_chunks`]. Runs only on the leader and keeps no durable state.
+//! See [`bulkhead_transfer::damage`]. Runs only on the leader and keeps no durable state.
 //!
 //! Invariant: a chunk is declared unrecoverable only after every such cell and backup is confirmed to have no intact
 //! copy of it. If the control plane may not read the account's backups, it relies on a worker's search of them, and
