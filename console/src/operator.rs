@@ -6,7 +6,7 @@
 use crate::{client_address, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
 use axum::response::{IntoResponse as _, Response};
 use bulkhead_model::api::{
-    control_plane::IDEMPOTENCY_KEY_HEADER,
+    control_plane::{IDEMPOTENCY_KEY_HEADER, long_request_timeout},
     error::{ApiError, UNAVAILABLE_CODE},
 };
 use bulkhead_service::{
@@ -77,6 +77,7 @@ impl Forwarder {
     /// Tries each node at most once. A mutating request is sent to another node only if it was certainly not executed.
     async fn send(&self, head: &Parts, target: &str, body: Bytes) -> ForwardResult {
         let first_index = self.preferred_node_index.load(Ordering::Relaxed);
+        let timeout = long_request_timeout(head.method.as_str(), head.uri.path()).unwrap_or(limits::OPERATOR_TIMEOUT);
         let mut outcome = Err(ClientError::Unreachable("no address is configured".into()));
         for index in (first_index..self.control_plane_nodes.len()).chain(0..first_index) {
             let mut request = self.client.build_request(
@@ -86,7 +87,7 @@ impl Forwarder {
                 full_body(body.clone()),
             )?;
             *request.headers_mut() = headers::copy_by_name(&head.headers, &FORWARDED_REQUEST_HEADERS);
-            outcome = self.client.call(request, limits::OPERATOR_TIMEOUT, limits::OPERATOR_RESPONSE_BYTES_MAX).await;
+            outcome = self.client.call(request, timeout, limits::OPERATOR_RESPONSE_BYTES_MAX).await;
             if outcome.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 break;
             }
@@ -142,4 +143,36 @@ fn sanitize_response(response: http::Response<Bytes>) -> Response {
         safe_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));
     }
     (head.status, safe_headers, body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::Router;
+    use bulkhead_service::{
+        Env,
+        http::{ListenerOptions, serve},
+    };
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn only_long_requests_outlast_the_usual_timeout() {
+        let respond_after_an_hour = async || {
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            tokio::time::resume();
+        };
+        let env = Env::for_tests(1);
+        let routes = Router::new().fallback(respond_after_an_hour);
+        let address = SocketAddr::from(([127, 0, 0, 1], 0));
+        let server = serve(&env, address, ListenerOptions::new("api"), routes).await.expect("a free port");
+        let forwarder = Forwarder::new(&[server.address], &TransportSecurity::Plain);
+        let post = async |path: &str| {
+            let (head, ()) = http::Request::post(path).body(()).expect("a request").into_parts();
+            forwarder.send(&head, path, Bytes::new()).await.map(|response| response.status())
+        };
+
+        assert!(matches!(post("/v1/accounts/acme/unsent/abandon").await, Ok(StatusCode::OK)));
+        assert!(matches!(post("/v1/accounts/acme/unsent/merge").await, Err(ClientError::TimedOut(_))));
+    }
 }

@@ -27,7 +27,7 @@ use bulkhead_hosting::{
 use bulkhead_model::{
     AccountId,
     api::{
-        control_plane::{IDEMPOTENCY_KEY_HEADER, TlsCertificateInfo},
+        control_plane::{IDEMPOTENCY_KEY_HEADER, TlsCertificateInfo, long_request_timeout},
         error::{ApiError, UNAVAILABLE_CODE},
     },
 };
@@ -50,7 +50,6 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 const DEFAULT_DATA_DIR: &str = ".bulkhead";
@@ -252,7 +251,6 @@ pub struct Connection {
     /// The session from `bulkhead login`. If it is set, requests are sent through the web console.
     session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
-    response_timeout: Duration,
     /// The TLS certificates that the CLI itself uses.
     pub tls_certificates_in_use: Vec<TlsCertificateInfo>,
 }
@@ -269,15 +267,8 @@ impl Connection {
             token_file,
             session: None,
             idempotency_key: None,
-            response_timeout: CLI_REQUEST_TIMEOUT,
             tls_certificates_in_use: Vec::new(),
         }
-    }
-
-    /// Returns a connection that waits this long for a response.
-    #[must_use]
-    pub fn with_response_timeout(&self, response_timeout: Duration) -> Self {
-        Self { response_timeout, ..self.clone() }
     }
 
     /// Returns a separate connection for each address.
@@ -368,10 +359,7 @@ impl Connection {
         let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
             let request = self.client.build_request(target.method.clone(), *address, &target.path, full_body(""));
-            match self
-                .client
-                .open_stream(request.map_err(|error| self.to_cli_error(error))?, self.response_timeout)
-                .await
+            match self.client.open_stream(request.map_err(|error| self.to_cli_error(error))?, CLI_REQUEST_TIMEOUT).await
             {
                 Ok(response) => {
                     let mut body = response.into_body();
@@ -447,7 +435,8 @@ impl Connection {
             headers.insert(IDEMPOTENCY_KEY_HEADER, idempotency_key.clone());
         }
 
-        let response = self.client.call(request, self.response_timeout, API_RESPONSE_BYTES_MAX).await?;
+        let timeout = long_request_timeout(method.as_str(), path).unwrap_or(CLI_REQUEST_TIMEOUT);
+        let response = self.client.call(request, timeout, API_RESPONSE_BYTES_MAX).await?;
         let status = response.status();
         let body = response.into_body();
         if status.is_success() {
@@ -476,13 +465,16 @@ fn parse_body<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::endpoints::standbys;
     use axum::{Json, Router, routing::post};
+    use bulkhead_api::AbandonedVersions;
     use bulkhead_control_plane::http::endpoint::Endpoint;
     use bulkhead_service::{
         Env,
         http::{self as http_server, ListenerOptions},
     };
     use http::StatusCode;
+    use std::time::Duration;
 
     #[test]
     fn endpoint_accepts_address_list_with_optional_scheme() {
@@ -536,6 +528,26 @@ mod tests {
             Err(UNAVAILABLE_CODE.into()),
             "an error response must take precedence over a connection error"
         );
+    }
+
+    #[tokio::test]
+    async fn only_long_requests_outlast_the_usual_timeout() {
+        let respond_after_an_hour = async || {
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            tokio::time::resume();
+            Json(AbandonedVersions { versions: Vec::new(), unlisted_count: 0 })
+        };
+        let env = Env::for_tests(1);
+        let routes = Router::new().fallback(respond_after_an_hour);
+        let server =
+            http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes).await.expect("a free port");
+        let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
+
+        connection.call(standbys::ABANDON_UNSENT.with_ids(&"acme")).await.expect("a response");
+        let result = connection.call(Endpoint::<(), AbandonedVersions>::post("/", "")).await;
+
+        assert!(matches!(result, Err(CliError::OutcomeUnknown { .. })), "{result:?}");
     }
 
     #[tokio::test]

@@ -43,8 +43,6 @@ pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 pub const INVITATION_VALIDITY_SECONDS: u64 = 15 * 60;
 /// How long `host join` retries if the control plane is unreachable.
 pub const HOST_JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `account unsent --abandon` waits. The control plane first tries again to copy every unsent write.
-pub const ABANDON_UNSENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Validity of the CA that `bulkhead init` creates.
 pub const INIT_CA_VALIDITY_DAYS: u32 = 20 * 365;
 /// The smallest size that `init` accepts for the first cell. A smaller number probably lacks its unit.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     endpoints::standbys,
-    limits::{ABANDON_UNSENT_TIMEOUT, CONCURRENT_UNSENT_MERGES_MAX, KEY_CHARS_IN_FILE_NAME_MAX},
+    limits::{CONCURRENT_UNSENT_MERGES_MAX, KEY_CHARS_IN_FILE_NAME_MAX},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{
@@ -264,7 +264,6 @@ impl Unsent {
     async fn abandon_versions(&self, api: &Connection) -> Result<Output, CliError> {
         let warning = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
         self.confirmed.confirm(warning, &self.account.to_string())?;
-        let api = api.with_response_timeout(ABANDON_UNSENT_TIMEOUT);
         let abandon_result = api.call(standbys::ABANDON_UNSENT.with_ids(&self.account)).await?;
         let mut text = format!(
             "Abandoned {}.\n",

@@ -27,12 +27,21 @@ pub use unsent_writes::SavedUnsentVersion;
 use crate::{AccountId, ClaimId, routing::VersionedChange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// How long a long poll for routing changes waits before it returns an empty response.
 pub const ROUTING_LONG_POLL_SECONDS: u64 = 20;
 /// The header with a write's idempotency key, 1 to 128 visible ASCII characters. A write that is retried with the same
 /// key is executed only once.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
+/// Before the control plane abandons unsent writes, it tries again to copy each of them.
+const ABANDON_UNSENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// Returns how long clients and proxies must wait for a request whose duration depends on the amount of data. Returns
+/// `None` for all other requests.
+pub fn long_request_timeout(method: &str, path: &str) -> Option<Duration> {
+    (method == "POST" && path.ends_with("/unsent/abandon")).then_some(ABANDON_UNSENT_TIMEOUT)
+}
 
 /// The state of an account.
 ///
