@@ -170,6 +170,8 @@ pub const LOG_CACHE_ENTRIES_MAX: usize = 65_536;
 /// The maximum bytes of appends queued for the disk. If the queue is full, consensus on this node waits, and the group
 /// continues without the node.
 pub const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The longest time for which a log that is ahead of the quorum delays its next sync.
+pub const LOG_SYNC_DELAY_MAX: Duration = Duration::from_millis(1);
 /// The log is replayed through a buffer of this size.
 pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
 

@@ -16,6 +16,7 @@
 mod model;
 mod page_cache;
 pub(crate) mod record;
+mod sync_delay;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -345,6 +346,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// start.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.inner.tail.lock().set_committed(committed);
+        self.inner.files.committed_position.store(position_after(committed.as_ref()), Ordering::Relaxed);
         Ok(())
     }
 

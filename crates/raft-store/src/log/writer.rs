@@ -4,13 +4,13 @@
 //! runs on a thread that other tasks need too, so it only queues writes for the writer thread.
 //!
 //! Only one sync runs at a time. Writes that arrive during a sync form the next batch, and only the first of them wakes
-//! the writer thread.
+//! the writer thread. That batch may start a little later (see [`SyncDelay`]).
 //!
 //! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
 
-use super::{BeforePurgeHook, LogPayload, LogTypes, StoredLogId, StoredVote};
-use crate::types::{Entry, LogId, Vote};
-use bulkhead_service::fail_point::FailPoint;
+use super::{BeforePurgeHook, LogPayload, LogTypes, StoredLogId, StoredVote, sync_delay::SyncDelay};
+use crate::types::{Entry, LogId, Vote, position_after};
+use bulkhead_service::{env::Clock, fail_point::FailPoint};
 use parking_lot::RwLock;
 use raft_log::{Callback, RaftLog, api::raft_log_writer::RaftLogWriter};
 use std::{
@@ -19,11 +19,11 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
-        mpsc::{self, Receiver, Sender, SyncSender},
+        mpsc::{self, Receiver, Sender, SyncSender, TryRecvError},
     },
     thread::{self, JoinHandle},
 };
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 /// A change of the log.
 pub(super) enum LogChange {
@@ -82,6 +82,8 @@ impl Callback for SyncBatch {
 /// The log's files. Locking them may block for as long as a disk operation takes.
 pub(super) struct LogFiles {
     pub log: RwLock<RaftLog<LogTypes>>,
+    /// The number of entries that are known to be committed.
+    pub committed_position: AtomicU64,
     before_purge: BeforePurgeHook,
     last_written_sequence: AtomicU64,
     disk_bytes: AtomicU64,
@@ -93,7 +95,8 @@ impl LogFiles {
         let disk_bytes = AtomicU64::new(log.on_disk_size());
         let last_written_sequence = AtomicU64::new(0);
         let sync_count = AtomicU64::new(0);
-        Self { log: RwLock::new(log), before_purge, last_written_sequence, disk_bytes, sync_count }
+        let committed_position = AtomicU64::new(0);
+        Self { log: RwLock::new(log), committed_position, before_purge, last_written_sequence, disk_bytes, sync_count }
     }
 
     /// The sequence number of the last write whose entries can be read from the files.
@@ -182,20 +185,30 @@ impl Drop for Writer {
 }
 
 fn run(files: &LogFiles, writes: &Receiver<QueuedWrite>) {
-    let mut previous_sync: Option<Receiver<Infallible>> = None;
+    let clock = Clock::system();
+    let mut sync_delay = SyncDelay::default();
+    let mut previous_sync: Option<(Receiver<Infallible>, Instant)> = None;
     for first_write in writes {
-        if let Some(sync) = previous_sync {
+        if let Some((sync, started_at)) = previous_sync
+            && sync.try_recv() == Err(TryRecvError::Empty)
+        {
             let Err(_finished) = sync.recv();
+            let committed_position = files.committed_position.load(Ordering::Relaxed);
+            if let Some(delay) = sync_delay.after_sync(committed_position, clock.now() - started_at) {
+                #[expect(clippy::disallowed_methods, reason = "the delay lets more writes join the batch")]
+                thread::sleep(delay);
+            }
         }
 
         // The size of the batch is limited, because each write holds its queue permit until it is synced.
         match files.write_batch(iter::once(first_write).chain(writes.try_iter()).collect()) {
-            Ok(sync) => previous_sync = Some(sync),
+            Ok(sync) => previous_sync = Some((sync, clock.now())),
             Err(error) => {
                 tracing::error!(%error, "the log takes no more writes");
                 return;
             }
         }
+        sync_delay.record_batch(position_after(files.log.read().log_state().last().map(|log_id| &log_id.0)));
     }
 }
 
