@@ -12,6 +12,9 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The first format version.
 pub const V1: u8 = 1;
 
+/// Most records fit into this many bytes, so their buffer never has to grow.
+const ENCODING_BYTES_RESERVED: usize = 128;
+
 /// Why bytes do not decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
@@ -135,7 +138,9 @@ pub fn size_of_default<R, T: Default + Serialize>(_field: fn(&R) -> &T) -> usize
 /// The encoded form of `record`.
 pub fn encode<T: Record>(record: &T) -> Vec<u8> {
     let version = record.version();
-    record.write(version, vec![version])
+    let mut bytes = Vec::with_capacity(ENCODING_BYTES_RESERVED);
+    bytes.push(version);
+    record.write(version, bytes)
 }
 
 /// Decodes a record.
