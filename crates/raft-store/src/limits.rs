@@ -18,10 +18,10 @@ pub const PEER_BODY_BYTES_MAX: usize = APPEND_BYTES_MAX + RAFT_ENTRY_BYTES_MAX +
 pub const PEER_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of commands applied in one write to the state store.
 pub const APPLY_BATCH_ENTRIES_MAX: usize = 1024;
-/// The maximum number of rows per column family that are cached while a batch is applied, and the largest value that is
-/// cached.
-pub const APPLY_CACHED_ROWS_MAX: usize = 256;
-pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
+/// The number of recently read rows that the state store caches, and the largest value that it caches. The values
+/// include small objects, and take at most 8 MiB together.
+pub const CACHED_ROWS_MAX: usize = 1024;
+pub const CACHED_VALUE_BYTES_MAX: usize = 8 << 10;
 /// Batches of up to this many commands and bytes are applied on the async runtime. Larger ones go to a blocking thread.
 pub const APPLY_INLINE_ENTRIES_MAX: usize = 16;
 pub const APPLY_INLINE_BYTES_MAX: usize = 128 << 10;

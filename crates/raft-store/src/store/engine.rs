@@ -1,6 +1,10 @@
 //! The database that holds a node's copy of the replicated state: RocksDB, or memory in a simulation.
 
-use super::{AppliedState, DamageMarker, View, memory::MemoryDatabase, rocks::RocksDatabase};
+use super::{
+    AppliedState, DamageMarker, View,
+    memory::MemoryDatabase,
+    rocks::{RocksBatch, RocksDatabase},
+};
 use crate::{
     machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError},
     medium::StorageMedium,
@@ -8,7 +12,6 @@ use crate::{
     types::{LogId, StoredMembership},
 };
 use bytes::Bytes;
-use rocksdb::WriteBatch;
 use std::{
     io,
     ops::Range,
@@ -53,7 +56,7 @@ pub struct StoreMemoryUsage {
 
 /// Changes that are written atomically.
 pub(crate) enum Batch {
-    Rocks(WriteBatch),
+    Rocks(RocksBatch),
     Memory(Vec<Mutation>),
 }
 
@@ -157,7 +160,7 @@ impl Database {
     /// An empty batch.
     pub fn new_batch(&self) -> Batch {
         match self {
-            Self::Rocks(_) => Batch::Rocks(WriteBatch::default()),
+            Self::Rocks(_) => Batch::Rocks(RocksBatch::default()),
             Self::Memory(_) => Batch::Memory(Vec::new()),
         }
     }
@@ -235,6 +238,7 @@ fn wrong_batch_kind() -> StoreError {
     StoreError::Store("the batch belongs to another kind of database".into())
 }
 
+/// Only the task that commits may read the database directly. All others use a [`View`].
 impl StateReader for Database {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {

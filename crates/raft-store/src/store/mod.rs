@@ -31,6 +31,7 @@ mod memory;
 mod options;
 mod overlay;
 mod rocks;
+mod row_cache;
 pub(crate) mod verify;
 mod view;
 

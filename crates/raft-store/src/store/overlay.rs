@@ -3,12 +3,8 @@
 //! Each command of a batch sees the changes of the earlier commands; the database sees the batch as one write.
 
 use super::View;
-use crate::{
-    limits::{APPLY_CACHED_ROWS_MAX, APPLY_CACHED_VALUE_BYTES_MAX},
-    machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError},
-};
+use crate::machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, btree_map::Range},
     iter::Peekable,
@@ -27,20 +23,12 @@ pub(crate) struct Overlay<'a> {
     /// Deleted key ranges. They hide entries of the base, but not the entries in `changes_by_family`, which are newer.
     deleted_ranges: Vec<DeletedRange>,
     empty_changes: Changes,
-    /// Cached rows of the base, which does not change during a batch. Most commands read the same account and bucket.
-    base_cache: Mutex<BTreeMap<u8, Changes>>,
 }
 
 impl<'a> Overlay<'a> {
     /// An overlay without changes.
     pub fn new(base: &'a dyn StateReader) -> Self {
-        Self {
-            base,
-            changes_by_family: BTreeMap::new(),
-            deleted_ranges: Vec::new(),
-            empty_changes: Changes::new(),
-            base_cache: Mutex::default(),
-        }
+        Self { base, changes_by_family: BTreeMap::new(), deleted_ranges: Vec::new(), empty_changes: Changes::new() }
     }
 
     /// Adds changes, in order.
@@ -88,22 +76,6 @@ impl<'a> Overlay<'a> {
         })
     }
 
-    fn read_base(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let mut base_cache = self.base_cache.lock();
-        let cached_rows = base_cache.entry(family.index).or_default();
-        if let Some(value) = cached_rows.get(key) {
-            return Ok(value.clone());
-        }
-
-        let value = self.base.get(family, key)?;
-        if cached_rows.len() < APPLY_CACHED_ROWS_MAX
-            && value.as_ref().map_or(0, Bytes::len) <= APPLY_CACHED_VALUE_BYTES_MAX
-        {
-            cached_rows.insert(key.to_vec(), value.clone());
-        }
-        Ok(value)
-    }
-
     fn changes(&self, family: StateColumnFamily) -> &Changes {
         self.changes_by_family.get(&family.index).map_or(&self.empty_changes, |(_, changes)| changes)
     }
@@ -114,7 +86,7 @@ impl StateReader for Overlay<'_> {
         match self.changes(family).get(key) {
             Some(change) => Ok(change.clone()),
             None if deleted_range_end(&self.deleted_ranges, family, key).is_some() => Ok(None),
-            None => self.read_base(family, key),
+            None => self.base.get(family, key),
         }
     }
 

@@ -10,6 +10,7 @@ use super::{
     engine::{OpenMode, StoreMemoryUsage, WriteStallPolicy},
     files::{self, DeletableDir},
     options,
+    row_cache::{ChangedSlots, RowCache},
 };
 use crate::{
     format_version::BASE_FORMAT_VERSION,
@@ -43,9 +44,17 @@ pub(crate) struct RocksDatabase {
     db: DB,
     dir: DeletableDir,
     cache: Cache,
+    pub(super) row_cache: RowCache,
     blob_gc_switches: Vec<BlobGcSwitch>,
     pub(super) deletion_samples: DeletionSamples,
     pub damage_marker: DamageMarker,
+}
+
+/// Changes that are written atomically.
+#[derive(Default)]
+pub(crate) struct RocksBatch {
+    writes: WriteBatch,
+    changed_slots: ChangedSlots,
 }
 
 impl RocksDatabase {
@@ -74,6 +83,7 @@ impl RocksDatabase {
         let db = DB::open_cf_descriptors(&options, &dir, all_descriptors)
             .map_err(|error| damage_marker.record_if_damage(error))?;
         Ok(Self {
+            row_cache: RowCache::new(db.latest_sequence_number()),
             db,
             dir: DeletableDir::new(dir),
             cache,
@@ -156,29 +166,32 @@ impl RocksDatabase {
     /// Adds a write of one key to a batch.
     pub fn put(
         &self,
-        batch: &mut WriteBatch,
+        batch: &mut RocksBatch,
         family: StateColumnFamily,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), StoreError> {
-        batch.put_cf(family_handle(&self.db, family.name)?, key, value);
+        batch.writes.put_cf(family_handle(&self.db, family.name)?, key, value);
+        self.row_cache.record_change(&mut batch.changed_slots, family, key);
         Ok(())
     }
 
     /// Adds a deletion to a batch.
-    pub fn delete(&self, batch: &mut WriteBatch, family: StateColumnFamily, key: &[u8]) -> Result<(), StoreError> {
-        batch.delete_cf(family_handle(&self.db, family.name)?, key);
+    pub fn delete(&self, batch: &mut RocksBatch, family: StateColumnFamily, key: &[u8]) -> Result<(), StoreError> {
+        batch.writes.delete_cf(family_handle(&self.db, family.name)?, key);
+        self.row_cache.record_change(&mut batch.changed_slots, family, key);
         self.deletion_samples.record(family, key);
         Ok(())
     }
 
     pub fn delete_range(
         &self,
-        batch: &mut WriteBatch,
+        batch: &mut RocksBatch,
         family: StateColumnFamily,
         keys: &Range<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        batch.delete_range_cf(family_handle(&self.db, family.name)?, &keys.start, &keys.end);
+        batch.writes.delete_range_cf(family_handle(&self.db, family.name)?, &keys.start, &keys.end);
+        batch.changed_slots.add_all();
         Ok(())
     }
 
@@ -186,25 +199,29 @@ impl RocksDatabase {
     /// Returns false if nothing was written because of [`WriteStallPolicy::Reject`].
     pub fn commit(
         &self,
-        mut batch: WriteBatch,
+        batch: RocksBatch,
         last_applied: &LogId,
         membership: Option<&StoredMembership>,
         format_version: Option<u8>,
         stall_policy: WriteStallPolicy,
     ) -> Result<bool, StoreError> {
+        let RocksBatch { mut writes, changed_slots } = batch;
         let internal_family = family_handle(&self.db, INTERNAL_FAMILY_NAME)?;
-        batch.put_cf(internal_family, APPLIED_LOG_ID_KEY, encode(last_applied)?);
+        writes.put_cf(internal_family, APPLIED_LOG_ID_KEY, encode(last_applied)?);
         if let Some(membership) = membership {
-            batch.put_cf(internal_family, MEMBERSHIP_KEY, encode(membership)?);
+            writes.put_cf(internal_family, MEMBERSHIP_KEY, encode(membership)?);
         }
         if let Some(version) = format_version {
-            batch.put_cf(internal_family, FORMAT_VERSION_KEY, encode(&version)?);
+            writes.put_cf(internal_family, FORMAT_VERSION_KEY, encode(&version)?);
         }
 
         let mut options = WriteOptions::default();
         options.set_no_slowdown(stall_policy == WriteStallPolicy::Reject);
-        match self.db.write_opt(batch, &options) {
-            Ok(()) => Ok(true),
+        match self.db.write_opt(writes, &options) {
+            Ok(()) => {
+                self.row_cache.advance(self.db.latest_sequence_number(), &changed_slots);
+                Ok(true)
+            }
             Err(error) if stall_policy == WriteStallPolicy::Reject && error.kind() == ErrorKind::Incomplete => {
                 Ok(false)
             }
@@ -215,11 +232,10 @@ impl RocksDatabase {
 
 impl StateReader for RocksDatabase {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self
-            .db
-            .get_cf(family_handle(&self.db, family.name)?, key)
-            .map_err(|error| self.damage_marker.record_if_damage(error))?;
-        Ok(value.map(Bytes::from))
+        self.row_cache.get_or_load(self.db.latest_sequence_number(), family, key, || {
+            let value = self.db.get_cf(family_handle(&self.db, family.name)?, key);
+            Ok(value.map_err(|error| self.damage_marker.record_if_damage(error))?.map(Bytes::from))
+        })
     }
 
     fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {

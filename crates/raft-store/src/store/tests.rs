@@ -89,6 +89,35 @@ fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
     }
 }
 
+#[test]
+fn every_view_reads_its_own_state_although_rows_are_cached() {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    let database = store.database();
+    let family = SMALL_VALUES_FAMILY;
+    let mut views = vec![(store.view(), None)];
+
+    for (index, change) in (1..).zip(["put", "put", "delete", "put", "delete range", "put"]) {
+        let value = vec![index];
+        let mut batch = database.new_batch();
+        match change {
+            "put" => database.put(&mut batch, family, b"k", &value),
+            "delete" => database.delete(&mut batch, family, b"k"),
+            _ => database.delete_range(&mut batch, family, &(b"a".to_vec()..b"z".to_vec())),
+        }
+        .expect("the column family exists");
+        database.commit(batch, &log_id(index.into()), None, None, WriteStallPolicy::Wait).expect("written");
+        let expected = (change == "put").then_some(value);
+        views.push((store.view(), expected.clone()));
+
+        for (view, expected) in views.iter().chain(views.iter().rev()) {
+            assert_eq!(&read_value(view, family), expected, "after change {index}");
+            assert_eq!(read_value(view, LARGE_VALUES_FAMILY), None);
+        }
+        assert_eq!(read_value(&*database, family), expected, "after change {index}");
+    }
+}
+
 /// Applies one entry that sets many keys to incompressible values, and compacts them into one file of the lowest level.
 fn write_many_keys_and_compact(store: &Store, key_count: u64) {
     let database = store.database();

@@ -60,11 +60,12 @@ impl StateReader for View {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match &self.0 {
             ViewSource::Rocks(owned_snapshot) => {
-                let handle = family_handle(owned_snapshot.borrow_owner().db(), family.name)?;
-                let value = owned_snapshot.borrow_dependent().get_cf(handle, key);
-                Ok(value
-                    .map_err(|error| owned_snapshot.borrow_owner().damage_marker.record_if_damage(error))?
-                    .map(Bytes::from))
+                let rocks = owned_snapshot.borrow_owner();
+                let snapshot = owned_snapshot.borrow_dependent();
+                rocks.row_cache.get_or_load(snapshot.sequence_number(), family, key, || {
+                    let value = snapshot.get_cf(family_handle(rocks.db(), family.name)?, key);
+                    Ok(value.map_err(|error| rocks.damage_marker.record_if_damage(error))?.map(Bytes::from))
+                })
             }
             ViewSource::Memory(memory) => memory.get(family, key),
             ViewSource::Shared(state) => state.get(family, key),
