@@ -286,6 +286,11 @@ impl NodeContext {
     pub(super) async fn view_of_bucket(&self, caller: &Caller, bucket: &str) -> Result<IndexView, OpError> {
         let uses_leases = self.settings.is_on(&READ_LEASES, None, None);
         if let Some(view) = uses_leases.then(|| self.index.leased_view(bucket)).flatten() {
+            // Let the other requests that have arrived reach this point too. They are then answered together, which
+            // takes less processor time than answering each in turn. Simulations do not count processor time.
+            if self.env.tasks.simulated_disk_delay().is_none() {
+                tokio::task::yield_now().await;
+            }
             return check_account_is_served(view, caller);
         }
         self.linearizable_view(caller).await
