@@ -398,8 +398,9 @@ impl S3Api {
         let (mut signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
         let mut result = signature.verify(&secret, &signer.signing_key_cache, head);
 
-        // A custom key may have a new secret that this node does not know yet.
-        if result.is_err() && signer.session.is_none() && signer.policies.bound_key.is_some() {
+        // A custom key or the probe account's key may have a new secret that this node does not know yet.
+        let can_secret_change = signer.policies.bound_key.is_some() || signer.credential.account == AccountId::PROBE;
+        if result.is_err() && signer.session.is_none() && can_secret_change {
             Box::pin(self.access_keys.refresh(&signature.access_key, cx.deadline)).await?;
             let (current_signer, secret) = Box::pin(self.look_up_signer(cx, &signature.access_key)).await?;
             result = signature.verify(&secret, &current_signer.signing_key_cache, head);

@@ -130,6 +130,12 @@ impl Cluster {
         Client { access_key: key.to_owned(), ..self.client(0) }
     }
 
+    /// Returns the secret of the probe account, which the cell creates or updates if necessary.
+    pub async fn probe_account_secret(&self) -> String {
+        let response = self.admin.send("POST", "/admin/v1/probe", "").await;
+        serde_json::from_slice::<PlaintextSecretKey>(&response.body).expect("a secret").secret_access_key
+    }
+
     /// Sets an account's quota, whether it is suspended, and which of its access keys are disabled.
     pub async fn put_settings(&self, account: AccountId, settings: &PutSettings) {
         self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/settings"), settings).await;

@@ -14,6 +14,7 @@ mod kms_usage;
 mod non_owners;
 mod parser_limits;
 mod principals;
+mod probe_account;
 mod purged;
 mod standalone;
 mod tolerated_input;
@@ -48,6 +49,7 @@ async fn each_kind_of_bad_input_returns_its_s3_error() {
     iam::run_all(&client).await;
     principals::run_all(&client).await;
     purged::run_all(&cluster).await;
+    probe_account::check_new_secret_is_accepted_at_once(&cluster).await;
     parser_limits::check_xml_documents(&client).await;
     parser_limits::check_part_lists(&client).await;
     parser_limits::check_request_heads(&client).await;
