@@ -116,7 +116,9 @@ def set_up_and_observe(server):
     for bucket in ("public", "other"):
         root.s3.put_object(Bucket=bucket, Key="page")
         for method in ("GET", "PUT"):
-            response = urllib3.request(method, f"{server.s3_url}/{bucket}/page", retries=False, timeout=DEADLINE_SECONDS)
+            # A connection is not reused, because MinIO may close it after its response without saying so.
+            with urllib3.PoolManager(retries=False, timeout=DEADLINE_SECONDS) as connections:
+                response = connections.request(method, f"{server.s3_url}/{bucket}/page")
             observed[f"anonymous {method} {bucket}"] = response.status
 
     for command, keys in [
