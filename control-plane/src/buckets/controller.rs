@@ -1,27 +1,14 @@
 //! Resolves bucket names that were claimed but never confirmed: queries the cell, then commits the claim or releases
 //! the name.
-//!
-//! The cell fences the claim (rejects any later use of it) before it responds with `BucketAbsent`, so the name can be
-//! released even if the request that was creating the bucket continues later.
 
 use crate::{
-    cell_client::{CellAdminClient, CellError},
+    accounts::plan::bucket_claims,
     context::{
         Context,
         per_cell_controller::{CellSteps, PerCellController},
     },
-    directory::{
-        Directory, DirectoryError,
-        command::Command,
-        keys::PendingItem,
-        read,
-        record::{Account, BucketRecord},
-    },
+    directory::{DirectoryError, keys::PendingItem, read, record::BucketRecord},
     limits::PENDING_CLAIM_TIMEOUT,
-};
-use bulkhead_model::{
-    api::cell::{ClaimOutcome, ResolveClaim},
-    tombstone::DeletedResource,
 };
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
@@ -75,7 +62,7 @@ impl PerCellController for ClaimReconciler {
 async fn resolve_claims(cx: Context, claims: Vec<(String, BucketRecord)>) -> Result<(), DirectoryError> {
     for (name, bucket) in claims {
         let Some(owner) = read::account(&cx.directory.local_view(), bucket.account)? else { continue };
-        if let Err(error) = resolve_claim(&cx.directory, &cx.cell_admin, &owner, name.clone(), bucket).await {
+        if let Err(error) = bucket_claims::resolve(&cx.directory, &cx.cell_admin, &owner, name.clone(), bucket).await {
             tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
             if error.unresponsive_cell().is_some() {
                 break;
@@ -83,39 +70,5 @@ async fn resolve_claims(cx: Context, claims: Vec<(String, BucketRecord)>) -> Res
         }
     }
 
-    Ok(())
-}
-
-async fn resolve_claim(
-    directory: &Directory,
-    cell_admin: &CellAdminClient,
-    owner: &Account,
-    bucket: String,
-    record: BucketRecord,
-) -> Result<(), CellError> {
-    let request = ResolveClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
-    let outcome = cell_admin.resolve_claim(&owner.cell, &request).await?;
-    // Discard the response if the account has moved in the meantime (its epoch has changed), because its previous cell
-    // no longer has its buckets.
-    let current_owner =
-        read::account(&directory.linearizable_view().await?, record.account).map_err(DirectoryError::from)?;
-    if current_owner.is_none_or(|current_owner| current_owner.epoch != owner.epoch) {
-        return Ok(());
-    }
-
-    let command = match outcome {
-        ClaimOutcome::BucketExists => Command::CommitBucket { bucket, claim: record.claim },
-        ClaimOutcome::BucketAbsent => {
-            // The bucket may have existed and just been deleted. Import its tombstone (deletion record) from the cell,
-            // or a failover would bring the bucket back.
-            let deleted_bucket = DeletedResource::Bucket { name: bucket.clone(), claim: record.claim };
-            let mut tombstones = cell_admin.stored_tombstones(&owner.cell).await?;
-            tombstones.retain(|tombstone| tombstone.account == record.account && tombstone.resource == deleted_bucket);
-            directory.add_tombstones(tombstones).await?;
-            Command::ReleaseBucket { bucket, claim: record.claim }
-        }
-    };
-
-    directory.propose(command).await?;
     Ok(())
 }

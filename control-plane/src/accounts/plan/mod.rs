@@ -1,6 +1,7 @@
 //! Operations on accounts that both the API handlers and the background controllers use.
 
 pub mod account_sync;
+pub mod bucket_claims;
 pub mod key_claims;
 pub mod lost_changes;
 pub mod object_locks;

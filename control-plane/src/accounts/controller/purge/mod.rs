@@ -4,7 +4,7 @@ mod through_s3;
 mod undelete_expiry;
 
 use crate::{
-    accounts::plan::account_sync,
+    accounts::plan::{account_sync, bucket_claims},
     cell_client::{CellAdminClient, CellError},
     context::per_cell_controller::{CellSteps, PerCellController},
     directory::{
@@ -15,7 +15,7 @@ use crate::{
         read,
         record::Account,
     },
-    limits::PURGE_OBJECT_LOCK_RETRY_PAUSE,
+    limits::{PENDING_CLAIM_TIMEOUT, PURGE_OBJECT_LOCK_RETRY_PAUSE},
     s3::Signer,
 };
 use bulkhead_api::OperationState;
@@ -185,6 +185,11 @@ impl Purger {
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
             account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
+        } else if is_account_empty && record.state_entered_at.plus(PENDING_CLAIM_TIMEOUT) <= self.env.clock.wall_time()
+        {
+            // The cell releases the name of each bucket that it deletes, but only once, and a recovered directory may
+            // have lost that release. Finding the names requires a scan, so give the cell time to release them first.
+            bucket_claims::resolve_all(&self.directory, &self.cell_admin, id, record).await?;
         }
 
         Ok(())
