@@ -5,7 +5,10 @@
 //! are queried.
 
 use super::ownership::OwnershipReport;
-use crate::directory::{read, rules::account::is_in_stable_state};
+use crate::directory::{
+    read,
+    rules::account::{is_in_stable_state, is_routed},
+};
 use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +51,7 @@ fn find_unexplained_mismatches(
     if reports.values().any(|report| report.accounts.is_some()) {
         read::for_each_account(view, |id, account| {
             let listed_accounts = reports.get(&account.cell).and_then(|report| report.accounts.as_ref());
-            if is_in_stable_state(account.state)
+            if is_routed(account.state)
                 && listed_accounts.is_some_and(|listed_accounts| !listed_accounts.contains_key(&id))
             {
                 mismatches.push((id, account.cell, account.epoch));

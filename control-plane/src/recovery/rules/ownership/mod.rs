@@ -62,8 +62,12 @@ impl<'r> AccountReports<'r> {
         self.copies.values().copied().filter(|copy| is_usable(copy)).max_by_key(|copy| copy.account.epoch)
     }
 
-    fn newest_epoch(&self) -> Option<Epoch> {
-        self.copies.values().map(|copy| copy.account.epoch).chain(self.reported_epochs.values().copied()).max()
+    /// The highest epoch at which the account is known to have existed. An incomplete copy from `recorded_cell` is no
+    /// evidence, because an outdated directory can start one after the account was deleted.
+    fn newest_epoch(&self, recorded_cell: &CellId) -> Option<Epoch> {
+        let copies =
+            self.copies.values().filter(|copy| copy.is_complete || copy.source_cell.as_ref() != Some(recorded_cell));
+        copies.map(|copy| copy.account.epoch).chain(self.reported_epochs.values().copied()).max()
     }
 
     fn any_cell(&self) -> Option<&'r CellId> {
@@ -182,7 +186,7 @@ impl Planner<'_> {
             self.unreachable_cells.is_empty() && self.reports.values().all(|report| report.copies.is_some());
         let is_tombstone_newest = have_all_cells_listed_copies
             && deletion_epoch.is_some()
-            && deletion_epoch >= account_reports.newest_epoch();
+            && deletion_epoch >= account_reports.newest_epoch(&account.cell);
         let is_deleted = has_responded && !is_served && (deletion_epoch == Some(account.epoch) || is_tombstone_newest);
 
         if is_restored || deletion_epoch > Some(account.epoch) || is_deleted {
