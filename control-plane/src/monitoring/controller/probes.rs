@@ -14,7 +14,7 @@ use crate::{
             Command,
             probes::{ProbeCounts, ProbeResults},
         },
-        format,
+        format, read,
         record::Cell,
         rules::cell,
     },
@@ -112,6 +112,8 @@ struct Prober {
     cell: CellId,
     objectives: Slo,
     signer: Option<Signer>,
+    /// The revision of the cell's secrets at which `signer` was fetched.
+    signer_revision: u64,
     /// Whether the cell has rejected the probe account's access key during this round.
     was_key_rejected: AtomicBool,
     endpoint_rotation: EndpointRotation,
@@ -152,6 +154,7 @@ impl Prober {
             cell,
             objectives,
             signer: None,
+            signer_revision: 0,
             was_key_rejected,
             endpoint_rotation,
             router_rotation,
@@ -210,11 +213,21 @@ impl Prober {
         outcomes
     }
 
+    /// Returns the probe account's credentials. They are fetched again after a rotation, which makes the cell replace
+    /// the secret that it derived from its old key. That waits for the end of a rollout, which uses the same secret.
     async fn signer(&mut self) -> Result<Signer, CellError> {
-        if let Some(signer) = &self.signer {
+        let view = self.cx.directory.local_view();
+        let revision = read::secrets::history(&view).map_err(DirectoryError::from)?.key_revision(&self.cell);
+        let rollout = read::last_rollout(&view).map_err(DirectoryError::from)?;
+        drop(view);
+        if let Some(signer) = &self.signer
+            && (revision == self.signer_revision || rollout.is_some_and(|rollout| rollout.is_in_progress()))
+        {
             return Ok(signer.clone());
         }
+
         let secret_access_key = self.cx.cell_admin.probe_account_key(&self.cell).await?.secret_access_key;
+        self.signer_revision = revision;
         Ok(self.signer.insert(Signer::for_probe_account(secret_access_key)).clone())
     }
 
@@ -382,7 +395,12 @@ fn likely_cause(health: &HealthReport, cell: &CellId, has_failed: bool) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::ControlPlaneFixture;
+    use crate::{
+        directory::record::secrets::SecretHistory,
+        rollouts::{command::RolloutCommand, rules::tests::sample_rollout},
+        rotation::command::UpdateSecrets,
+        testing::ControlPlaneFixture,
+    };
 
     async fn prober(fixture: &ControlPlaneFixture, cell: &str) -> Prober {
         assert!(fixture.cx.directory.wait_until_format_supported(format::V8).await);
@@ -421,6 +439,24 @@ mod tests {
         }
 
         assert!(prober.signer.is_none());
+    }
+
+    #[tokio::test]
+    async fn access_key_is_fetched_again_after_a_rotation_unless_a_rollout_uses_it() {
+        let fixture = ControlPlaneFixture::start().await;
+        assert!(fixture.cx.directory.wait_until_format_supported(format::V13).await);
+        // Without the token, every attempt to fetch the key fails.
+        std::fs::remove_file(fixture.cells_dir().join("c1/admin.token")).expect("removable");
+        let mut prober = prober(&fixture, "c1").await;
+        prober.signer = Some(Signer::for_probe_account("secret".into()));
+        assert!(prober.signer().await.is_ok());
+
+        let history = SecretHistory { transfer_key_revisions: [(prober.cell.clone(), 1)].into(), ..Default::default() };
+        fixture.propose(UpdateSecrets { history, rotation: None }).await;
+        assert!(prober.signer().await.is_err());
+
+        fixture.propose(RolloutCommand::StartRollout(Box::new(sample_rollout(Vec::new())))).await;
+        assert!(prober.signer().await.is_ok());
     }
 
     #[tokio::test]
