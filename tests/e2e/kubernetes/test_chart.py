@@ -13,7 +13,10 @@ ALL_OPTIONS = [
     "ingress.enabled=true,ingress.hosts={s3.example.org},networkPolicy.enabled=true,serviceMonitor.enabled=true",
     "tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca,tls.certManager.dnsNames={s3.example.org}",
 ]
-RELEASE_SCENARIOS = [pytest.param(name, marks=pytest.mark.release) for name in ("fleet_changes", "fleet_defaults")]
+# These certify a cell while other pods run, or at rates that were fitted to the machine, so they need all of it.
+RELEASE_SCENARIOS = [
+    pytest.param(name, marks=[pytest.mark.release, pytest.mark.alone]) for name in ("fleet_changes", "fleet_defaults")
+]
 
 
 @pytest.mark.parametrize("mode", ["mode=standalone", "mode=fleet,fleet.zones={a,b,c}"])
