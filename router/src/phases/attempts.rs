@@ -212,6 +212,11 @@ impl RequestAttempts {
         }
         if let Err(failed_attempt) = &outcome {
             self.record_failure(router, cell, &node, failed_attempt);
+            // Only the client can retry now. Make the node appear slow, so that the retry goes to another one. A node
+            // that cannot reach the leader still responds, so its circuit breaker stays closed.
+            if !failed_attempt.body_state.can_resend() && failed_attempt.failure != AttemptFailure::AccountMoved {
+                router.upstreams.record_latency(cell, &node, false, limits::ATTEMPT_TIMEOUT);
+            }
         }
         Ok(outcome)
     }

@@ -162,6 +162,25 @@ async fn large_write_with_unknown_outcome_is_not_retried_and_returns_500() {
 }
 
 #[tokio::test]
+async fn large_writes_avoid_a_node_that_failed_one() {
+    let fixture = RouterFixture::start(2).await;
+    // Only the node that serves this request gets a measured latency, so the other one appears faster.
+    assert_eq!(fixture.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
+    fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::OutcomeUnknown));
+
+    for _ in 0..2 {
+        let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
+        assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
+    }
+
+    let writes_per_node = fixture
+        .nodes
+        .iter()
+        .map(|node| node.received_requests().iter().filter(|request| request.method == Method::PUT).count());
+    assert_eq!(Vec::from_iter(writes_per_node), [1, 1]);
+}
+
+#[tokio::test]
 async fn large_write_is_retried_if_connection_is_lost_before_body() {
     let fixture = RouterFixture::start(1).await;
     fixture.enqueue_on_all(&NodeAction::CloseBeforeBody);
