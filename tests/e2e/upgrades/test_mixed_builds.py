@@ -32,6 +32,13 @@ def released_fleet(request, scratch):
     return fleet
 
 
+def switch_build(fleet, name, programs):
+    """Stops the process first, because the control plane would restart a node with the fleet's build."""
+    fleet.run("node", "stop", name)
+    fleet.run("node", "switch", Path(fleet.data, "run"), name, programs)
+    fleet.run("node", "start", name)
+
+
 @pytest.mark.release
 @pytest.mark.load
 def test_cell_of_mixed_builds_loses_no_write_when_leaders_are_killed(released_fleet, programs):
@@ -54,7 +61,7 @@ def test_cell_of_mixed_builds_loses_no_write_when_leaders_are_killed(released_fl
         wait("more writes", lambda: len(acknowledged) >= count)
 
     def switch_and_kill_leader(node, build):
-        fleet.run("node", "switch", Path(fleet.data, "run"), node.name, build)
+        switch_build(fleet, node.name, build)
         wait_until_ready(nodes)
         wait_for_writes()
         leader = wait_for_leader(nodes)
@@ -94,7 +101,7 @@ def test_requests_between_cells_work_at_every_step_of_an_upgrade(released_fleet,
 
     servers = processes(fleet)
     for server in (server for role in roles for server in servers if server.role == role):
-        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        switch_build(fleet, server.name, programs)
         wait_until_ready(servers)
         for guest, _, _ in pairs:
             wait("the router to reach the cell", guest.s3.list_buckets)
@@ -114,7 +121,7 @@ def test_upgraded_node_issues_no_signing_key_for_a_later_day_while_the_fleet_nee
     fleet = released_fleet
     account = fleet.account("signer")
     node = processes(fleet, cell=account.cell())[0]
-    fleet.run("node", "switch", Path(fleet.data, "run"), node.name, programs)
+    switch_build(fleet, node.name, programs)
     wait_until_ready([node])
 
     def request_voucher(days_ahead):
@@ -134,7 +141,7 @@ def test_drill_fails_in_a_cell_that_is_too_old_to_decrypt(released_fleet, progra
     account = fleet.account("drilled")
     account.bucket("data")
     account.fill("data", 1)
-    fleet.run("node", "switch", Path(fleet.data, "run"), "control-plane-1", programs)
+    switch_build(fleet, "control-plane-1", programs)
     wait_until_ready(processes(fleet, name="control-plane-1"))
 
     fleet.backup_target()
@@ -148,7 +155,7 @@ def test_newer_messages_are_refused_while_the_cell_has_older_nodes(released_flee
     account = fleet.account("sender")
     servers = processes(fleet, role="router") + processes(fleet, cell=account.cell())
     for server in servers[:-1]:
-        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        switch_build(fleet, server.name, programs)
         wait_until_ready(servers)
 
     # Only upgraded nodes answer, but the stopped node keeps the cell at its format.
@@ -185,7 +192,7 @@ def test_bucket_named_minio_survives_an_upgrade_and_a_move(released_fleet, progr
 
     servers = processes(fleet, role="cell") + processes(fleet, role="router")
     for server in servers:
-        fleet.run("node", "switch", Path(fleet.data, "run"), server.name, programs)
+        switch_build(fleet, server.name, programs)
         wait_until_ready(servers)
     fleet.run("account", "move", account.id, "--to", account.other_cell())
 
