@@ -15,6 +15,8 @@ def test_no_file_contains_plaintext_after_a_compaction_and_a_crash(fleet):
 
 # In CI, test_root_keys.py and the guide to root keys rotate the root key.
 @pytest.mark.release
+# The cell must stay open to new accounts, however fast the machine sends requests.
+@blueprint(gets_per_second=100_000, puts_per_second=20_000, bytes_per_second=1 << 30)
 def test_no_request_fails_while_the_root_key_is_rotated(fleet):
     fleet.script("at_rest", "rotation")
 
