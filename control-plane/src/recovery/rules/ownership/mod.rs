@@ -62,11 +62,13 @@ impl<'r> AccountReports<'r> {
         self.copies.values().copied().filter(|copy| is_usable(copy)).max_by_key(|copy| copy.account.epoch)
     }
 
-    /// The highest epoch at which the account is known to have existed. An incomplete copy from `recorded_cell` is no
-    /// evidence, because an outdated directory can start one after the account was deleted.
+    /// The highest epoch at which the account is known to have existed. A copy from `recorded_cell` that has not even
+    /// received the account's record is no evidence, because an outdated directory can start one after a deletion.
     fn newest_epoch(&self, recorded_cell: &CellId) -> Option<Epoch> {
-        let copies =
-            self.copies.values().filter(|copy| copy.is_complete || copy.source_cell.as_ref() != Some(recorded_cell));
+        let copies = self.copies.values().filter(|copy| {
+            // A new copy has a placeholder record without an email address.
+            copy.is_complete || !copy.account.email.is_empty() || copy.source_cell.as_ref() != Some(recorded_cell)
+        });
         copies.map(|copy| copy.account.epoch).chain(self.reported_epochs.values().copied()).max()
     }
 

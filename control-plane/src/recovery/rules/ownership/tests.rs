@@ -134,8 +134,13 @@ fn later_tombstone_wins_over_cell_that_still_serves_account() {
 
 #[test]
 fn tombstone_at_an_earlier_epoch_wins_unless_a_copy_is_newer() {
-    let cases = [(1, true, "c1", false), (3, true, "c1", true), (3, false, "c1", false), (3, false, "c9", true)];
-    for (epoch, is_complete, source, is_kept) in cases {
+    for (epoch, contents, source, is_kept) in [
+        (1, "complete", "c1", false),
+        (3, "complete", "c1", true),
+        (3, "partial", "c1", true),
+        (3, "empty", "c1", false),
+        (3, "empty", "c9", true),
+    ] {
         let mut fixture = recovering_fixture().with_account(1);
         let raise_epoch = HoldCommand::RelocateAccount {
             account: account_id(1),
@@ -146,16 +151,16 @@ fn tombstone_at_an_earlier_epoch_wins_unless_a_copy_is_newer() {
 
         fixture.apply_ok(DisasterRecoveryCommand::Hold(raise_epoch));
         add_account_tombstone(&mut fixture, 2);
-        let standby = copy(CopyKind::Standby, epoch, Some(source)).map(|copy| StoredCopy { is_complete, ..copy });
-        let standby = report(None, standby);
+        let mut standby = copy(CopyKind::Standby, epoch, Some(source)).expect("a copy");
+        standby.is_complete = contents == "complete";
+        if contents == "empty" {
+            standby.account.email.clear();
+        }
+        let standby = report(None, Some(standby));
 
         apply_plans(&mut fixture, &reports([("c1", report(None, None)), ("c2", report(None, None)), ("c3", standby)]));
 
-        assert_eq!(
-            cell_and_epoch(&fixture).is_some(),
-            is_kept,
-            "epoch {epoch}, from {source}, complete: {is_complete}"
-        );
+        assert_eq!(cell_and_epoch(&fixture).is_some(), is_kept, "{contents} copy from {source} at epoch {epoch}");
     }
 }
 
