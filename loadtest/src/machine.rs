@@ -157,6 +157,23 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// Checks that enough disk space is free. Nodes on a full disk reject writes, which would look like a bug.
+///
+/// # Errors
+/// Fails if less than `needed_bytes` is free, or if the free space is unknown.
+pub fn check_free_space(directory: &Path, needed_bytes: u64) -> anyhow::Result<()> {
+    let path = directory.display();
+    let Some(free_bytes) = free_bytes(directory) else { anyhow::bail!("the free space in {path} is unknown") };
+    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+    anyhow::ensure!(
+        free_bytes >= needed_bytes,
+        "{path} has {:.1} GiB free, but the test needs {:.1} GiB",
+        gib(free_bytes),
+        gib(needed_bytes)
+    );
+    Ok(())
+}
+
 /// Disk space of all files below `path`, as `du` counts it. Files that vanish meanwhile do not count.
 pub fn disk_usage_bytes(path: &Path) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
@@ -205,6 +222,14 @@ mod tests {
         assert!(process_stats(pid).is_some());
         assert!(resident_bytes(pid).is_some_and(|bytes| bytes > 1 << 20));
         assert!(command_line(pid).is_some_and(|line| !line.is_empty()));
+    }
+
+    #[test]
+    fn too_little_or_unknown_free_space_is_an_error() {
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(check_free_space(directory.path(), 0).is_ok());
+        assert!(check_free_space(directory.path(), u64::MAX).is_err());
+        assert!(check_free_space(&directory.path().join("missing"), 0).is_err());
     }
 
     #[test]

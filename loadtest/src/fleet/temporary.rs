@@ -54,7 +54,8 @@ impl TemporaryFleet {
 
         let parent = binaries.parent().unwrap_or(binaries).join("tmp");
         std::fs::create_dir_all(&parent).with_context(|| format!("creating {}", parent.display()))?;
-        check_free_space(&parent, needed_bytes)?;
+        machine::check_free_space(&parent, needed_bytes)
+            .context("free some disk space, or set BULKHEAD_BIN_DIR to a directory on another disk")?;
         Ok(Arc::new(tempfile::Builder::new().prefix("cluster-").tempdir_in(&parent)?))
     }
 
@@ -144,22 +145,6 @@ pub fn binaries_dir() -> anyhow::Result<PathBuf> {
     }
     let current_exe = std::env::current_exe()?;
     Ok(current_exe.parent().context("this program is in no directory")?.to_owned())
-}
-
-/// Checks that enough disk space is free. Nodes on a full disk reject writes, which would look like a bug.
-fn check_free_space(directory: &Path, needed_bytes: u64) -> anyhow::Result<()> {
-    let free_bytes = machine::free_bytes(directory).unwrap_or(needed_bytes);
-    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
-    anyhow::ensure!(
-        free_bytes >= needed_bytes,
-        "{} has {:.1} GiB free, and a private cluster needs {:.1} GiB: free some, or set BULKHEAD_BIN_DIR to where \
-         there is more",
-        directory.display(),
-        gib(free_bytes),
-        gib(needed_bytes)
-    );
-
-    Ok(())
 }
 
 fn log_files(directory: &Path, depth: usize) -> Vec<PathBuf> {

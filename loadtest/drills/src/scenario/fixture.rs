@@ -7,7 +7,6 @@ use crate::{
     limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
     service_under_test::{NewAccount, ServiceOptions, ServiceUnderTest},
 };
-use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
     client::S3Target,
@@ -62,15 +61,7 @@ impl ScenarioFixture {
         required_bytes: u64,
     ) -> anyhow::Result<Self> {
         let service = service_options.start_private_cluster(cluster_options).await?;
-        let free_bytes = machine::free_bytes(service.cluster.data_dir()).context("the free disk space is unknown")?;
-        let total_required_bytes = required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN);
-        let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
-        anyhow::ensure!(
-            free_bytes >= total_required_bytes,
-            "{:.1} GiB are free, {:.1} GiB are needed",
-            gib(free_bytes),
-            gib(total_required_bytes)
-        );
+        machine::check_free_space(service.cluster.data_dir(), required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN))?;
 
         let NewAccount { target, cell, id: account, .. } = service.create_account(name).await?;
         let bucket = super::create_unique_bucket(&target, name).await?;

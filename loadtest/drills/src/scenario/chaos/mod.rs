@@ -7,9 +7,13 @@
 mod fault;
 
 use super::traffic::{TrafficClients, TrafficProfile, verify};
-use crate::{oracle::OperationCounts, service_under_test::ServiceOptions};
+use crate::{
+    limits::MACHINE_FREE_BYTES_MIN,
+    oracle::OperationCounts,
+    service_under_test::{ServiceOptions, ServiceUnderTest},
+};
 use anyhow::Context;
-use bulkhead_loadtest::limits::AVAILABILITY_TIMEOUT;
+use bulkhead_loadtest::{limits::AVAILABILITY_TIMEOUT, machine};
 use clap::Args;
 use fault::ChaosFault;
 use std::time::Duration;
@@ -51,6 +55,16 @@ struct ChaosResult {
 /// Fails if a response was wrong, data was lost, or writes paused for too long.
 pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
+    let Err(error) = run_rounds(options, &service).await else { return Ok(()) };
+
+    // The clients write as fast as they can, so the space that they need is not known in advance.
+    match machine::check_free_space(service.cluster.data_dir(), MACHINE_FREE_BYTES_MIN) {
+        Ok(()) => Err(error),
+        Err(shortage) => Err(error.context(format!("the disk may have filled up: {shortage}"))),
+    }
+}
+
+async fn run_rounds(options: &ChaosOptions, service: &ServiceUnderTest) -> anyhow::Result<()> {
     let cluster = service.cluster.clone();
     let (target, cell) = service.new_account_target_and_cell("drill").await?;
     let bucket = super::create_unique_bucket(&target, "drill").await?;
