@@ -94,7 +94,9 @@ class Environment:
         self.env = dict(account.env)
         provider = {
             "skip_metadata_api_check": True,
-            "max_retries": 1,
+            # The AWS SDK for Go occasionally closes a connection before it has read the response, and relies on
+            # sending the request again. With the default of 25 attempts, an error in moto would take minutes to show.
+            "max_retries": 3,
             "endpoints": [dict.fromkeys(SERVICES, account.url)],
         }
         (self.dir / "moto_override.tf.json").write_text(json.dumps({"provider": {"aws": provider}}))
