@@ -100,10 +100,12 @@ async function transferOne({ from, to, deletesOriginals }, key, { signal, report
 
     // The conditions on the source and on the target fail with the same code.
     const hasChanged = (await headObject(source)).etag !== head.etag;
-    if (hasChanged) throw new Error("The file changed while it was being copied. Try again.");
+    if (hasChanged) throw new Error("The file changed while it was being copied. Try again.", { cause: error });
 
     const isFolderMarker = head.size === 0 && key.endsWith("/") && target.key.endsWith("/");
-    if (!isFolderMarker) throw new Error(`${displayName(target.key)} already exists. It was not replaced.`);
+    if (!isFolderMarker) {
+      throw new Error(`${displayName(target.key)} already exists. It was not replaced.`, { cause: error });
+    }
   }
   if (!deletesOriginals) return;
 
