@@ -100,6 +100,7 @@ fn builder_with_ca(ca: &Path) -> anyhow::Result<ClientConfigBuilder> {
     for certificate in read_certificates(ca)? {
         roots.add(certificate).with_context(|| format!("using the CA in {}", ca.display()))?;
     }
+    #[expect(deprecated, reason = "the servers use ring too (ADR 0038)")]
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))
 }

@@ -149,8 +149,8 @@ impl CellKey {
         let bytes: Vec<u8> = bytes.collect();
         // Using two bytes per character keeps the bias between characters to about one in a thousand.
         let character =
-            |pair: &[u8]| char::from(ALPHABET[pair.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)) % 62]);
-        bytes.chunks_exact(2).take(SECRET_CHARACTERS).map(character).collect()
+            |pair: &[u8; 2]| char::from(ALPHABET[pair.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)) % 62]);
+        bytes.as_chunks().0.iter().take(SECRET_CHARACTERS).map(character).collect()
     }
 
     /// Returns the secret from which an account's session credentials and upload ids are derived. The secret moves with

@@ -172,12 +172,12 @@ impl ReplicationConfig {
 }
 
 pub fn tags_digest(tags: &Tags) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(tags).expect("tags can always be serialized"))
+    xxhash_rust::xxh3::xxh3_64(&postcard::to_vec(tags).expect("tags can always be serialized"))
 }
 
 /// Returns a hash of a version's mutable attributes, which changes when its tags, retention or legal hold change.
 pub fn attributes_hash(attributes: &VersionAttributes) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(attributes).expect("attributes can always be serialized"))
+    xxhash_rust::xxh3::xxh3_64(&postcard::to_vec(attributes).expect("attributes can always be serialized"))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

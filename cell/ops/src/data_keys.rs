@@ -463,5 +463,5 @@ fn context_with_arn(
 /// Derives a secret that depends on the client's encryption context, so that decryption requires the same context. The
 /// ARN is not added to the context, so that an object can be copied to another name without being re-encrypted.
 fn derive_secret_for_context(secret: &Secret, context: &EncryptionContext) -> Secret {
-    secret.derive("context", &postcard::to_stdvec(context).expect("an encryption context is serializable"))
+    secret.derive("context", &postcard::to_vec(context).expect("an encryption context is serializable"))
 }

@@ -53,7 +53,7 @@ impl Acl {
 
         // Without the ACL, a named user falls back to the permissions of the owning group or of others, and a member of
         // a named group to those of others.
-        for acl_entry in self.0.get(HEADER_BYTES..).unwrap_or_default().chunks_exact(ACL_ENTRY_BYTES) {
+        for acl_entry in self.0.get(HEADER_BYTES..).unwrap_or_default().as_chunks::<ACL_ENTRY_BYTES>().0 {
             let permissions = u32::from(acl_entry[2]) & mask;
             if matches!(acl_entry[0], NAMED_USER | OWNING_GROUP) {
                 group &= permissions;

@@ -141,21 +141,32 @@ fn is_valid_label(text: &str) -> bool {
 
 text_id!(
     /// A cell, for example `c1`.
-    CellId, "a cell id", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
+    CellId,
+    "a cell id",
+    "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end",
+    is_valid_label
 );
 text_id!(
     /// An availability zone, for example `az-a`: a group of machines that can fail together.
-    Az, "an AZ", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
+    Az,
+    "an AZ",
+    "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end",
+    is_valid_label
 );
 text_id!(
     /// A server in a self-hosted fleet, for example `rack1-a`.
-    HostName, "a host name", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
+    HostName,
+    "a host name",
+    "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end",
+    is_valid_label
 );
 text_id!(
     /// The public half of a credential. Bulkhead generates ids of the [standard form](Self::has_standard_form), and
     /// only those may be stored where an older build can read them. Any other id was chosen for a
     /// [custom key](crate::api::custom_keys).
-    AccessKeyId, "an access key id", "3 to 256 bytes, without commas, control characters, or spaces at either end",
+    AccessKeyId,
+    "an access key id",
+    "3 to 256 bytes, without commas, control characters, or spaces at either end",
     |text| (3..=256).contains(&text.len()) && text.trim() == text && !text.chars().any(|c| c == ',' || c.is_control())
 );
 

@@ -89,7 +89,7 @@ impl FrameHeader {
 
 /// Encodes a message as a frame. The caller must keep the message within the [limits](crate::limits).
 pub fn encode<T: Serialize>(message: &T, encoding: Encoding) -> Vec<u8> {
-    let message = postcard::to_stdvec(message).expect("plain data");
+    let message = postcard::to_vec(message).expect("plain data");
     let payload = match encoding {
         Encoding::Plain => Cow::Borrowed(&message[..]),
         Encoding::Zstd => {

@@ -5,6 +5,7 @@
 //! a command that it cannot read. A node whose build cannot read the group's version does not start, cannot be added to
 //! the group, and does not install the group's checkpoints. This module must not depend on the contents of the formats.
 
+use crate::record::append_unversioned;
 use crate::{
     identity::NodeIdentity,
     limits::DEFAULT_PROPOSAL_TIMEOUT,
@@ -37,8 +38,7 @@ pub(crate) struct RaiseFormatVersion {
 
 impl RaiseFormatVersion {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![INTERNAL_COMMAND_TAG, INTERNAL_FORMAT_V1])
-            .expect("serializing integers into a Vec cannot fail")
+        append_unversioned(self, vec![INTERNAL_COMMAND_TAG, INTERNAL_FORMAT_V1])
     }
 
     /// Decodes one of this crate's internal commands. Returns `None` for a command of the state machine.
@@ -46,7 +46,7 @@ impl RaiseFormatVersion {
         let corrupt = |reason| StoreError::Corrupt { subject: "a command of the group", reason };
         match command {
             [INTERNAL_COMMAND_TAG, INTERNAL_FORMAT_V1, payload @ ..] => {
-                postcard::from_bytes(payload).map(Some).map_err(|e| corrupt(e.to_string()))
+                postcard::from_bytes(payload).map(Some).map_err(|e| corrupt(format!("{e:?}")))
             }
             [INTERNAL_COMMAND_TAG, ..] => Err(corrupt("its format is not supported".into())),
             [_, ..] | [] => Ok(None),

@@ -6,14 +6,21 @@
 //! older builds can read it too.
 
 use crate::machine::StoreError;
-use postcard::{Deserializer, de_flavors::Flavor, experimental::serialized_size};
+use postcard::{DecodeError, Deserializer, DeserializerError, UnexpectedEnd, de_flavors::Flavor, serialized_size};
 use serde::{Serialize, de::DeserializeOwned};
+use std::convert::Infallible;
 
 /// The first format version.
 pub const V1: u8 = 1;
 
 /// Most records fit into this many bytes, so their buffer never has to grow.
 const ENCODING_BYTES_RESERVED: usize = 128;
+
+/// Why postcard cannot decode a value. Messages print it with `{:?}`, because its `Display` form omits the cause.
+pub type BodyError = DeserializerError<UnexpectedEnd, Infallible>;
+
+/// The error for bytes that end before their value does.
+pub const TRUNCATED_BODY: BodyError = DeserializerError::Decode(DecodeError::Pop(UnexpectedEnd));
 
 /// Why bytes do not decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,8 +29,8 @@ pub enum FormatError {
     Empty { type_name: &'static str },
     #[error("{type_name} has format version {found}; this build reads {newest_supported}")]
     UnsupportedVersion { type_name: &'static str, found: u8, newest_supported: u8 },
-    #[error("{type_name} does not decode: {error}")]
-    MalformedBody { type_name: &'static str, error: postcard::Error },
+    #[error("{type_name} does not decode: {error:?}")]
+    MalformedBody { type_name: &'static str, error: BodyError },
     #[error("{type_name} has {bytes} unexpected trailing bytes")]
     TrailingBytes { type_name: &'static str, bytes: usize },
 }
@@ -76,7 +83,7 @@ pub trait Record: Serialize + DeserializeOwned {
     ///
     /// # Errors
     /// Fails if the bytes are not a valid value of this type.
-    fn read(format: u8, body: &[u8]) -> postcard::Result<(Self, usize)> {
+    fn read(format: u8, body: &[u8]) -> Result<(Self, usize), BodyError> {
         read_padded(None, body, Self::omitted_bytes(format))
     }
 }
@@ -167,7 +174,7 @@ pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
 
 /// Appends the postcard encoding of a value, without a format byte.
 pub fn append_unversioned<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("serializing plain data into a Vec cannot fail")
+    postcard::serialize_with_flavor(value, bytes).expect("serializing plain data into a Vec cannot fail")
 }
 
 /// Reads the postcard encoding of a value as if `padding_len` zero bytes followed `body`. Returns the value and the
@@ -180,7 +187,7 @@ pub fn read_padded<T: DeserializeOwned>(
     variant: Option<u8>,
     body: &[u8],
     padding_len: usize,
-) -> postcard::Result<(T, usize)> {
+) -> Result<(T, usize), BodyError> {
     let mut deserializer = Deserializer::from_flavor(ZeroPaddedSource { variant, body, padding_len });
     let value = T::deserialize(&mut deserializer)?;
     Ok((value, deserializer.finalize()?))
@@ -195,16 +202,17 @@ struct ZeroPaddedSource<'b> {
 
 impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
     type Remainder = usize;
-    type Source = &'b [u8];
+    type PopError = UnexpectedEnd;
+    type FinalizeError = Infallible;
 
-    fn pop(&mut self) -> postcard::Result<u8> {
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
         if let Some(variant) = self.variant.take() {
             return Ok(variant);
         }
         if let Some(byte) = self.body.split_off_first() {
             return Ok(*byte);
         }
-        self.padding_len = self.padding_len.checked_sub(1).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        self.padding_len = self.padding_len.checked_sub(1).ok_or(UnexpectedEnd)?;
         Ok(0)
     }
 
@@ -212,11 +220,11 @@ impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
         Some(self.body.len())
     }
 
-    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'b [u8]> {
-        self.body.split_off(..count).ok_or(postcard::Error::DeserializeUnexpectedEnd)
+    fn try_take_n(&mut self, count: usize) -> Result<&'b [u8], UnexpectedEnd> {
+        self.body.split_off(..count).ok_or(UnexpectedEnd)
     }
 
-    fn finalize(self) -> postcard::Result<usize> {
+    fn finalize(self) -> Result<usize, Infallible> {
         Ok(self.body.len() + self.padding_len)
     }
 }

@@ -610,7 +610,7 @@ impl TransferFailure {
 pub fn encode(message: &impl Serialize) -> Bytes {
     // Use `to_stdvec`, because `to_extend` would copy a chunk byte by byte when an unoptimised crate calls this
     // function.
-    postcard::to_stdvec(message).expect("serializing plain data into a vector cannot fail").into()
+    postcard::to_vec(message).expect("serializing plain data into a vector cannot fail").into()
 }
 
 /// Decodes a trailing field that older builds do not send, or returns its default. Postcard reports a missing field as
@@ -627,6 +627,6 @@ pub(crate) fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserializ
 /// Fails if the bytes are not a valid message of this type, for example because they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferFailure> {
     postcard::from_bytes(bytes).map_err(|error| {
-        TransferFailure::Permanent(format!("{UNDECODABLE_MESSAGE_PREFIX} because it is malformed: {error}"))
+        TransferFailure::Permanent(format!("{UNDECODABLE_MESSAGE_PREFIX} because it is malformed: {error:?}"))
     })
 }

@@ -277,7 +277,7 @@ impl CellClient {
 
             match response.status() {
                 StatusCode::OK => response::decode(response.body()).unwrap_or_else(|error| {
-                    Err(TransferFailure::Transient(format!("the answer of {address} cannot be decoded: {error}"))
+                    Err(TransferFailure::Transient(format!("the answer of {address} cannot be decoded: {error:?}"))
                         .into())
                 }),
                 StatusCode::NOT_FOUND => {

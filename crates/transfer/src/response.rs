@@ -6,7 +6,9 @@
 use crate::call::{self, Call, TransferFailure};
 use bulkhead_model::error_text::{TransferErrorCode, UNKNOWN_CALL_MESSAGE};
 use bytes::Bytes;
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Serialize, de::DeserializeOwned};
+use std::convert::Infallible;
 
 /// The number of leading bytes that identify a call: its variant, and the inner variant of calls such as
 /// [`Call::Damage`].
@@ -47,7 +49,7 @@ pub fn decode_call(body: &[u8]) -> Result<Call, FailureWithCode> {
     call::decode(body).map_err(|failure| {
         // Decode only the tag. For a known call, that either succeeds or fails because the fields are missing.
         let tag = &body[..body.len().min(CALL_TAG_BYTES)];
-        let is_unknown = postcard::from_bytes::<Call>(tag) == Err(postcard::Error::SerdeDeCustom);
+        let is_unknown = matches!(postcard::from_bytes::<Call>(tag), Err(DeserializerError::Custom(_)));
 
         if is_unknown { FailureWithCode::unknown_call() } else { failure.into() }
     })
@@ -61,7 +63,9 @@ pub fn encode<T: Serialize>(response: Result<T, FailureWithCode>) -> Bytes {
 }
 
 /// Decodes a response. The outer error means that the body is not a valid response to this call.
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Result<T, FailureWithCode>> {
+pub(crate) fn decode<T: DeserializeOwned>(
+    body: &[u8],
+) -> Result<Result<T, FailureWithCode>, DeserializerError<UnexpectedEnd, Infallible>> {
     let (response, rest) = postcard::take_from_bytes::<Result<T, TransferFailure>>(body)?;
 
     Ok(response.map_err(|failure| {
@@ -75,6 +79,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Resul
 mod tests {
     use super::*;
     use crate::damage::DamageCall;
+    use std::assert_matches;
 
     /// A variant number that no enum has.
     const UNKNOWN_TAG: u8 = 127;
@@ -85,7 +90,11 @@ mod tests {
 
     /// The response of an older build to a request that it cannot decode.
     fn older_build_response(request: &[u8]) -> Bytes {
-        let error = postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded");
+        // Older builds use the messages of postcard 1.
+        let error = match postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded") {
+            DeserializerError::Custom(_) => "Serde Deserialization Error",
+            _ => "Hit the end of buffer, expected more data",
+        };
         call::encode(&Err::<(), _>(TransferFailure::Permanent(format!(
             "a message of the move cannot be read: {error}"
         ))))
@@ -133,7 +142,7 @@ mod tests {
         let delete_from_copy_tag = call::encode(&Call::DeleteFromCopy { buckets: Vec::new(), keys: Vec::new() })[0];
         let with_invalid_key = call::encode(&(delete_from_copy_tag, Vec::<String>::new(), vec!["?"]));
 
-        assert_eq!(postcard::from_bytes::<Call>(&with_invalid_key), Err(postcard::Error::SerdeDeCustom));
+        assert_matches!(postcard::from_bytes::<Call>(&with_invalid_key), Err(DeserializerError::Custom(_)));
         assert_eq!(decode_error_code(&current_build_response(&with_invalid_key)), TransferErrorCode::Other);
     }
 

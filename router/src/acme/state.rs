@@ -7,7 +7,7 @@ use crate::limits::{
 };
 use anyhow::Context as _;
 use bulkhead_model::Timestamp;
-use bulkhead_service::tls::x509;
+use bulkhead_service::tls::{crypto_provider, x509};
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::CertifiedKey,
@@ -49,8 +49,7 @@ impl IssuedCertificate {
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
         let leaf = x509::Certificate::parse(chain.first().context("the certificate chain is empty")?)?;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
-            .context("the certificate does not match its key")?;
+        CertifiedKey::from_der(chain, key, &crypto_provider()).context("the certificate does not match its key")?;
         let renew_at = Timestamp(leaf.valid_from.0.midpoint(leaf.expires_at.0));
         Ok(Self { obtained_at: leaf.valid_from, renew_at, expires_at: leaf.expires_at, pem })
     }

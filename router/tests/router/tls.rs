@@ -3,7 +3,10 @@
 use crate::support::{ACCESS_KEY_ID, RouterFixture, any_port, connect, raw_request_head, send_raw, start_router_with};
 use bulkhead_model::headers;
 use bulkhead_router::{config::S3Tls, proxies::TrustedProxies};
-use bulkhead_service::{Env, tls::TlsFiles};
+use bulkhead_service::{
+    Env,
+    tls::{TlsFiles, crypto_provider},
+};
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, io, path::Path, sync::Arc};
 use tokio::net::TcpStream;
@@ -12,7 +15,6 @@ use tokio_rustls::{
     client::TlsStream,
     rustls::{
         ClientConfig, RootCertStore,
-        crypto::ring,
         pki_types::{CertificateDer, ServerName, pem::PemObject as _},
     },
 };
@@ -32,7 +34,7 @@ pub fn write_certificate(dir: &Path) -> TlsFiles {
 pub async fn tls_handshake(stream: TcpStream, tls_files: &TlsFiles) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&tls_files.certificate).expect("written")).expect("a certificate");
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports them")
         .with_root_certificates(roots)

@@ -85,7 +85,7 @@ impl Recorder for LeasedReadCounter {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         match key.name() {
-            "bulkhead_replica_reads_leased_total" => Counter::from_arc(Arc::clone(&self.0)),
+            "bulkhead_replica_reads_leased_total" => Counter::from_arc(Arc::<AtomicU64>::clone(&self.0)),
             _ => Counter::noop(),
         }
     }

@@ -37,7 +37,7 @@ impl PeerStatusExchange for Quarantine {
 }
 
 fn encode(crash_log: &CrashLog) -> Vec<u8> {
-    postcard::to_stdvec(crash_log).expect("a crash log contains only numbers and strings, which always serialize")
+    postcard::to_vec(crash_log).expect("a crash log contains only numbers and strings, which always serialize")
 }
 
 fn decode(bytes: &[u8]) -> Option<CrashLog> {

@@ -24,7 +24,7 @@ struct ExchangeMessage {
 
 impl ExchangeMessage {
     fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("postcard can always encode numbers")
+        postcard::to_vec(self).expect("postcard can always encode numbers")
     }
 
     /// Decodes a message; `None` if it is incomplete or too long.

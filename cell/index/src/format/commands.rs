@@ -19,7 +19,7 @@ use crate::{
     version::VersionAttributes,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
-use bulkhead_raft_store::record::{Record, append_unversioned, read_padded};
+use bulkhead_raft_store::record::{BodyError, Record, TRUNCATED_BODY, append_unversioned, read_padded};
 
 const PUT_PART: u8 = 12;
 const PUT_SETTINGS: u8 = 21;
@@ -252,10 +252,10 @@ impl Record for CommandEnvelope {
         }
     }
 
-    fn read(format: u8, body: &[u8]) -> postcard::Result<(Self, usize)> {
+    fn read(format: u8, body: &[u8]) -> Result<(Self, usize), BodyError> {
         let ((proposed_at, request_id, routed_account_and_epoch), rest): (EnvelopeHeader, _) =
             postcard::take_from_bytes(body)?;
-        let (&number, fields) = rest.split_first().ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let (&number, fields) = rest.split_first().ok_or(TRUNCATED_BODY)?;
         let current_number = LEGACY_NUMBERS.iter().find(|(_, legacy_number)| *legacy_number == number && format < V4);
         let number = current_number.map_or(number, |(current_number, _)| *current_number);
         let (command, trailing_bytes) = if number == DELETE_OBJECTS && format < V4 {

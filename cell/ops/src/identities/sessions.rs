@@ -20,6 +20,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp, restrictions::Restriction};
 use bulkhead_policy::WebIdentity;
+use bulkhead_raft_store::record::append_unversioned;
 use bulkhead_service::env::Rng;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{ops::RangeInclusive, time::Duration};
@@ -271,18 +272,16 @@ impl Session {
     }
 
     fn to_token(&self, token_key: &CellKey, rng: &Rng) -> String {
-        let expect_message = "plain data, and a vector takes all of it";
-        let encode_base = |format| postcard::to_extend(self, vec![format]).expect(expect_message);
+        let encode_base = |format| append_unversioned(self, vec![format]);
         let mut bytes = match (&self.policy, &self.web_identity) {
             policy_and_web_identity if self.purpose != SessionPurpose::General => {
                 let fields = (policy_and_web_identity, self.issued_at, &self.attributes, &self.purpose);
-                postcard::to_extend(&fields, encode_base(FORMAT_WITH_PURPOSE)).expect(expect_message)
+                append_unversioned(&fields, encode_base(FORMAT_WITH_PURPOSE))
             }
-            policy_and_web_identity if self.attributes != SessionAttributes::default() => postcard::to_extend(
+            policy_and_web_identity if self.attributes != SessionAttributes::default() => append_unversioned(
                 &(policy_and_web_identity, self.issued_at, &self.attributes),
                 encode_base(FORMAT_WITH_ATTRIBUTES),
-            )
-            .expect(expect_message),
+            ),
             policy_and_web_identity
                 if self.issued_at.is_some()
                     || self.audit_subject.is_some()
@@ -290,35 +289,31 @@ impl Session {
                     || self.source_access_key_id.is_some()
                     || self.bound_key_id.is_some() =>
             {
-                postcard::to_extend(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
-                    .expect(expect_message)
+                append_unversioned(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
             }
             (None, None) => encode_base(FORMAT_BASIC),
             (Some(policy), None) => [encode_base(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
             policy_and_web_identity => {
-                postcard::to_extend(&policy_and_web_identity, encode_base(FORMAT_WITH_WEB_IDENTITY))
-                    .expect(expect_message)
+                append_unversioned(&policy_and_web_identity, encode_base(FORMAT_WITH_WEB_IDENTITY))
             }
         };
 
         if self.link_created_at.is_some() || self.bound_key_id.is_some() {
             let fields =
                 (&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id, self.link_created_at);
-            bytes = postcard::to_extend(&fields, bytes).expect(expect_message);
+            bytes = append_unversioned(&fields, bytes);
             if self.bound_key_id.is_some() {
-                bytes = postcard::to_extend(&self.bound_key_id, bytes).expect(expect_message);
+                bytes = append_unversioned(&self.bound_key_id, bytes);
             }
         } else if self.source_access_key_id.is_some() {
-            bytes = postcard::to_extend(
+            bytes = append_unversioned(
                 &(&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id),
                 bytes,
-            )
-            .expect(expect_message);
+            );
         } else if self.parent_session_key_id.is_some() {
-            bytes =
-                postcard::to_extend(&(&self.audit_subject, &self.parent_session_key_id), bytes).expect(expect_message);
+            bytes = append_unversioned(&(&self.audit_subject, &self.parent_session_key_id), bytes);
         } else if self.audit_subject.is_some() {
-            bytes = postcard::to_extend(&self.audit_subject, bytes).expect(expect_message);
+            bytes = append_unversioned(&self.audit_subject, bytes);
         }
 
         BASE64.encode(token_key.encrypt_bytes(rng, &bytes, ASSOCIATED_DATA))
@@ -577,7 +572,7 @@ mod tests {
             let token = session.to_token(&cell_key, &rng);
             let bytes =
                 cell_key.decrypt_bytes(&BASE64.decode(&token).expect("base64"), ASSOCIATED_DATA).expect("of this cell");
-            let prefix = postcard::to_extend(&session, vec![format]).expect("a session is serializable");
+            let prefix = append_unversioned(&session, vec![format]);
             assert_eq!(bytes[..], [&prefix[..], suffix].concat());
             assert_eq!(session.issued_at(), Timestamp(issued_at_ms));
             assert_eq!(Session::from_token(&token, &cell_key), Some(session));
@@ -593,7 +588,7 @@ mod tests {
         let holder = SessionHolder::Key(key.clone());
         let expires_at = Timestamp(9);
         let session = Session::new(account, key, expires_at, holder);
-        let bytes = postcard::to_extend(&session, vec![FORMAT_BASIC]).expect("a session is serializable");
+        let bytes = append_unversioned(&session, vec![FORMAT_BASIC]);
         let token = |cell_key: &CellKey, bytes: &[u8], associated_data: &[u8]| {
             BASE64.encode(cell_key.encrypt_bytes(&rng, bytes, associated_data))
         };

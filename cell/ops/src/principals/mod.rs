@@ -157,8 +157,8 @@ impl<'a> PrincipalArn<'a> {
 
         // Reject ARNs with spaces. Names never contain one, and a stored policy uses a space to separate the ARN from
         // the id.
-        Some(Self { account: account.parse().ok()?, kind, resource_type, name, session_name: session })
-            .filter(|_| !arn.contains(' '))
+        let principal = Self { account: account.parse().ok()?, kind, resource_type, name, session_name: session };
+        (!arn.contains(' ')).then_some(principal)
     }
 
     /// Returns the principal's ARN, using the path and name in `id_and_name`.
@@ -274,7 +274,7 @@ mod tests {
             inline_policies: Vec::new(),
             attached_policies: Vec::new(),
             groups: Vec::new(),
-            role: Some(role).filter(|_| kind == IdentityKind::Role),
+            role: (kind == IdentityKind::Role).then_some(role),
         };
 
         apply_identity_change(

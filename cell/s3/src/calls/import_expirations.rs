@@ -20,7 +20,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 fn encode_position(position: &VersionPosition) -> Result<String, OpError> {
-    let bytes = postcard::to_allocvec(position).map_err(|error| OpError::Internal(error.to_string()))?;
+    let bytes = postcard::to_vec(position).map_err(|error| OpError::Internal(error.to_string()))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 

@@ -7,6 +7,7 @@ use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_ops::identities::attributes::CallerAttributes;
 use bulkhead_model::{Timestamp, api::delegations::Delegation, headers::SIGNED_VOUCHER_PREFIX};
 use bulkhead_policy::{Identity, WebIdentity};
+use bulkhead_raft_store::record::append_unversioned;
 use bulkhead_service::{
     auth::Token,
     delegation::{self, KeyPair, StatementKind},
@@ -25,8 +26,6 @@ const FORMAT_WITHOUT_SHARE_SCOPE: u8 = 1;
 const FORMAT_WITH_SHARE_SCOPE: u8 = 2;
 /// Associated data that prevents a voucher from being mistaken for other data encrypted with the same key.
 const ASSOCIATED_DATA: &[u8] = b"voucher";
-
-const SERIALIZATION_CANNOT_FAIL: &str = "plain data, and a vector takes all of it";
 
 /// The key that encrypts vouchers for older builds. It is derived from the machine token, so all cells have it.
 #[derive(Debug, Clone)]
@@ -83,7 +82,7 @@ impl Voucher {
         let contents = self.to_bytes();
         let signature = key_pair.sign(StatementKind::Voucher, &contents);
         let envelope = Envelope { delegation: delegation.clone(), contents, signature };
-        let bytes = postcard::to_extend(&envelope, Vec::new()).expect(SERIALIZATION_CANNOT_FAIL);
+        let bytes = append_unversioned(&envelope, Vec::new());
         format!("{SIGNED_VOUCHER_PREFIX}{}", BASE64.encode(bytes))
     }
 
@@ -112,19 +111,18 @@ impl Voucher {
 
     fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = match &self.share_scope {
-            Some(share_scope) => postcard::to_extend(&(share_scope, self), vec![FORMAT_WITH_SHARE_SCOPE]),
-            None => postcard::to_extend(self, vec![FORMAT_WITHOUT_SHARE_SCOPE]),
-        }
-        .expect(SERIALIZATION_CANNOT_FAIL);
+            Some(share_scope) => append_unversioned(&(share_scope, self), vec![FORMAT_WITH_SHARE_SCOPE]),
+            None => append_unversioned(self, vec![FORMAT_WITHOUT_SHARE_SCOPE]),
+        };
 
         if let Identity::Session { role_id: id, .. } = &self.holder {
-            bytes = postcard::to_extend(id, bytes).expect(SERIALIZATION_CANNOT_FAIL);
+            bytes = append_unversioned(id, bytes);
         }
 
         if let Some(attributes) = &self.attributes {
-            bytes = postcard::to_extend(attributes, bytes).expect(SERIALIZATION_CANNOT_FAIL);
+            bytes = append_unversioned(attributes, bytes);
             if let Some(audit_subject) = &self.audit_subject {
-                bytes = postcard::to_extend(audit_subject, bytes).expect(SERIALIZATION_CANNOT_FAIL);
+                bytes = append_unversioned(audit_subject, bytes);
             }
         }
 
@@ -300,8 +298,7 @@ mod tests {
 
         // Older builds write vouchers without the role id. The last assertion checks that they can also decode a new
         // voucher.
-        let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE_SCOPE])
-            .expect("the voucher can be serialized");
+        let bytes = append_unversioned(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE_SCOPE]);
         let old_format_text =
             BASE64.encode(voucher_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
         assert_eq!(decrypt(&old_format_text), Some(role_voucher(None)));

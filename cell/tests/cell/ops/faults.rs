@@ -122,8 +122,8 @@ async fn inline_writes_are_rejected_only_while_disks_are_full() {
 
     let set_disk_capacity = async |bytes| {
         disks.iter().for_each(|disk| disk.set_capacity(bytes));
-        for n in 0..3 {
-            cell.nodes[n].exchange_peer_status().await;
+        for node in &cell.nodes[..3] {
+            node.exchange_peer_status().await;
         }
     };
 

@@ -1,8 +1,8 @@
 //! Checks the certificates for S3 clients before they are sent to the hosts.
 
+use bulkhead_service::tls::crypto_provider;
 use rustls::{
     client::verify_server_name,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
     sign::CertifiedKey,
@@ -19,7 +19,7 @@ pub fn check_pair(certificate: &str, key: &str) -> Result<(), (&'static str, &'s
 
     let mismatch =
         ("key", "the key does not match the certificate; the server's certificate must come first in its file");
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map(drop).map_err(|_| mismatch)
+    CertifiedKey::from_der(chain, key, &crypto_provider()).map(drop).map_err(|_| mismatch)
 }
 
 /// Returns whether the first certificate in a PEM text is valid for a host name.

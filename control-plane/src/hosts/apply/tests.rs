@@ -278,10 +278,7 @@ fn worker_role_encoding_is_stable() {
         lifetime_seconds: 9,
         worker,
     };
-    assert_eq!(
-        hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
-        "05016404617a2d6100000901010172"
-    );
+    assert_eq!(hex::encode(postcard::to_vec(&invite).expect("plain data")), "05016404617a2d6100000901010172");
 }
 
 #[tokio::test(start_paused = true)]

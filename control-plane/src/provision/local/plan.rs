@@ -33,18 +33,15 @@ pub fn plan_nodes(
         return Err(ProvisionError::NoPorts { needed, tried: PORTS_TRIED_MAX, base: port_base });
     }
 
-    let ports = free_ports.chunks_exact(LISTENERS_PER_NODE);
+    let (ports, _) = free_ports.as_chunks();
     let loopback = [Ipv4Addr::LOCALHOST.into()];
     let ip_addresses = if ip_addresses.is_empty() { &loopback[..] } else { ip_addresses }.iter().cycle();
-    let to_node = |(((number, az), ports), ip_address): (((u64, _), &[u16]), &IpAddr)| match *ports {
-        [s3, admin, peer] => {
-            let [s3, admin, peer] = [s3, admin, peer].map(|port| SocketAddr::new(*ip_address, port));
-            Some(CellNode { node: NodeId(number), az, s3, admin, peer })
-        }
-        _ => None,
+    let to_node = |(((number, az), ports), ip_address): (((u64, _), &[u16; LISTENERS_PER_NODE]), &IpAddr)| {
+        let [s3, admin, peer] = ports.map(|port| SocketAddr::new(*ip_address, port));
+        CellNode { node: NodeId(number), az, s3, admin, peer }
     };
 
-    Ok((1..).zip(azs).zip(ports).zip(ip_addresses).filter_map(to_node).collect())
+    Ok((1..).zip(azs).zip(ports).zip(ip_addresses).map(to_node).collect())
 }
 
 /// Plans one more node in `az`, on the first ports from `port_base` upward for which `is_free` returns true.

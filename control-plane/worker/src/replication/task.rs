@@ -296,7 +296,7 @@ impl Replicator {
             let (outcome, counter) = match &failure {
                 None => (Some(version.outcome), &mut report.completed),
                 Some(TransferFailure::Permanent(_)) => {
-                    (Some(ReplicationOutcome::Failed).filter(|_| !queue.is_failed_queue), &mut report.failed)
+                    ((!queue.is_failed_queue).then_some(ReplicationOutcome::Failed), &mut report.failed)
                 }
                 Some(TransferFailure::Transient(_)) => (None, &mut report.postponed),
             };

@@ -35,7 +35,7 @@ pub struct SecretFilter {
 impl SecretFilter {
     pub fn new(fingerprint: SecretFingerprint, latest_rekey: Option<&Rekey>) -> Self {
         let mut words = Box::new([0; WORDS_PER_SHARD]);
-        for position in fingerprint[1..].chunks_exact(2).take(BITS_PER_SECRET) {
+        for position in fingerprint[1..].as_chunks::<2>().0.iter().take(BITS_PER_SECRET) {
             words[usize::from(position[0]) % WORDS_PER_SHARD] |= 1 << (position[1] % 32);
         }
         Self { known_rekey_at: latest_rekey.map(|rekey| rekey.at).unwrap_or_default(), shard: fingerprint[0], words }

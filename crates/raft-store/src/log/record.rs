@@ -88,7 +88,7 @@ impl Encode for LogPayload {
             EntryPayload::Blank => encode_body(&mut writer, KIND_BLANK, &[]),
             EntryPayload::Normal(command) => encode_body(&mut writer, KIND_COMMAND, &command.0),
             EntryPayload::Membership(membership) => {
-                let body = postcard::to_stdvec(membership).map_err(io::Error::other)?;
+                let body = postcard::to_vec(membership).map_err(io::Error::other)?;
                 encode_body(&mut writer, KIND_MEMBERSHIP, &body)
             }
         }
@@ -123,7 +123,7 @@ impl Decode for LogPayload {
 }
 
 fn decode_membership(body: &[u8]) -> Result<Membership, io::Error> {
-    postcard::from_bytes(body).map_err(|error| invalid_data(format!("a membership does not decode: {error}")))
+    postcard::from_bytes(body).map_err(|error| invalid_data(format!("a membership does not decode: {error:?}")))
 }
 
 fn encode_body<W: Write>(writer: &mut W, kind: u8, body: &[u8]) -> Result<usize, io::Error> {

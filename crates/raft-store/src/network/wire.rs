@@ -1,8 +1,10 @@
 //! The encoding of request and response bodies between peers: one version byte, followed by the message in postcard
 //! format.
 
+use crate::record::BodyError;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::convert::Infallible;
 
 /// The protocol version. A node rejects any other version with an explicit error, and the caller retries later. Nodes
 /// are upgraded one at a time, so a version mismatch must be distinguishable from a lost message.
@@ -11,8 +13,10 @@ const VERSION: u8 = 1;
 /// The reason why a body could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("the body does not decode: {0}")]
-    Postcard(#[from] postcard::Error),
+    #[error("the message does not encode: {0}")]
+    Encode(#[from] postcard::SerializerError<Infallible, Infallible>),
+    #[error("the body does not decode: {0:?}")]
+    Decode(#[from] BodyError),
     #[error("the body is version {0}, not {VERSION}")]
     UnsupportedVersion(u8),
     #[error("the body is empty")]
@@ -29,7 +33,7 @@ pub(crate) enum ProposeResponse {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, WireError> {
-    Ok(postcard::to_extend(message, vec![VERSION])?.into())
+    Ok(postcard::serialize_with_flavor(message, vec![VERSION])?.into())
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {

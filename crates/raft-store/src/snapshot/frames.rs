@@ -84,7 +84,7 @@ pub(crate) enum TransferReply {
 impl CheckpointHeader {
     /// Encodes the header with its prefix.
     pub fn encode(&self) -> io::Result<Bytes> {
-        let header = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        let header = postcard::to_vec(self).map_err(io::Error::other)?;
         let length = u32::try_from(header.len()).map_err(io::Error::other)?;
         let mut out = vec![STREAM_VERSION];
         out.extend_from_slice(&length.to_be_bytes());
@@ -107,7 +107,8 @@ impl CheckpointHeader {
 
     /// Decodes and checks a header.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let header: Self = postcard::from_bytes(bytes).map_err(io::Error::other)?;
+        let header: Self = postcard::from_bytes(bytes)
+            .map_err(|error| io::Error::other(format!("a snapshot header does not decode: {error:?}")))?;
         header.validate_file_list().map(|()| header)
     }
 

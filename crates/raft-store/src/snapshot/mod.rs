@@ -236,7 +236,7 @@ impl Checkpoints {
 }
 
 fn write_meta_and_sync(dir: &Path, applied_state: &AppliedState) -> io::Result<()> {
-    let meta = postcard::to_extend(applied_state, vec![META_V1]).map_err(io::Error::other)?;
+    let meta = postcard::serialize_with_flavor(applied_state, vec![META_V1]).map_err(io::Error::other)?;
     fs::write(dir.join(META_FILE), meta)?;
     files::sync_tree(dir)
 }

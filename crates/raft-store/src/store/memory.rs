@@ -107,7 +107,7 @@ impl MemoryDatabase {
     }
 
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        let state = postcard::to_stdvec(&*self.snapshot()).map_err(|error| corrupt(error.to_string()))?;
+        let state = postcard::to_vec(&*self.snapshot()).map_err(|error| corrupt(error.to_string()))?;
         fs::create_dir(dir).and_then(|()| fs::write(dir.join(STATE_FILE), state)).map_err(|error| io_error(dir, &error))
     }
 
@@ -135,7 +135,7 @@ impl MemoryDatabase {
 
 fn load_checkpoint(dir: &Path) -> Result<MemoryStore, StoreError> {
     let bytes = fs::read(dir.join(STATE_FILE)).map_err(|error| io_error(dir, &error))?;
-    postcard::from_bytes(&bytes).map_err(|error| corrupt(error.to_string()))
+    postcard::from_bytes(&bytes).map_err(|error| corrupt(format!("{error:?}")))
 }
 
 fn read_applied_state_from(store: &MemoryStore) -> Result<AppliedState, StoreError> {

@@ -317,13 +317,14 @@ fn read_applied_state(db: &DB, map_error: &dyn Fn(rocksdb::Error) -> StoreError)
 }
 
 pub(super) fn encode(value: &impl serde::Serialize) -> Result<Vec<u8>, StoreError> {
-    postcard::to_extend(value, vec![INTERNAL_FORMAT_V1]).map_err(|error| StoreError::Store(error.to_string()))
+    postcard::serialize_with_flavor(value, vec![INTERNAL_FORMAT_V1])
+        .map_err(|error| StoreError::Store(error.to_string()))
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(subject: &'static str, bytes: &[u8]) -> Result<T, StoreError> {
     let corrupt = |reason: String| StoreError::Corrupt { subject, reason };
     match bytes.split_first() {
-        Some((&INTERNAL_FORMAT_V1, rest)) => postcard::from_bytes(rest).map_err(|error| corrupt(error.to_string())),
+        Some((&INTERNAL_FORMAT_V1, rest)) => postcard::from_bytes(rest).map_err(|error| corrupt(format!("{error:?}"))),
         Some((version, _)) => Err(corrupt(format!("version {version} is not supported"))),
         None => Err(corrupt("it is empty".into())),
     }

@@ -291,6 +291,7 @@ struct PooledConnection<B: PoolRequestBody> {
 }
 
 impl<B: PoolRequestBody> PooledConnection<B> {
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request in its error")]
     async fn send(&mut self, request: Request<B>) -> Result<Response<Incoming>, TrySendError<Request<B>>> {
         let mut response = pin!(self.sender.try_send_request(request));
         let wake_proxy = Arc::clone(&self.wake_proxy);

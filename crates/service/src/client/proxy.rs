@@ -54,8 +54,10 @@ impl Proxy {
             return None;
         }
 
-        let proxied_destinations = Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build();
-        let proxy_server = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://any.invalid"));
+        let proxied_destinations =
+            Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build_lossy();
+        let proxy_server =
+            Matcher::builder().https(url).build_lossy().intercept(&Uri::from_static("https://any.invalid"));
         // Check that the parsed host is the last part of the URL. With an unencoded `@` or `/` in the password, a part
         // of the password would be mistaken for the host.
         let address = url.rsplit(['@', '/']).find(|part| !part.is_empty());

@@ -236,6 +236,8 @@ pub(crate) fn client_config_with_no_roots() -> ClientConfig {
         .with_no_client_auth()
 }
 
-fn crypto_provider() -> Arc<CryptoProvider> {
+/// Returns the cryptography that all TLS connections use.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is faster than aws-lc-rs (ADR 0038)")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -10,7 +10,7 @@ use bulkhead_service::{
     client::{Client, ClientError},
     env::Clock,
     http::{ListenerOptions, ServerHandle, serve},
-    tls::{MutualTls, TlsConfig, TransportSecurity},
+    tls::{MutualTls, TlsConfig, TransportSecurity, crypto_provider},
 };
 use http::Method;
 use rcgen::{
@@ -29,7 +29,6 @@ use tokio_rustls::{
     TlsConnector,
     rustls::{
         ClientConfig, RootCertStore,
-        crypto::ring,
         pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     },
 };
@@ -140,7 +139,7 @@ async fn only_clients_with_a_certificate_from_the_ca_are_served() {
 fn client_without_trusted_certificate(test_ca: &TestCa, identity: Option<&TlsConfig>) -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(test_ca.ca.der().to_vec())).expect("a CA");
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_root_certificates(roots);

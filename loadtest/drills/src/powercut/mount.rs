@@ -5,9 +5,10 @@ use super::{InodeNumber, PowerCutLosses, Volume, volume::InodeAttributes};
 use crate::limits::UNMOUNT_TIMEOUT;
 use bulkhead_loadtest::clock;
 use fuser::{
-    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext,
+    SetAttr, WriteFlags,
 };
 use parking_lot::Mutex;
 use rustix::mount::UnmountFlags;
@@ -17,7 +18,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 /// How long the kernel may cache attributes. This can be long because all changes go through the kernel.
@@ -65,13 +66,9 @@ impl Mount {
         retry_unmount.await;
         last_result?;
         if let Some(session) = self.session.take() {
-            if !clock::wait_until(UNMOUNT_TIMEOUT, async || session.guard.is_finished()).await {
-                let reason = format!("{} is unmounted, but its FUSE session did not end", self.mount_point.display());
-                return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
-            }
             // A forced unmount aborts the session if the kernel is passing it a request at that moment.
             let is_aborted = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionAborted;
-            session.join().or_else(|error| if is_aborted(&error) { Ok(()) } else { Err(error) })?;
+            session.umount_and_join().or_else(|error| if is_aborted(&error) { Ok(()) } else { Err(error) })?;
         }
 
         let losses = self.volume.lock().cut_power()?;
@@ -193,8 +190,8 @@ fn reply_attributes(reply: ReplyAttr, result: Result<InodeAttributes, rustix::io
     }
 }
 
-fn permissions(mode: u32, umask: u32) -> u16 {
-    (mode & !umask & 0o7777) as u16
+fn permissions(mode: Mode, umask: Mode) -> u16 {
+    mode.difference(umask).bits()
 }
 
 impl Filesystem for FuseHandler {
@@ -211,29 +208,30 @@ impl Filesystem for FuseHandler {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut volume = self.volume.lock();
-        if let Some(mode) = mode {
-            volume.set_mode(ino.0, permissions(mode, 0));
+        if let Some(mode) = changes.mode {
+            volume.set_mode(ino.0, mode.bits());
         }
-        let resize_result = size.map_or(Ok(()), |size| volume.set_len(ino.0, size));
+        let resize_result = changes.size.map_or(Ok(()), |size| volume.set_len(ino.0, size));
         reply_attributes(reply, resize_result.and_then(|()| volume.attributes(ino.0)));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let mut volume = self.volume.lock();
         reply_entry(reply, to_utf8(name).and_then(|name| volume.mkdir(parent.0, name, permissions(mode, umask))));
     }
@@ -256,6 +254,7 @@ impl Filesystem for FuseHandler {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let may_replace = flags.is_empty();
@@ -275,7 +274,7 @@ impl Filesystem for FuseHandler {
         reply_entry(reply, to_utf8(newname).and_then(|name| volume.link(ino.0, newparent.0, name)));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         match self.volume.lock().open(ino.0) {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO),
             Err(error) => reply.error(to_fuse_errno(error)),
@@ -287,9 +286,12 @@ impl Filesystem for FuseHandler {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _flags: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mut volume = self.volume.lock();
@@ -426,17 +428,15 @@ impl Filesystem for FuseHandler {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        const KEEP_SIZE: i32 = 1;
-        const PUNCH_HOLE: i32 = 2;
-        const ZERO_RANGE: i32 = 16;
+        let keeps_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
 
         let mut volume = self.volume.lock();
-        let result = match mode {
-            0 | KEEP_SIZE => volume.fallocate(ino.0, offset, length, mode == KEEP_SIZE),
-            mode if mode == PUNCH_HOLE | KEEP_SIZE || mode == ZERO_RANGE | KEEP_SIZE => {
+        let result = match mode.difference(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
+            operation if operation.is_empty() => volume.fallocate(ino.0, offset, length, keeps_size),
+            FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE if keeps_size => {
                 volume.zero_range(ino.0, offset, length)
             }
             _ => Err(rustix::io::Errno::OPNOTSUPP),

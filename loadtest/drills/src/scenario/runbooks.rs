@@ -134,7 +134,7 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
 async fn write_continuously(target: &Arc<S3Target>) -> anyhow::Result<Infallible> {
     const WRITE_INTERVAL: Duration = Duration::from_millis(50);
     let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
-    for version in 1.. {
+    for version in 1..=u64::MAX {
         let put = PutRequest::with_generated_content("runbooks", "key", version, 64 << 10);
         session.put(&put).await;
         tokio::time::sleep(WRITE_INTERVAL).await;

@@ -318,8 +318,8 @@ async fn chain_is_confirmed_only_with_all_sampled_chunks() {
 
         let send = async |index: usize, chunk| client.call(&Call::Scan(ScanCall::Chunk(wanted[index], chunk))).await;
         assert_eq!(send(2, with_other_bytes(&fixture.chunks[2])).await, Ok(ScanResponse::Altered));
-        for index in 0..sent_chunks {
-            assert_eq!(send(index, fixture.chunks[index].clone()).await, Ok(ScanResponse::Authentic(Vec::new())));
+        for (index, chunk) in fixture.chunks[..sent_chunks].iter().enumerate() {
+            assert_eq!(send(index, chunk.clone()).await, Ok(ScanResponse::Authentic(Vec::new())));
         }
         assert_eq!(fixture.finish().await.is_some(), sent_chunks == 3);
     }

@@ -138,7 +138,7 @@ fn build_delete_requests(bucket: &str, listing: &[u8]) -> Option<Vec<Request>> {
 /// Returns the error message if a response rejects a deletion because of object lock. The message must be examined,
 /// because the error code is the same as for an invalid access key.
 fn object_lock_message(status: StatusCode, body: &[u8]) -> Option<String> {
-    let message = Some(responses::parse_error(body).message).filter(|_| status == StatusCode::FORBIDDEN);
+    let message = (status == StatusCode::FORBIDDEN).then(|| responses::parse_error(body).message);
     message.filter(|message| error_text::is_object_lock_denial(message))
 }
 

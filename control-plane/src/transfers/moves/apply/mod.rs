@@ -371,7 +371,7 @@ pub fn end_superseded_move(
             None => CopyRecord { state: CopyState::Stale, last_error: Some(DIRECTORY_RESTORED_REASON.into()), ..copy },
         };
 
-        changes.put_or_delete_account_copy(id, &cell, Some(&stale_copy).filter(|_| cell != *current_cell))?;
+        changes.put_or_delete_account_copy(id, &cell, (cell != *current_cell).then_some(&stale_copy))?;
         freed_reservations.extend((cell == *current_cell).then_some((cell, ResourceAmounts::default())));
     }
 
