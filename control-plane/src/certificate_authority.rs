@@ -32,7 +32,7 @@ pub struct CertificateAndKey {
 /// # Errors
 /// Fails if a key cannot be generated.
 pub fn create_ca(days: u32, clock: &Clock) -> Result<CertificateAndKey, Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok(CertificateAndKey { certificate: ca_params(days, clock)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
@@ -56,7 +56,7 @@ pub fn issue_with_role(
     days: u32,
     clock: &Clock,
 ) -> Result<CertificateAndKey, Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok(CertificateAndKey { certificate: sign(ca_key, subject, hosts, &key, days, clock)?, key: key.serialize_pem() })
 }
 

@@ -203,12 +203,13 @@ mod tests {
 
     #[test]
     fn request_proves_only_its_own_key_and_address() {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let request = || CertificateRequest::new(&Role::Router, [10, 0, 0, 1].into(), &key).expect("signed");
         assert_eq!(request().proven_key().as_deref(), Some(key.public_key_raw()));
         assert_ne!(request().signature, request().signature);
 
-        let public_key = hex::encode(KeyPair::generate().expect("a key").public_key_raw());
+        let public_key =
+            hex::encode(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").public_key_raw());
         assert_eq!(CertificateRequest { public_key, ..request() }.proven_key(), None);
         assert_eq!(CertificateRequest { address: [10, 0, 0, 2].into(), ..request() }.proven_key(), None);
     }

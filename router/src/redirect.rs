@@ -59,7 +59,7 @@ fn redirect_location(headers: &HeaderMap, uri: &Uri, port: u16) -> Option<Header
     let host = without_port(headers.get(header::HOST)?.to_str().ok().filter(|host| !host.is_empty())?);
     let port = if port == HTTPS_PORT { String::new() } else { format!(":{port}") };
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    HeaderValue::try_from(format!("https://{host}{port}{target}")).ok()
+    HeaderValue::from_bytes(format!("https://{host}{port}{target}").as_bytes()).ok()
 }
 
 #[cfg(test)]

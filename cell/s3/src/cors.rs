@@ -114,7 +114,7 @@ fn response_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
     let allows_any_origin = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     let mut headers = HeaderMap::new();
     let mut insert_header = |name: HeaderName, value: String| {
-        if let Ok(value) = HeaderValue::try_from(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
     };

@@ -184,8 +184,8 @@ impl Error {
 
     /// Adds a header. An invalid value is omitted, because clients do not depend on these headers.
     #[must_use]
-    pub fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {
-        if let Ok(value) = value.try_into() {
+    pub fn with_header(mut self, name: HeaderName, value: impl AsRef<[u8]>) -> Self {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_ref()) {
             self.headers.push((name, value));
         }
         self
@@ -212,7 +212,7 @@ impl Error {
     /// Tells the client after how many seconds to retry.
     #[must_use]
     pub fn with_retry_after(self, seconds: u64) -> Self {
-        self.with_header(header::RETRY_AFTER, HeaderValue::from(seconds))
+        self.with_header(header::RETRY_AFTER, seconds.to_string())
     }
 
     /// Sets [`headers::REJECTED_COUNT`], which tells the router to count this rejection as `request_count` rejected
@@ -220,7 +220,7 @@ impl Error {
     /// than 1.
     #[must_use]
     pub fn with_rejection_count(self, request_count: u64) -> Self {
-        self.with_header(HeaderName::from_static(headers::REJECTED_COUNT), HeaderValue::from(request_count))
+        self.with_header(HeaderName::from_static(headers::REJECTED_COUNT), request_count.to_string())
     }
 }
 

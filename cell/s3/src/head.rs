@@ -88,7 +88,7 @@ impl RequestHead {
             let invalid =
                 || Error::new(Code::InvalidArgument, format!("The query parameter {name} is not a valid header."));
             let header = HeaderName::try_from(&name).map_err(|_| invalid())?;
-            let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
 
             // If the request also has a header of this name, keep the header's value. The signature covers the header
             // as well as the parameter.

@@ -56,8 +56,8 @@ impl Reply {
 
     /// Adds a header. An invalid value is omitted, because clients can manage without the header.
     #[must_use]
-    pub fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {
-        if let Ok(value) = value.try_into() {
+    pub fn with_header(mut self, name: HeaderName, value: impl AsRef<[u8]>) -> Self {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_ref()) {
             self.headers.insert(name, value);
         }
         self

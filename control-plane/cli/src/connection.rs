@@ -392,8 +392,8 @@ impl Connection {
     /// next address only if the previous node certainly did not execute it. All attempts use the same idempotency key.
     async fn send_to_any_node(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let idempotency_key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
-        let idempotency_key =
-            HeaderValue::try_from(idempotency_key).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
+        let idempotency_key = HeaderValue::from_bytes(idempotency_key.as_bytes())
+            .map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
         let start_index = self.preferred_index.load(Ordering::Relaxed);
         let mut last_error = ClientError::Unreachable("no address is configured".into());
 

@@ -26,7 +26,10 @@ pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<()
     let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &Clock::system())?;
     write_atomically(&host_dir.mutual_tls_files().ca, &ca.certificate)?;
     write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
-    write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+    write_atomically(
+        &host_dir.secret_file(FleetSecret::AcmeKey),
+        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+    )?;
 
     // The processes of a new fleet have certificates with roles, and need no machine token.
     write_if_missing(&host_dir.secret_file(FleetSecret::MachineToken), || SecretFile::default().to_text())?;

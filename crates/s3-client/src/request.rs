@@ -222,6 +222,14 @@ mod tests {
     }
 
     #[test]
+    fn header_that_is_not_ascii_is_sent_unchanged() {
+        let signer = Signer { region: "auto".into(), access_key_id: "id".into(), secret_access_key: "secret".into() };
+        let request = Request::new(Method::PUT, "b", "k").header("content-disposition", "inline; filename=Müller");
+        let headers = request.signed_headers(&signer, "s3.test", Timestamp(0)).expect("valid");
+        assert_eq!(headers["content-disposition"], "inline; filename=Müller");
+    }
+
+    #[test]
     fn sts_request_signs_its_service_and_session_token() {
         let request = Request::sts("Action=RevokeSession").session_token(Some("token".into()));
 

@@ -96,8 +96,8 @@ impl Signer {
         signed_headers.push(("authorization", key.authorization(&request)));
 
         let to_header = |(name, value): (&str, String)| {
-            let mut value =
-                HeaderValue::try_from(value).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
+            let mut value = HeaderValue::from_bytes(value.as_bytes())
+                .map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             value.set_sensitive(name == header::AUTHORIZATION.as_str());
             let name = HeaderName::try_from(name).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             Ok((name, value))

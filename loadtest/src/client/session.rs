@@ -334,7 +334,8 @@ impl Session {
         }
 
         for (name, value) in &raw_request.headers {
-            let value = HeaderValue::from_str(value).expect("header values are made of printable ASCII by this crate");
+            let value =
+                HeaderValue::from_bytes(value.as_bytes()).expect("this crate puts no control characters in headers");
             request = request.header(HeaderName::from_static(name), value);
         }
         request.body(raw_request.payload).expect("path and header values are encoded by this crate")

@@ -106,7 +106,7 @@ impl CaClient {
         let status = order.poll_ready(&poll_policy).await.with_context(failure_message)?;
         ensure!(status == OrderStatus::Ready, failure_message());
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(names.clone())?;
         params.distinguished_name = DistinguishedName::new();
         order.finalize_csr(params.serialize_request(&key)?.der()).await?;

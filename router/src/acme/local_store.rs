@@ -92,7 +92,7 @@ impl LocalStore {
 
 /// Returns a self-signed certificate and its key, to serve until a real one arrives.
 pub fn self_signed_pem(names: Vec<String>, expires_at: Timestamp) -> anyhow::Result<String> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(names)?;
     params.not_after = SystemTime::from(expires_at).into();
     Ok(format!("{}\n{}", params.self_signed(&key)?.pem(), key.serialize_pem()))

@@ -176,7 +176,7 @@ async fn send(
 }
 
 fn sensitive_header(text: &str) -> Result<HeaderValue, RouterError> {
-    let mut value = HeaderValue::try_from(text)
+    let mut value = HeaderValue::from_bytes(text.as_bytes())
         .map_err(|_| RouterError::Malformed("The credentials contain invalid characters."))?;
     value.set_sensitive(true);
     Ok(value)

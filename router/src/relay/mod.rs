@@ -59,7 +59,7 @@ impl RelayEnvelope {
         let mut set = |name: &'static str, text: &str| {
             header_map.insert(
                 name,
-                HeaderValue::from_str(text).expect("paths, queries and ids contain no control characters"),
+                HeaderValue::from_bytes(text.as_bytes()).expect("paths, queries and ids contain no control characters"),
             );
         };
 

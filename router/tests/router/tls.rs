@@ -21,7 +21,7 @@ use tokio_rustls::{
 
 /// Writes a certificate for `localhost`.
 pub fn write_certificate(dir: &Path) -> TlsFiles {
-    let key = KeyPair::generate().expect("randomness");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
     let self_signed =
         CertificateParams::new(vec!["localhost".to_owned()]).expect("a name").self_signed(&key).expect("made");
     let files = TlsFiles { certificate: dir.join("s3.crt"), key: dir.join("s3.key") };

@@ -14,8 +14,8 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     // S3 has no headers for bucket usage. The `x-rgw-` headers are the ones that Ceph RGW sends; the other two are
     // Bulkhead's own.
     Ok(reply
-        .with_header(HeaderName::from_static("x-rgw-bytes-used"), usage.bytes)
-        .with_header(HeaderName::from_static("x-rgw-object-count"), usage.objects)
-        .with_header(HeaderName::from_static(headers::LOGICAL_BYTES), sizes.logical_bytes)
-        .with_header(HeaderName::from_static(headers::STORED_BYTES), sizes.stored_bytes))
+        .with_header(HeaderName::from_static("x-rgw-bytes-used"), usage.bytes.to_string())
+        .with_header(HeaderName::from_static("x-rgw-object-count"), usage.objects.to_string())
+        .with_header(HeaderName::from_static(headers::LOGICAL_BYTES), sizes.logical_bytes.to_string())
+        .with_header(HeaderName::from_static(headers::STORED_BYTES), sizes.stored_bytes.to_string()))
 }

@@ -100,7 +100,7 @@ impl ReadResult {
 
         let headers = object_headers(&self.metadata, optional_headers, request_head)?;
         let reply = Reply { status: StatusCode::OK, headers, content: self.content };
-        let reply = reply.with_header(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));
+        let reply = reply.with_header(header::CONTENT_LENGTH, self.len.to_string());
         let Some(range) = self.range.filter(|range| !range.is_empty()) else { return Ok(reply) };
         let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, self.metadata.len);
         Ok(Reply { status: StatusCode::PARTIAL_CONTENT, ..reply.with_header(header::CONTENT_RANGE, content_range) })

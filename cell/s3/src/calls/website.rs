@@ -159,7 +159,8 @@ fn non_empty_child_text(element: &Element, name: &str) -> Result<Option<String>,
 /// Parses `HostName`: a host with an optional port, for use in the `Location` header.
 fn parse_host(element: &Element) -> Result<Option<String>, Error> {
     let host = non_empty_child_text(element, "HostName")?;
-    let is_host = |host: &String| HeaderValue::try_from(host).is_ok() && !host.contains(['/', '?', '#', '@', ' ']);
+    let is_host =
+        |host: &String| HeaderValue::from_bytes(host.as_bytes()).is_ok() && !host.contains(['/', '?', '#', '@', ' ']);
     match host.as_ref().filter(|host| !is_host(host)) {
         Some(host) => Err(invalid_request(&format!("HostName {host:?} is not a host name."))),
         None => Ok(host),

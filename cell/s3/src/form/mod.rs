@@ -133,7 +133,7 @@ pub async fn read(cx: &mut RequestContext) -> Result<Option<RequestSignature>, E
         let Some((name, value)) = field_to_header(name, value)? else { continue };
         let invalid_field =
             || Error::new(Code::InvalidArgument, format!("The form field {name} is not a valid header."));
-        let value = HeaderValue::try_from(value).map_err(|_| invalid_field())?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid_field())?;
         head.headers.insert(HeaderName::try_from(name).map_err(|_| invalid_field())?, value);
     }
 

@@ -38,7 +38,7 @@ impl Fixture {
         let fixture =
             Self { dir: tempfile::tempdir().expect("a directory"), hosts: CurrentHosts::unconfigured(), target: None };
         for name in ["s3", "other"] {
-            let key = rcgen::KeyPair::generate().expect("a key");
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
             let parameters = rcgen::CertificateParams::new(vec![format!("{name}.example.org")]).expect("a valid name");
             fixture.write(&format!("{name}.crt"), &parameters.self_signed(&key).expect("a certificate").pem());
             fixture.write(&format!("{name}.key"), &key.serialize_pem());

@@ -210,7 +210,7 @@ pub fn load_or_create_credentials(host_dir: &HostDir, name: &HostName) -> Result
     let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::generate_token(&Rng::from_os())));
     write_atomically(&host_dir.token_file(), &token)?;
     let key_file = host_dir.mutual_tls_files().key;
-    let new_key = KeyPair::generate()?.serialize_pem();
+    let new_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
     write_if_missing(&key_file, || new_key)?;
     Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&key_file).map_err(io_error_at(&key_file))?)?))
 }

@@ -71,7 +71,7 @@ impl Request {
         let text = read_text(&self.out.join("tls.pem"))?.unwrap_or_default();
         Ok(match text.find("-----BEGIN PRIVATE KEY-----") {
             Some(start) => KeyPair::from_pem(text.split_at(start).1)?,
-            None => KeyPair::generate()?,
+            None => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
         })
     }
 

@@ -111,8 +111,8 @@ impl<B: PoolRequestBody> Pool<B> {
         *request.uri_mut() = uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
 
         if let Entry::Vacant(host_header) = request.headers_mut().entry(header::HOST) {
-            let value =
-                HeaderValue::from_str(address.as_str()).map_err(|error| PoolError::Unreachable(error.into()))?;
+            let value = HeaderValue::from_bytes(address.as_str().as_bytes())
+                .map_err(|error| PoolError::Unreachable(error.into()))?;
             host_header.insert(value);
         }
 

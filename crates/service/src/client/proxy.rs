@@ -48,12 +48,11 @@ impl Proxy {
     }
 
     fn new(url: &str, no_proxy: &str) -> Option<Self> {
-        // Handle `*` here, because the matcher does not apply it to IP addresses. The matcher does not support
-        // `*.example.org` either, so that is rewritten to `.example.org` below.
         if url.is_empty() || no_proxy.split(',').any(|entry| entry.trim() == "*") {
             return None;
         }
 
+        // The matcher does not support `*.example.org`, so that is rewritten to `.example.org`.
         let proxied_destinations =
             Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build_lossy();
         let proxy_server =

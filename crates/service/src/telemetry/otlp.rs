@@ -49,7 +49,7 @@ fn read_headers(file: &Path) -> Result<HeaderMap, TelemetryError> {
     let text = fs::read_to_string(file).map_err(|error| file_error(error.to_string()))?;
     let parse_header = |line: &str| {
         let (name, value) = line.split_once(':')?;
-        let mut value = HeaderValue::try_from(value.trim()).ok()?;
+        let mut value = HeaderValue::from_bytes(value.trim().as_bytes()).ok()?;
         value.set_sensitive(true);
         Some((HeaderName::try_from(name.trim()).ok()?, value))
     };

@@ -94,7 +94,8 @@ mod tests {
     fn generate_ca() -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        CertifiedIssuer::self_signed(params, KeyPair::generate().expect("randomness")).expect("signed")
+        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness"))
+            .expect("signed")
     }
 
     #[test]
@@ -107,7 +108,9 @@ mod tests {
         let accepts =
             |signer: &CertifiedIssuer<'_, KeyPair>, presented_ca: &CertifiedIssuer<'_, KeyPair>, server_name: &str| {
                 let params = CertificateParams::new(["10.0.0.1".to_owned()]).expect("an address");
-                let leaf = params.signed_by(&KeyPair::generate().expect("randomness"), signer).expect("signed");
+                let leaf = params
+                    .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness"), signer)
+                    .expect("signed");
                 let name = ServerName::try_from(server_name).expect("an address");
                 let now = UnixTime::now();
                 verifier.verify_server_cert(leaf.der(), &[presented_ca.der().clone()], &name, &[], now).is_ok()

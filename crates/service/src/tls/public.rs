@@ -173,7 +173,7 @@ mod tests {
 
     /// Writes a self-signed certificate for `names`.
     fn write_certificate(dir: &Path, file_stem: &str, names: &[&str]) -> TlsFiles {
-        let key = KeyPair::generate().expect("randomness");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let certificate = CertificateParams::new(names).expect("names").self_signed(&key).expect("a certificate");
         let files =

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn reissued_certificate_differs_only_in_dates_and_serial_number() {
-        let key = KeyPair::generate().expect("randomness");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
         let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
         params.not_before = date_time_ymd(2025, 12, 1);
         params.not_after = date_time_ymd(2026, 3, 1);
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn start_dates_before_1970_count_as_1970() {
-        let key = KeyPair::generate().expect("randomness");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
         for (year, expected) in [(1, 0), (1949, 0), (1950, 0), (1969, 0), (1970, 0), (1971, 31_536_000_000)] {
             let mut params = CertificateParams::default();
             params.not_before = date_time_ymd(year, 1, 1);
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn authority_key_id_and_serial_are_returned_without_der_headers() {
-        let key = KeyPair::generate().expect("randomness");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
         let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
         params.serial_number = Some(vec![0x87, 0x65].into());
         params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1, 2, 3]);

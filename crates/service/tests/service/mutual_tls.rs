@@ -46,7 +46,9 @@ impl TestCa {
     pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
+        let ca =
+            CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
+                .expect("a CA");
         let dir = tempfile::tempdir().expect("a temporary directory");
         fs::write(dir.path().join("ca.pem"), ca.pem()).expect("writable");
         Self { dir, ca }
@@ -70,7 +72,7 @@ impl TestCa {
     }
 
     fn issue_with_params(&self, name: &str, params: CertificateParams) -> TlsConfig {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let leaf = params.signed_by(&key, &self.ca).expect("a certificate");
         let certificate = self.file(&format!("{name}.crt.pem"));
         let key_file = self.file(&format!("{name}.key.pem"));

@@ -267,7 +267,7 @@ impl VaultClient {
             self.tasks.run_blocking_work(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);
         let token = token.flatten().map_err(|reason| format!("{} cannot be read: {reason}", token_file.display()))?;
         let invalid_token_error = |_| format!("{} must contain the token on a single line", token_file.display());
-        let mut token = HeaderValue::try_from(without_bom(&token).trim()).map_err(invalid_token_error)?;
+        let mut token = HeaderValue::from_bytes(without_bom(&token).trim().as_bytes()).map_err(invalid_token_error)?;
         token.set_sensitive(true);
 
         let mut request = Request::post(uri)
@@ -276,7 +276,7 @@ impl VaultClient {
             .header(header::CONTENT_TYPE, "application/json");
 
         if let Some(namespace) = namespace {
-            request = request.header("x-vault-namespace", namespace);
+            request = request.header("x-vault-namespace", namespace.as_bytes());
         }
         request
             .body(client::full_body(body.to_owned()))

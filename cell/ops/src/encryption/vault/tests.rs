@@ -75,7 +75,7 @@ fn status(status: u16) -> ScriptedResponse {
 }
 
 fn header_map(name: header::HeaderName, value: &str) -> HeaderMap {
-    [(name, HeaderValue::from_str(value).expect("a header value"))].into_iter().collect()
+    [(name, HeaderValue::try_from(value).expect("a header value"))].into_iter().collect()
 }
 
 #[tokio::test]
