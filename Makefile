@@ -22,6 +22,8 @@ BIN := $(CARGO_TARGET_DIR)/debug
 BULKHEAD := $(BIN)/bulkhead
 LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
+# Cargo does not use the job server of make. Without this, it warns that it cannot connect to it.
+export CARGO_MAKEFLAGS :=
 
 # The test build shares the compiled dependencies, but does not replace the optimised programs in BIN.
 TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/test
