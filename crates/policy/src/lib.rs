@@ -1,6 +1,11 @@
 //! Parses, validates and evaluates IAM policies.
 //!
 //! This crate uses no I/O or clock. The caller supplies the request's values for condition keys.
+//!
+//! The state machine of a cell's index calls this crate, so replicas that run different builds diverge if it changes one
+//! of these results: whether a bucket, queue or topic policy is valid, whether a queue or topic policy allows a delivery,
+//! [`Operator::parse`], [`parse_date`] and [`restore_point_tags`]. `tests/index_results.txt` pins them as release 0.1.0
+//! computed them. A change requires a new index format, and the old result until the cell has that format.
 
 mod action;
 mod condition;
