@@ -13,6 +13,8 @@ pytest_plugins = ["support.workspace", "support.schedule", "support.report", "su
 
 from support import shared_fleet
 from support.fleet import Fleet
+from support.hosts import Hosts
+from support.network import private_network
 from support.standalone import Server
 from support.workspace import programs_directory
 
@@ -63,6 +65,23 @@ def server(request, programs, scratch):
     if not request.node.get_closest_marker("unstarted"):
         server.start()
     return server
+
+
+@pytest.fixture
+def network(scratch):
+    """Moves the test to a private network. List it, or `hosts`, before the fixtures that start servers."""
+    with private_network():
+        yield
+
+
+@pytest.fixture
+def hosts(request, programs, network):
+    """A fleet on three hosts, which is running unless the test is marked `unstarted`."""
+    hosts = Hosts(programs)
+    request.addfinalizer(hosts.down)
+    if not request.node.get_closest_marker("unstarted"):
+        hosts.copy_new_fleet()
+    return hosts
 
 
 @pytest.fixture

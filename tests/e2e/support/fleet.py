@@ -250,9 +250,13 @@ class Fleet:
         """The last warnings and errors of each process."""
         return "\n".join(f"{log}: {line}" for log in find_logs(self.data) for line in last_warnings(log))
 
+    def command_prefix(self):
+        """The words that make a command run on the fleet's machine."""
+        return []
+
     def run(self, *words, check=True, env=None):
         """Runs `bulkhead`. Returns the finished process, whose `output` has both of its streams."""
-        command = [f"{self.programs}/bulkhead", "--data", self.data, *map(str, words)]
+        command = [*self.command_prefix(), f"{self.programs}/bulkhead", "--data", self.data, *map(str, words)]
         env = os.environ | {"PATH": self.programs + os.pathsep + os.environ["PATH"]} | self.env | (env or {})
         streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         done = subprocess.run(command, check=False, env=env, cwd=self.dir, timeout=2 * DEADLINE_SECONDS, **streams)
