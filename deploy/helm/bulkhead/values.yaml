@@ -45,7 +45,8 @@ standalone:
 fleet:
   # Each additional pod in the three AZs leads to another cell.
   replicasPerAz: 1
-  # Three values of the node label `zoneLabel`. Default: pods of different AZs never share a node.
+  # Three values of the node label `zoneLabel`. Default: pods of different AZs never share a node, and go to different
+  # zones if the nodes have zones with room.
   zones: []
   zoneLabel: topology.kubernetes.io/zone
   region: us-east-1
@@ -68,9 +69,11 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Serves HTTPS on port 9443, in addition to HTTP on port 9000. The certificate must cover the first of the `domains` in
+# Serves HTTPS on port 9443, instead of HTTP on port 9000. The certificate must cover the first of the `domains` in
 # `fleetFile`.
 tls:
+  # Whether to serve plain HTTP on port 9000 as well.
+  plainHttp: false
   # A Secret of type kubernetes.io/tls. Default with cert-manager: RELEASE-tls.
   secretName: ""
   certManager:

@@ -28,6 +28,20 @@ def test_chart_passes_the_linter_and_always_renders_the_same(mode, scratch):
     assert first == second and "kind: Certificate" in first
 
 
+@pytest.mark.parametrize("mode", ["standalone", "fleet"])
+def test_chart_with_tls_offers_plain_http_only_if_asked(mode, scratch):
+    def offers(*options):
+        values = [f"--set={values}" for values in (f"mode={mode}", ALL_OPTIONS[0], *options)]
+        text = run_tool(HELM, "template", CHART, *values, home=scratch).stdout
+        service, policy, ingress = "targetPort: s3 }", "- port: s3\n", "  name: s3\n"
+        return [part in text for part in (service, policy, ingress)] + ["redirect = true" not in text]
+
+    assert not any(offers("tls.secretName=s3"))
+    assert not any(offers(ALL_OPTIONS[1]))
+    assert all(offers("tls.secretName=s3,tls.plainHttp=true"))
+    assert all(offers())
+
+
 @pytest.mark.parametrize(
     ("values", "message"),
     [

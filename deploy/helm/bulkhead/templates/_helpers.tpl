@@ -40,6 +40,11 @@ argocd.argoproj.io/sync-options: Prune=false,Delete=false
 {{- end -}}
 {{- end }}
 
+{{/* Not empty if clients may use plain HTTP. */}}
+{{- define "bulkhead.plainHttp" -}}
+{{- if or .Values.tls.plainHttp (not (include "bulkhead.tlsSecret" .)) }}true{{ end -}}
+{{- end }}
+
 {{/* The fields that all containers share. */}}
 {{- define "bulkhead.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"

@@ -25,7 +25,7 @@ data:
 certificate = { file = "/release/tls/tls.crt" }
 key = { file = "/release/tls/tls.key" }
 port = 9443
-redirect = false
+redirect = {{ not (include "bulkhead.plainHttp" .) }}
 {{- end }}
 {{- if .Values.test.enabled }}
 

@@ -1,11 +1,13 @@
 {{- if .Values.ingress.enabled }}
 {{- if not .Values.ingress.hosts }}{{ fail "ingress.hosts must list at least one host name" }}{{ end }}
+{{- $isPlain := not (empty (include "bulkhead.plainHttp" .)) }}
+{{- $defaults := $isPlain | ternary (dict) (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: {{ include "bulkhead.name" . }}
   labels: {{- include "bulkhead.labels" . | nindent 4 }}
-  {{- with .Values.ingress.annotations }}
+  {{- with merge (dict) .Values.ingress.annotations $defaults }}
   annotations: {{ toJson . }}
   {{- end }}
 spec:
@@ -26,6 +28,6 @@ spec:
               service:
                 name: {{ include "bulkhead.name" $ }}
                 port:
-                  name: s3
+                  name: {{ $isPlain | ternary "s3" "s3-tls" }}
     {{- end }}
 {{- end }}

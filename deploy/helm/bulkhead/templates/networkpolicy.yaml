@@ -13,7 +13,9 @@ spec:
         - podSelector:
             matchLabels: {{- include "bulkhead.labels" . | nindent 14 }}
     - ports:
+        {{- if include "bulkhead.plainHttp" . }}
         - port: s3
+        {{- end }}
         - port: s3-tls
         - port: console
         - port: metrics

@@ -11,9 +11,11 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "bulkhead.selector" . | nindent 4 }}
   ports:
+    {{- if include "bulkhead.plainHttp" . }}
     - { name: s3, port: 9000, targetPort: s3 }
+    {{- end }}
     {{- if include "bulkhead.tlsSecret" . }}
-    - { name: s3-tls, port: 9443, targetPort: s3-tls }
+    - { name: s3-tls, port: 9443, targetPort: s3-tls, appProtocol: https }
     {{- end }}
     - { name: console, port: 9009, targetPort: console }
 {{- if eq .Values.mode "fleet" }}

@@ -48,8 +48,29 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - { key: {{ $.Values.fleet.zoneLabel | quote }}, operator: In, values: [{{ index $.Values.fleet.zones $index | quote }}] }
+        {{- else }}
+        # These are preferences, because a cluster may have fewer than three zones, and a volume may be bound to one.
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: {{ $.Values.fleet.zoneLabel | quote }}
+                labelSelector:
+                  matchLabels:
+                    {{- include "bulkhead.selector" $ | nindent 20 }}
+                    bulkhead/az: {{ $az }}
         {{- end }}
         podAntiAffinity:
+          {{- if not $.Values.fleet.zones }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ $.Values.fleet.zoneLabel | quote }}
+                labelSelector:
+                  matchLabels: {{- include "bulkhead.selector" $ | nindent 20 }}
+                  matchExpressions:
+                    - { key: bulkhead/az, operator: NotIn, values: [{{ $az }}] }
+          {{- end }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -99,7 +120,7 @@ spec:
             - secretRef:
                 name: {{ . }}
           {{- end }}
-          # The server opens its port only after it has recovered its data.
+          # The server opens its port only after it has recovered its data. The probes follow a redirect to HTTPS.
           startupProbe:
             httpGet: { path: /minio/health/live, port: s3 }
             periodSeconds: 2

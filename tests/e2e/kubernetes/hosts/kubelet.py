@@ -11,6 +11,7 @@ import json
 import os
 import re
 import signal
+import ssl
 import subprocess
 import threading
 import time
@@ -99,8 +100,12 @@ class Container:
         if "exec" in probe:
             return self.spawn(probe["exec"]["command"]).wait() == 0
         [port] = (port["containerPort"] for port in self.spec["ports"] if port["name"] == probe["httpGet"]["port"])
+        # A kubelet follows a redirect to HTTPS, and does not verify the certificate.
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
         try:
-            urllib.request.urlopen(f"http://{self.pod.address}:{port}{probe['httpGet']['path']}", timeout=30).close()
+            urllib.request.urlopen(f"http://{self.pod.address}:{port}{probe['httpGet']['path']}", timeout=30, context=tls).close()
         except OSError:
             return False
         return True

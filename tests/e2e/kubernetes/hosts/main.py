@@ -74,11 +74,12 @@ class Writer:
     def __init__(self, release):
         self.release = release
         self.acknowledged = []
+        self.is_stopped = False
         self.s3 = release.client("chosen-id", CHOSEN_SECRET)
         release.kubelet.start_thread(self.run)
 
     def run(self):
-        for number in itertools.count():
+        for number in itertools.takewhile(lambda _: not self.is_stopped, itertools.count()):
             try:
                 self.s3.put_object(Bucket="data", Key=str(number), Body=content(number))
                 self.acknowledged.append(number)
@@ -206,6 +207,8 @@ def standalone(programs, directory):
 
     release.reinstall(writer, 1)
     enable_tls(release, writer)
+    writer.is_stopped = True
+    disable_plain_http(release)
     break_fleet_file(release)
     refuse_empty_store(release)
     assert release.lasting_state() == state
@@ -338,13 +341,27 @@ def enable_tls(release, writer):
     sh(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=s3 -keyout {key} -out {certificate} \
            -addext subjectAltName=DNS:s3.example.org,IP:{release.service_address()} -addext basicConstraints=critical,CA:FALSE 2>/dev/null""")
     release.cluster.kubectl("create", "secret", "tls", "s3", "--cert", certificate, "--key", key)
-    release.values["tls"] = {"secretName": "s3"}
+    release.values["tls"] = {"secretName": "s3", "plainHttp": True}
     release.values["fleetFile"] = 'domains = ["s3.example.org"]' + release.values["fleetFile"]
     release.helm("upgrade")
 
     url = f"https://{release.service_address()}:9443/minio/health/live"
     wait("HTTPS", lambda: subprocess.run(["curl", "-sf", "--max-time", "5", "--cacert", certificate, url], check=False).returncode == 0)
     writer.verify()
+
+
+def disable_plain_http(release):
+    step("stop offering plain HTTP")
+    del release.values["tls"]["plainHttp"]
+    release.helm("upgrade")
+    release.cluster.helm("test", "bulkhead", "--timeout", "10m")
+    assert 9000 not in [port["port"] for port in release.cluster.call("GET", "services/bulkhead")["spec"]["ports"]]
+
+    def redirects(pod):
+        command = ["curl", "-s", "--max-time", "5", "--write-out", "%{http_code}", f"http://{pod['status']['podIP']}:9000/data"]
+        return subprocess.run(command, check=False, capture_output=True, text=True).stdout == "308"
+
+    wait("a ready pod that redirects", lambda: any(map(redirects, release.ready_pods().values())))
 
 
 def check_metrics(release):
@@ -367,6 +384,7 @@ def fleet_failures(programs, directory):
     release, writer = install_fleet(programs, directory)
     state = release.lasting_state()
 
+    assert sorted(pod["spec"]["nodeName"].partition("-")[0] for pod in release.pods().values()) == ZONES
     check_metrics(release)
     delete_pods(release, writer)
     lose_volume(release, writer)

@@ -1,5 +1,7 @@
 {{- if .Values.test.enabled }}
 {{- $name := include "bulkhead.name" . }}
+{{- /* The certificate need not cover the Service's name, and the test sends no secret. */}}
+{{- $endpoint := printf (empty (include "bulkhead.tlsSecret" .) | ternary "http://%s:9000" "--insecure https://%s:9443") $name }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -32,7 +34,7 @@ spec:
           s3() {
             curl --silent --show-error --fail --noproxy '*' --max-time 30 --retry 10 --retry-delay 2 --retry-all-errors \
               --aws-sigv4 aws:amz:us-east-1:s3 --user "$KEY_ID:$SECRET" --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
-              "$@" http://{{ $name }}:9000/bulkhead-helm-test/object
+              "$@" {{ $endpoint }}/bulkhead-helm-test/object
           }
           content="written at `date`"
           s3 --request PUT --header 'Content-Type: text/plain' --data-binary "$content"
