@@ -39,6 +39,7 @@ mod list_parts;
 mod listen;
 pub mod locks;
 mod logging;
+mod minio_policy;
 mod not_implemented;
 mod notifications;
 mod object_reads;

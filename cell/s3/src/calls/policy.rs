@@ -1,6 +1,9 @@
 //! The policy of a bucket.
 
-use super::shared::{bucket_settings, change_bucket, with_no_content_status};
+use super::{
+    minio_policy,
+    shared::{bucket_settings, change_bucket, with_no_content_status},
+};
 use crate::{
     context::RequestContext,
     error::{Code, Error},
@@ -11,14 +14,17 @@ use bulkhead_cell_index::{command::BucketChange, format::ACCESS_LOGGING_MIN_FORM
 use bulkhead_cell_limits::BUCKET_POLICY_BYTES_MAX;
 use bulkhead_cell_ops::{OpError, identities::IdentityError, policies, principals};
 use bulkhead_policy::Policy;
-use bulkhead_s3::Call;
+use bulkhead_s3::{Call, minio::is_minio_client};
 use http::header;
 
 /// GetBucketPolicy.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let stored_policy =
         bucket_settings(cx, Call::GetBucketPolicy).await?.access.policy.ok_or(Code::NoSuchBucketPolicy)?;
-    let policy = principals::render_policy(cx.node(), &cx.caller()?, &stored_policy).await?;
+    let mut policy = principals::render_policy(cx.node(), &cx.caller()?, &stored_policy).await?;
+    if is_minio_client(&cx.head.headers) {
+        policy = minio_policy::to_minio_form(&policy).unwrap_or(policy);
+    }
     Ok(Reply::xml(policy).with_header(header::CONTENT_TYPE, "application/json"))
 }
 
@@ -32,11 +38,16 @@ pub async fn status(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketPolicy: validates the new policy and replaces the existing one.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let policy = parse_policy(&cx.buffered_body, &cx.bucket())?;
+    let mut policy = parse_policy(&cx.buffered_body, &cx.bucket())?;
     // Reading the settings also checks the caller's permission. Do it first, so that the errors below cannot reveal the
     // bucket's settings to an unauthorised caller.
     let access = bucket_settings(cx, Call::PutBucketPolicy).await?.access;
     let previous_policy = access.policy.as_deref().unwrap_or_default();
+    if is_minio_client(&cx.head.headers)
+        && let Some(document) = minio_policy::from_minio_form(policy.document(), previous_policy)
+    {
+        policy = parse_policy(document.as_bytes(), &cx.bucket())?;
+    }
 
     let stored_policy = principals::to_stored_form_with_lookup(cx.node(), &cx.caller()?, &policy, previous_policy)
         .await

@@ -165,7 +165,8 @@ pub(super) async fn list(call: &AdminCall<'_>) -> Result<Reply, Error> {
         let mut accounts = Vec::new();
         for key in custom_keys::list(edit.view, edit.account)? {
             if key.user == user && is_service_account(edit, &key)? {
-                accounts.push(describe(call, key));
+                // `mc` crashes if an entry of the list has no expiry time.
+                accounts.push(describe(call, CustomKey { expires_at: key.expires_at.or(Some(NEVER)), ..key }));
             }
         }
         Ok(json_object([("accounts", Value::Array(accounts))]))
@@ -246,13 +247,12 @@ fn authorised_key(
     }
 }
 
-/// Whether the key is neither a user's own key nor a root key from an operator.
+/// Whether the key is neither a user's own key nor a root key that an operator manages.
 fn is_service_account(edit: &IdentityEdit<'_>, key: &CustomKey) -> Result<bool, OpError> {
     if let Some(user) = &key.user {
         return Ok(user.as_str() != key.access_key_id.as_str());
     }
-    let details = edit.view.user_access_key(&key.stored_id)?.and_then(|record| record.custom);
-    Ok(details.is_some_and(|details| !details.is_from_operator))
+    Ok(edit.view.user_access_key(&key.stored_id)?.is_some_and(|record| !custom_keys::is_managed_by_operator(&record)))
 }
 
 #[cfg(test)]

@@ -27,6 +27,18 @@ pub const VERSION_ID_BYTES: RangeInclusive<usize> = 20..=46;
 /// The maximum length of [`BucketImport::source`].
 pub const SOURCE_BYTES_MAX: usize = 1_024;
 
+/// Returns the end of the description of each key that is imported from the source with this hash. It is stored, so it
+/// must not change.
+pub fn key_mark(source_hash: &str) -> String {
+    format!("[imported {source_hash}]")
+}
+
+/// Whether the description of a key ends with a [`key_mark`].
+pub fn has_key_mark(description: &str) -> bool {
+    let hash = description.rsplit_once("[imported ").and_then(|(_, rest)| rest.strip_suffix(']'));
+    hash.is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Whether a version can be imported with this id.
 pub fn is_valid_version_id(id: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+/=".contains(&byte);
