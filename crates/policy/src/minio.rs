@@ -6,7 +6,7 @@
 //!
 //! Where the same effect cannot be expressed, the translation allows less. Translating it again changes nothing.
 
-use crate::{Policy, action_names, matching_actions};
+use crate::{ActionTarget, Policy, action_names, find_action, matching_actions};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -22,6 +22,17 @@ pub const DISABLED_POLICY: &str =
 
 const VERSION: &str = "2012-10-17";
 const S3_ARN_PREFIX: &str = "arn:aws:s3:::";
+
+/// The server whose rules a policy was written for. They differ only in what an Allow grants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    Minio,
+    /// A fork of MinIO. Deleting a version needs `s3:DeleteObjectVersion`, `BUCKET/*` does not allow changes to the
+    /// bucket, and the `admin:` actions for quotas respect the statement's resources.
+    Silo,
+    /// One of the two. The translation allows only what both allow.
+    Unknown,
+}
 
 /// Actions of Bulkhead, and the actions that MinIO checks instead for the same request. Any one of them is enough.
 const DECIDING_ACTIONS: [(&str, &[&str]); 12] = [
@@ -173,6 +184,14 @@ fn one_or_many<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTre
 /// # Errors
 /// The reason why the policy cannot be expressed.
 pub fn translate(text: &str) -> Result<String, String> {
+    translate_from(text, Dialect::Minio)
+}
+
+/// Like [`translate`], for a policy of MinIO or of a fork.
+///
+/// # Errors
+/// The reason why the policy cannot be expressed.
+pub fn translate_from(text: &str, dialect: Dialect) -> Result<String, String> {
     let too_large = || format!("it or its translation has more than {TRANSLATED_POLICY_BYTES_MAX} bytes; split it");
     if text.len() > TRANSLATED_POLICY_BYTES_MAX {
         return Err(too_large());
@@ -185,7 +204,7 @@ pub fn translate(text: &str) -> Result<String, String> {
 
     let mut statements = Vec::new();
     for (index, statement) in document.statement.iter().enumerate() {
-        for part in statement.translate().map_err(|reason| format!("statement {}: {reason}", index + 1))? {
+        for part in statement.translate(dialect).map_err(|reason| format!("statement {}: {reason}", index + 1))? {
             statements.push(serde_json::to_string(&part).map_err(|error| error.to_string())?);
         }
     }
@@ -207,9 +226,9 @@ pub fn translate(text: &str) -> Result<String, String> {
 }
 
 impl Statement {
-    /// Returns up to three statements: for the actions on the statement's resources, for IAM, and for `admin:` actions.
-    fn translate(&self) -> Result<Vec<Self>, String> {
-        let actions = StatementActions::parse(self)?;
+    /// Returns the statements for the actions on this statement's resources, for IAM, and for `admin:` actions.
+    fn translate(&self, dialect: Dialect) -> Result<Vec<Self>, String> {
+        let actions = StatementActions::parse(self, dialect)?;
         let mut statements = Vec::new();
 
         let on_resources: BTreeSet<_> = action_names().filter(|action| actions.applies_on_resources(action)).collect();
@@ -220,7 +239,15 @@ impl Statement {
             if !self.has_resources() && on_resources.iter().all(|action| service(action) == "kms") {
                 statement.resource.insert("*".to_owned());
             }
+            let on_buckets =
+                if actions.may_be_silo_grant() { self.split_off_buckets(&mut statement, &on_resources) } else { None };
             statements.push(statement);
+            statements.extend(on_buckets);
+        }
+
+        let has_quota_action = actions.matches("admin:GetBucketQuota") || actions.matches("admin:SetBucketQuota");
+        if actions.may_be_silo_grant() && has_quota_action && self.has_resources() && !self.covers_server() {
+            return Ok(statements);
         }
 
         if self.action.iter().any(|name| service(name).eq_ignore_ascii_case("admin")) || self.covers_server() {
@@ -231,6 +258,24 @@ impl Statement {
             }
         }
         Ok(statements)
+    }
+
+    /// If the buckets that `translated` has gained could be changed with these actions, removes them. Returns the
+    /// statement that still allows reading and creating them.
+    fn split_off_buckets(&self, translated: &mut Self, actions: &BTreeSet<&'static str>) -> Option<Self> {
+        let buckets: BTreeSet<_> = translated.resource.difference(&self.resource).cloned().collect();
+        let is_on_bucket = |action: &&str| find_action(action).is_some_and(|found| found.1 == ActionTarget::Bucket);
+        let (kept, changing): (BTreeSet<_>, BTreeSet<_>) =
+            actions.iter().copied().filter(is_on_bucket).partition(|action| {
+                ["s3:Get", "s3:List", "s3:CreateBucket"].iter().any(|start| action.starts_with(start))
+            });
+        if buckets.is_empty() || changing.is_empty() {
+            return None;
+        }
+
+        translated.resource.clone_from(&self.resource);
+        let not_resource = translated.not_resource.clone();
+        (!kept.is_empty()).then(|| Self { resource: buckets, not_resource, ..self.with_actions(&kept) })
     }
 
     fn has_resources(&self) -> bool {
@@ -282,10 +327,11 @@ struct StatementActions<'a> {
     listed: BTreeSet<&'static str>,
     is_negated: bool,
     is_deny: bool,
+    dialect: Dialect,
 }
 
 impl<'a> StatementActions<'a> {
-    fn parse(statement: &'a Statement) -> Result<Self, String> {
+    fn parse(statement: &'a Statement, dialect: Dialect) -> Result<Self, String> {
         if !matches!(statement.effect.as_str(), "Allow" | "Deny") {
             return Err(format!("the Effect must be Allow or Deny, not {:?}", statement.effect));
         }
@@ -308,11 +354,16 @@ impl<'a> StatementActions<'a> {
             listed.extend(matched);
         }
 
-        let mut actions = Self { names, listed, is_negated, is_deny: statement.effect == "Deny" };
+        let mut actions = Self { names, listed, is_negated, is_deny: statement.effect == "Deny", dialect };
         if actions.has_name("s3:GetObjectVersion") {
             actions.listed.insert("s3:GetObject");
         }
         Ok(actions)
+    }
+
+    /// A Deny is always translated as in MinIO, where it covers the most.
+    fn may_be_silo_grant(&self) -> bool {
+        !self.is_deny && self.dialect != Dialect::Minio
     }
 
     /// Whether the action is listed without a wildcard.
@@ -330,6 +381,9 @@ impl<'a> StatementActions<'a> {
             "admin" => false,
             // MinIO has no actions for ACLs, so a policy that lists one was written for AWS or Bulkhead.
             "s3" if action.ends_with("Acl") && self.has_name(action) => true,
+            "s3" if action == "s3:DeleteObjectVersion" && self.may_be_silo_grant() => {
+                self.matches(action) && (self.dialect == Dialect::Silo || self.matches("s3:DeleteObject"))
+            }
             "s3" => {
                 let is_decided = match DECIDING_ACTIONS.iter().find(|row| row.0 == action) {
                     Some((_, deciding)) => deciding.iter().any(|name| self.matches(name)),
@@ -458,6 +512,30 @@ mod tests {
             let statement = format!(r#"{{"Effect":"{effect}","Action":"s3:*","Resource":"{S3_ARN_PREFIX}{path}"}}"#);
             let statements = translated_statements(&document(&statement));
             assert_eq!(joined(&statements[0].resource).replace(S3_ARN_PREFIX, ""), expected, "{statement}");
+        }
+    }
+
+    #[test]
+    fn silo_grants_less_and_an_unknown_server_only_what_both_grant() {
+        for (actions, action, path, expected) in [
+            (r#""Action":"s3:DeleteObject""#, "s3:DeleteObjectVersion", "b/*", [true, false, false]),
+            (r#""Action":"s3:DeleteObjectVersion""#, "s3:DeleteObjectVersion", "b/*", [false, true, false]),
+            (r#""NotAction":"s3:DeleteObjectVersion""#, "s3:DeleteObjectVersion", "b/*", [true, false, false]),
+            (r#""Action":"s3:*""#, "s3:DeleteObjectVersion", "b/*", [true, true, true]),
+            (r#""Action":"s3:*""#, "s3:PutBucketPolicy", "b", [true, false, false]),
+            (r#""Action":"s3:*""#, "s3:ListBucket", "b", [true, true, true]),
+            (r#""Action":"admin:SetBucketQuota""#, "admin:SetBucketQuota", "*", [true, false, false]),
+        ] {
+            let policy = document(&format!(r#"{{"Effect":"Allow",{actions},"Resource":"arn:aws:s3:::b/*"}}"#));
+            let grants = |statement: &Statement| {
+                statement.resource.iter().any(|resource| resource.trim_start_matches(S3_ARN_PREFIX) == path)
+                    && statement.action.iter().any(|name| !matching_actions(name, [action].into_iter()).is_empty())
+            };
+            let granted = [Dialect::Minio, Dialect::Silo, Dialect::Unknown].map(|dialect| {
+                let translated = translate_from(&policy, dialect).expect(&policy);
+                serde_json::from_str::<Document>(&translated).expect("JSON").statement.iter().any(grants)
+            });
+            assert_eq!(granted, expected, "{actions}: {action}");
         }
     }
 
