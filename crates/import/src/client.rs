@@ -77,15 +77,22 @@ impl Destination {
 
     /// Starts an IAM request.
     pub fn iam(&self, action: &str, parameters: &[(&str, &str)]) -> Call<'_> {
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("Action", action).append_pair("Version", "2010-05-08").extend_pairs(parameters);
+        Call { client: &self.0, request: Request::iam(form(action, "2010-05-08", parameters)) }
+    }
 
-        Call { client: &self.0, request: Request::iam(form.finish()) }
+    /// Starts an SNS request.
+    pub fn sns(&self, action: &str, parameters: &[(&str, &str)]) -> Call<'_> {
+        Call { client: &self.0, request: Request::sns(form(action, "2010-03-31", parameters)) }
     }
 
     pub fn env(&self) -> &Env {
         &self.0.env
     }
+}
+
+fn form(action: &str, version: &str, parameters: &[(&str, &str)]) -> String {
+    let mut form = form_urlencoded::Serializer::new(String::new());
+    form.append_pair("Action", action).append_pair("Version", version).extend_pairs(parameters).finish()
 }
 
 struct Client {

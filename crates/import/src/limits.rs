@@ -24,6 +24,10 @@ pub const EXPORT_FILE_BYTES_MAX: u64 = 32 << 20;
 pub const XML_DEPTH_MAX: usize = 16;
 /// The pages of one list in IAM.
 pub const IAM_PAGES_MAX: usize = 1_000;
+/// The pages of the list of subscriptions in SNS.
+pub const SUBSCRIPTION_PAGES_MAX: usize = 1_000;
+/// A pass saves the record of identities after it has applied this many items.
+pub const UNSAVED_ITEMS_MAX: usize = 32;
 /// The names that one finding gives as examples.
 pub const EXAMPLE_NAMES_MAX: usize = 5;
 

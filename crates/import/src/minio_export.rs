@@ -1,6 +1,6 @@
 //! Reads what only MinIO's admin API has: identities with their secrets, and quotas.
 
-use crate::{Error, Result, Source, zip};
+use crate::{Dialect, Error, Result, Source, zip};
 use bulkhead_model::api::custom_keys::SecretAccessKey;
 use bulkhead_s3_client::responses;
 use http::{StatusCode, header::SERVER};
@@ -18,14 +18,17 @@ const OTHER_SERVICE_CODES: [&str; 6] = [
     "PermanentRedirect",
 ];
 
-/// Returns whether the source is MinIO, whose policies must be translated.
+/// Returns the dialect from which the source's policies must be translated, or `None` unless it is MinIO or a fork.
 ///
 /// # Errors
 /// Fails unless the source gives a definite answer.
-pub async fn is_minio(source: &Source) -> Result<bool> {
+pub async fn detect_dialect(source: &Source) -> Result<Option<Dialect>> {
     let listing = source.get("", "").send_for_any_status().await?;
-    if listing.headers().get(SERVER).is_some_and(|name| name.as_bytes().starts_with(b"MinIO")) {
-        return Ok(true);
+    let server = listing.headers().get(SERVER).map(|name| name.as_bytes().to_ascii_lowercase()).unwrap_or_default();
+    for (name, dialect) in [("minio", Dialect::Minio), ("silo", Dialect::Silo)] {
+        if server.starts_with(name.as_bytes()) {
+            return Ok(Some(dialect));
+        }
     }
 
     // A proxy may have replaced that header. MinIO's admin API responds with JSON, and S3 with XML.
@@ -33,12 +36,12 @@ pub async fn is_minio(source: &Source) -> Result<bool> {
     let response = call.send_for_any_status().await?;
     let document = serde_json::from_slice::<Value>(response.body()).unwrap_or_default();
     if document["AccountName"].is_string() || document["Code"] == "AccessDenied" {
-        return Ok(true);
+        return Ok(Some(Dialect::Unknown));
     }
 
     let code = responses::parse_error(response.body()).code;
     if response.status() == StatusCode::NOT_IMPLEMENTED || OTHER_SERVICE_CODES.contains(&code.as_str()) {
-        return Ok(false);
+        return Ok(None);
     }
     Err(Error::Usage(format!(
         "cannot tell whether the source is MinIO: {}. Check the source's credentials, and that no proxy blocks \

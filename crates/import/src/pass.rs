@@ -5,14 +5,18 @@
 use crate::{
     Destination, Error, Mode, Result,
     buckets::{self, BucketReport, BucketState, Occupant},
-    identities::{Identities, IdentityCounts, Operator},
+    identities::{Identities, IdentityCounts, KeptChange},
     objects,
+    operator::Operator,
     selection::Selection,
     settings::Settings,
 };
 use bulkhead_model::{api::import::RuleExpirations, text::format_count};
 use serde::Serialize;
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering::Relaxed,
+};
 
 /// What lifecycle rules would delete, by bucket and rule id.
 pub type Expirations = BTreeMap<String, BTreeMap<String, RuleExpirations>>;
@@ -33,6 +37,12 @@ pub struct PassReport {
     pub buckets: Vec<BucketReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identities: Option<IdentityCounts>,
+    /// The differences between the identities of both sides that a pass leaves as they are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kept_changes: Vec<KeptChange>,
+    /// The targets of the source's event rules whose events would reach nobody after the cutover.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub targets_without_receiver: BTreeSet<String>,
 }
 
 impl PassReport {
@@ -47,6 +57,8 @@ pub struct Import<'a, O> {
     pub operator: &'a O,
     /// Whether to include users and keys. By default they are included until a bucket of this source is finished.
     pub with_identities: Option<bool>,
+    /// Whether to undo what was changed or deleted by hand in the destination.
+    pub should_overwrite: bool,
     pub options: &'a objects::Options,
     pub on_step: &'a (dyn Fn(Step) + Send + Sync),
 }
@@ -56,12 +68,14 @@ impl<O: Operator> Import<'_, O> {
     pub async fn run(&self, destination: &Destination, locks: bool) -> Result<PassReport> {
         let occupants = self.inspect(destination).await?;
         let mut report = self.classify(&occupants);
+        self.omit_deleted_buckets(&mut report).await?;
 
         for bucket in &mut report.buckets {
             if matches!(bucket.state, BucketState::New | BucketState::Open) {
                 self.open(destination, bucket, !occupants.contains_key(&bucket.name)).await?;
             }
         }
+        self.record_finished_buckets(&report).await?;
 
         self.pass(destination, &occupants, &mut report, objects::Mode::Copy { locks }).await;
         Ok(report)
@@ -71,6 +85,7 @@ impl<O: Operator> Import<'_, O> {
     pub async fn verify(&self, destination: &Destination, bytes: bool) -> Result<PassReport> {
         let occupants = self.inspect(destination).await?;
         let mut report = self.classify(&occupants);
+        self.omit_deleted_buckets(&mut report).await?;
 
         self.pass(destination, &occupants, &mut report, objects::Mode::Verify { locks: true, bytes }).await;
         Ok(report)
@@ -80,9 +95,15 @@ impl<O: Operator> Import<'_, O> {
     pub async fn verify_exclusively(&self, destination: &Destination) -> Result<PassReport> {
         let occupants = self.inspect(destination).await?;
         let mut report = self.classify(&occupants);
+        self.omit_deleted_buckets(&mut report).await?;
 
         for bucket in report.buckets.iter_mut().filter(|bucket| bucket.state == BucketState::Open) {
             self.open(destination, bucket, false).await?;
+            if bucket.state == BucketState::Open
+                && let Err(error) = self.settings().resolve_targets(&bucket.name, destination).await
+            {
+                self.options.findings.error(&bucket.name, error);
+            }
         }
 
         self.pass(destination, &occupants, &mut report, objects::Mode::Verify { locks: true, bytes: false }).await;
@@ -121,8 +142,28 @@ impl<O: Operator> Import<'_, O> {
             self.announce(format!("Finishing {}", bucket.name), None);
             match buckets::close(destination, &bucket.name, &self.selection.source_name).await {
                 Ok(()) => bucket.state = BucketState::Finished,
-                Err(error) => return self.options.findings.error(&bucket.name, error),
+                Err(error) => {
+                    self.options.findings.error(&bucket.name, error);
+                    break;
+                }
             }
+        }
+
+        if let Err(error) = self.record_finished_buckets(report).await {
+            self.options
+                .findings
+                .error("finished buckets", format!("{error}. Run `bulkhead import run` to record them"));
+        }
+        self.report_kept_changes(report).await;
+    }
+
+    /// Tells `bulkhead health` about the differences. They no longer matter when no bucket is open.
+    async fn report_kept_changes(&self, report: &PassReport) {
+        let has_open_bucket = report.buckets_in(BucketState::Open).next().is_some();
+        let changes = report.kept_changes.iter().filter(|_| has_open_bucket);
+        let differences = changes.map(|change| format!("{} {}", change.subject, change.description)).collect();
+        if let Err(error) = self.operator.report_differences(differences).await {
+            self.options.findings.warning("health", format!("its report of this import may be out of date: {error}"));
         }
     }
 
@@ -155,7 +196,7 @@ impl<O: Operator> Import<'_, O> {
         }
 
         reports.sort_by(|left, right| left.name.cmp(&right.name));
-        PassReport { buckets: reports, identities: None }
+        PassReport { buckets: reports, ..PassReport::default() }
     }
 
     async fn open(&self, destination: &Destination, bucket: &mut BucketReport, is_missing: bool) -> Result<()> {
@@ -202,7 +243,13 @@ impl<O: Operator> Import<'_, O> {
             let description = format!("{verb} {}", bucket.name);
             (self.on_step)(Step { description, total_bytes: Some(total_bytes), reads_data });
 
-            let Err(error) = self.pass_over_bucket(destination, bucket, mode, access_mode).await else { continue };
+            let error = match self.pass_over_bucket(destination, bucket, mode, access_mode).await {
+                Ok(targets) => {
+                    report.targets_without_receiver.extend(targets);
+                    continue;
+                }
+                Err(error) => error,
+            };
             if affects_all_buckets(&error) {
                 return findings.error(&bucket.name, format!("{error}. The pass ended here"));
             }
@@ -210,13 +257,14 @@ impl<O: Operator> Import<'_, O> {
         }
     }
 
+    /// Returns the bucket's event targets that have no receiver.
     async fn pass_over_bucket(
         &self,
         destination: &Destination,
         bucket: &mut BucketReport,
         mode: objects::Mode,
         access_mode: Mode<'_>,
-    ) -> Result<()> {
+    ) -> Result<BTreeSet<String>> {
         let settings = self.settings();
         settings.sync(&bucket.name, access_mode).await?;
 
@@ -227,7 +275,7 @@ impl<O: Operator> Import<'_, O> {
         if matches!(mode, objects::Mode::Copy { .. }) {
             settings.apply_quota(&bucket.name, destination).await?;
         }
-        Ok(())
+        settings.targets_without_receiver(&bucket.name, destination).await
     }
 
     pub(crate) async fn sync_identities(
@@ -236,25 +284,31 @@ impl<O: Operator> Import<'_, O> {
         report: &mut PassReport,
         mode: Mode<'_>,
     ) {
-        let Selection { source, source_name, is_minio, .. } = self.selection;
+        let Selection { source, source_name, dialect, .. } = self.selection;
         let findings = &self.options.findings;
+        if self.with_identities == Some(false) {
+            return;
+        }
+        let Some(dialect) = *dialect else {
+            return findings.warning("users and keys", "left out, because only those of MinIO can be imported");
+        };
 
         let is_finished = |(name, occupant): (&String, _)| {
             buckets::classify(name, Some(occupant), source_name) == Ok(BucketState::Finished)
         };
+        let has_finished =
+            occupants.iter().any(is_finished) || report.buckets_in(BucketState::Deleted).next().is_some();
         let is_unfinished = |bucket: &BucketReport| matches!(bucket.state, BucketState::New | BucketState::Open);
         let blocked_count = report.buckets_in(BucketState::Blocked).count();
         let reason_to_omit = match self.with_identities {
-            Some(false) => return,
-            Some(true) | None if !is_minio => Some("only those of MinIO can be imported"),
-            Some(true) => None,
+            Some(_) => None,
             // The source may have withdrawn access to the buckets that are still being imported.
-            None if occupants.iter().any(is_finished) && report.buckets.iter().any(is_unfinished) => {
+            None if has_finished && report.buckets.iter().any(is_unfinished) => {
                 let message = "left out, because a finished bucket shows that they may have changed here. Choose \
                     --identities or --no-identities";
                 return findings.skipped("users and keys", message);
             }
-            None if occupants.iter().any(is_finished) => {
+            None if has_finished => {
                 Some("a finished bucket shows that they may have changed here. To include them, add --identities")
             }
             // The account or the URL is probably wrong.
@@ -266,9 +320,15 @@ impl<O: Operator> Import<'_, O> {
         }
 
         self.announce("Reading users and keys".into(), None);
-        match (Identities { source, source_name, operator: self.operator, findings }).sync(mode).await {
-            Ok(counts) => report.identities = Some(counts),
-            Err(error) => findings.error("users and keys", error),
+        let should_overwrite = self.should_overwrite;
+        let identities =
+            Identities { source, dialect, source_name, operator: self.operator, should_overwrite, findings };
+        match identities.sync(mode).await {
+            Ok((counts, kept_changes)) => (report.identities, report.kept_changes) = (Some(counts), kept_changes),
+            Err(error) => return findings.error("users and keys", error),
+        }
+        if matches!(mode, Mode::Apply(_)) {
+            self.report_kept_changes(report).await;
         }
     }
 
@@ -284,7 +344,7 @@ impl<O: Operator> Import<'_, O> {
     }
 
     pub(crate) fn settings(&self) -> Settings<'_> {
-        Settings { source: &self.selection.source, is_minio: self.selection.is_minio, findings: &self.options.findings }
+        Settings { source: &self.selection.source, dialect: self.selection.dialect, findings: &self.options.findings }
     }
 
     pub(crate) fn announce(&self, description: String, total_bytes: Option<u64>) {

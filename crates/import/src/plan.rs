@@ -3,8 +3,8 @@
 use crate::{
     Destination, Findings, Mode, Result, Source,
     buckets::{BucketState, Occupant},
-    identities::Operator,
     limits, objects,
+    operator::Operator,
     pass::{Import, PassReport, affects_all_buckets},
 };
 use bulkhead_model::{Timestamp, text::format_duration};
@@ -26,13 +26,14 @@ impl<O: Operator> Import<'_, O> {
     pub async fn plan(&self, occupants: &BTreeMap<String, Occupant>) -> Result<Plan> {
         let findings = &self.options.findings;
         let mut plan = Plan { report: self.classify(occupants), ..Plan::default() };
+        self.omit_deleted_buckets(&mut plan.report).await?;
         self.sync_identities(occupants, &mut plan.report, Mode::Plan).await;
 
         let names = &self.selection.buckets;
         let sizes = self.selection.approximate_sizes().await;
         let total_bytes = names.iter().filter_map(|name| sizes.get(name)).sum();
         for bucket in &mut plan.report.buckets {
-            if bucket.state == BucketState::Finished || !names.contains(&bucket.name) {
+            if matches!(bucket.state, BucketState::Finished | BucketState::Deleted) || !names.contains(&bucket.name) {
                 continue;
             }
 

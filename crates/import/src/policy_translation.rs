@@ -1,7 +1,7 @@
 //! Translates MinIO's policies one statement at a time, so that an Allow which cannot be expressed does not take the
 //! others with it. The result never allows more than the original.
 
-use bulkhead_policy::minio;
+use bulkhead_policy::minio::{self, Dialect};
 use serde_json::{Map, Value};
 
 const USERNAME_KEY: &str = "aws:username";
@@ -23,19 +23,27 @@ pub const SOURCE_IP_WARNING: &str = "has a condition on aws:SourceIp. MinIO take
 pub struct Translation {
     pub document: String,
     pub has_deny: bool,
-    /// Describes each Allow statement that was left out.
+    /// Describes each Allow statement that was left out or narrowed.
     pub dropped: Vec<String>,
 }
 
 /// Translates an identity or session policy. `username` is the name in MinIO of a holder whose name differs in
 /// Bulkhead. Fails with the reason if a restriction cannot be expressed.
-pub fn translate(policy: &Value, username: Option<&str>, bytes_max: usize) -> Result<Translation, String> {
+pub fn translate(
+    policy: &Value,
+    dialect: Dialect,
+    username: Option<&str>,
+    bytes_max: usize,
+) -> Result<Translation, String> {
     let mut translation = Translation::default();
     let mut kept = Vec::new();
     for (statement, number) in statements(policy)?.iter().zip(1..) {
         let is_allow = statement["Effect"] == "Allow";
         translation.has_deny |= !is_allow;
-        match translate_statement(statement, username) {
+        if depends_on_dialect(dialect, |dialect| translate_statement(statement, dialect, username)) {
+            translation.dropped.push(narrowed_message(number));
+        }
+        match translate_statement(statement, dialect, username) {
             Ok(parts) => kept.extend(parts),
             Err(reason) if is_allow => translation.dropped.push(dropped_message(number, &reason)),
             Err(reason) => return Err(format!("the Deny in statement {number} cannot be expressed: {reason}")),
@@ -56,6 +64,18 @@ pub fn translate(policy: &Value, username: Option<&str>, bytes_max: usize) -> Re
 
 pub fn dropped_message(number: usize, reason: &str) -> String {
     format!("the Allow in statement {number} is left out: {reason}")
+}
+
+/// Whether the dialect is unknown, and the translation would be another if it were known.
+pub fn depends_on_dialect<T: PartialEq>(dialect: Dialect, translate: impl Fn(Dialect) -> T) -> bool {
+    dialect == Dialect::Unknown && translate(Dialect::Minio) != translate(Dialect::Silo)
+}
+
+pub fn narrowed_message(number: usize) -> String {
+    format!(
+        "the Allow in statement {number} grants only what it grants in both MinIO and Silo, because the source does \
+         not say which of them it is. Add --source-dialect"
+    )
 }
 
 pub fn statements(policy: &Value) -> Result<&[Value], String> {
@@ -89,7 +109,7 @@ pub fn uses_username(policy: &Value) -> bool {
 }
 
 /// Returns the statements of an identity policy that have the effect of this statement.
-pub fn translate_statement(statement: &Value, username: Option<&str>) -> Result<Vec<Value>, String> {
+pub fn translate_statement(statement: &Value, dialect: Dialect, username: Option<&str>) -> Result<Vec<Value>, String> {
     if let Some(key) = DIFFERING_KEYS.iter().find(|key| mentions(statement, key)) {
         return Err(format!("the condition key {key} has other values in Bulkhead"));
     }
@@ -99,7 +119,8 @@ pub fn translate_statement(statement: &Value, username: Option<&str>) -> Result<
         return Err(format!("it has a condition on {USERNAME_KEY}, and the user has another name in Bulkhead"));
     }
 
-    let translated = minio::translate(&document(vec![statement])).map_err(|reason| short_reason(&reason))?;
+    let translated =
+        minio::translate_from(&document(vec![statement]), dialect).map_err(|reason| short_reason(&reason))?;
     let translated: Value = serde_json::from_str(&translated).map_err(|error| error.to_string())?;
     Ok(statements(&translated)?.to_vec())
 }
@@ -144,7 +165,7 @@ mod tests {
     fn translated(effect: &str, keys: &str, username: Option<&str>) -> Result<Translation, String> {
         let statement =
             format!(r#"{{"Effect":"{effect}","Action":"s3:GetObject","Resource":"arn:aws:s3:::b/{keys}"}}"#);
-        translate(&object([("Statement", statement.parse::<Value>().expect("JSON"))]), username, 1_000)
+        translate(&object([("Statement", statement.parse::<Value>().expect("JSON"))]), Dialect::Minio, username, 1_000)
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! anything is changed.
 
 use crate::{
-    Error, Result, Source, limits,
+    Dialect, Error, Result, Source, limits,
     minio_export::{self, IamExport},
 };
 use bulkhead_model::api::import::{BucketImport, SOURCE_BYTES_MAX};
@@ -24,7 +24,8 @@ pub struct Selection {
     pub source: Source,
     /// The name that the destination's buckets record as their source.
     pub source_name: String,
-    pub is_minio: bool,
+    /// `None` unless the source is MinIO or a fork of it.
+    pub dialect: Option<Dialect>,
     pub buckets: BTreeSet<String>,
     /// False if the operator chose the buckets.
     pub has_all_buckets: bool,
@@ -47,18 +48,32 @@ impl Selection {
             }
         }
 
-        let is_minio = minio_export::is_minio(&source).await?;
-        if !is_minio {
+        let dialect = minio_export::detect_dialect(&source).await?;
+        if dialect.is_none() {
             let checks: Vec<_> = buckets.iter().map(|bucket| refuse_open_bucket(&source, bucket)).collect();
             stream::iter(checks).buffered(limits::BUCKET_LOOKUPS_MAX).try_collect::<()>().await?;
         }
 
-        Ok(Self { source, source_name, is_minio, buckets, has_all_buckets })
+        Ok(Self { source, source_name, dialect, buckets, has_all_buckets })
+    }
+
+    /// Replaces the dialect that the source's responses suggest.
+    pub fn set_dialect(&mut self, dialect: Dialect) -> Result<()> {
+        if !self.is_minio() {
+            return Err(Error::Usage("the source is neither MinIO nor Silo; omit --source-dialect".into()));
+        }
+        self.dialect = Some(dialect);
+        Ok(())
+    }
+
+    /// Whether the source is MinIO or a fork of it.
+    pub fn is_minio(&self) -> bool {
+        self.dialect.is_some()
     }
 
     /// A key that cannot be shown to be MinIO's root key is taken for another one, which only costs more requests.
     pub async fn source_kind(&self) -> SourceKind {
-        if !self.is_minio {
+        if !self.is_minio() {
             return SourceKind::Other;
         }
 
@@ -80,7 +95,7 @@ impl Selection {
             size: u64,
         }
 
-        if !self.is_minio {
+        if !self.is_minio() {
             return BTreeMap::new();
         }
 

@@ -45,6 +45,11 @@ impl Request {
         Self { service: "iam", ..request.body(form) }
     }
 
+    /// Creates a request to SNS. `form` must be URL-encoded.
+    pub fn sns(form: String) -> Self {
+        Self { service: "sns", ..Self::iam(form) }
+    }
+
     /// Selects the signature of Google Cloud Storage, which rejects `x-goog-` headers in a request signed for S3.
     pub fn for_google_storage(self) -> Self {
         Self { service: GOOGLE_STORAGE_SERVICE, ..self }

@@ -79,8 +79,13 @@ class Importer:
         if file not in self.options:
             self.options += ["--hidden-keys", file]
 
+    def finish(self, *options, status=0):
+        """Runs `finish` for a test that is not about hidden keys."""
+        unscanned = [] if "--hidden-keys" in self.options else ["--accept-unscanned-drives"]
+        return self("finish", *unscanned, *options, status=status)
+
     def complete(self):
         """Runs the commands of a cutover. All of them must succeed."""
         self("run", "--locks", "--yes")
         self("verify", "--bytes")
-        return self("finish", "--yes")
+        return self.finish("--yes")

@@ -207,6 +207,15 @@ def add_settings(minio):
     root.s3.put_bucket_policy(Bucket="public", Policy=policy(reads, no_drafts))
 
 
+def subscribe_queue(account, topic_name):
+    """Creates a topic with a confirmed subscription, and returns the URL of the queue that receives its messages."""
+    sns, sqs = account.client("sns"), account.client("sqs")
+    url = sqs.create_queue(QueueName="receiver")["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    sns.subscribe(TopicArn=sns.create_topic(Name=topic_name)["TopicArn"], Protocol="sqs", Endpoint=arn)
+    return url
+
+
 def fill_minio(minio):
     """Returns the buckets that a writer may change, and the hidden keys."""
     root = minio.root()

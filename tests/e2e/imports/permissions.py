@@ -7,6 +7,7 @@ import zipfile
 from botocore.exceptions import ClientError
 from imports.contents import in_days
 from imports.sources import s3_client, signed_request
+from support.fleet import read
 from support.policies import allow, deny, policy, tags
 
 EVERYTHING = ["arn:aws:s3:::*"]
@@ -65,6 +66,10 @@ def secret_of(key):
 
 def client(server, key):
     return s3_client(server.s3_url, key, key and secret_of(key))
+
+
+def can_read(server, key, bucket="data", name="file"):
+    return isinstance(read(client(server, key), bucket, name), bytes)
 
 
 def load_identities(minio, policies, users, groups=None, service_accounts=None):

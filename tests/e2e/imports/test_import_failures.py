@@ -59,7 +59,7 @@ def test_shortened_or_failing_listing_deletes_nothing(root, minio, proxy, import
 
     proxy.after = shorten_and_refuse
     importer("run", status=FAILED)
-    importer("finish", "--yes", status=FAILED)
+    importer.finish("--yes", status=FAILED)
     assert contents() == expected
 
     def hide_buckets(response):
@@ -86,7 +86,7 @@ def test_finish_does_not_trust_a_listing_that_omits_imported_versions(minio, pro
 
     # The absence of `second` shows that the listing has ended early, so other keys may be missing as well.
     proxy.after = lambda request, response: request.is_listing and keep_entries(slice(1))(response)
-    assert importer("finish", "--yes", status=FAILED).states() == {"data": "open"}
+    assert importer.finish("--yes", status=FAILED).states() == {"data": "open"}
 
 
 def test_corrupted_bytes_are_never_stored_and_verify_notices_them(root, minio, proxy, importer):
@@ -162,8 +162,8 @@ def test_skipped_objects_are_listed_and_give_a_non_zero_status(root):
             ("plan", SKIPPED, "new"),
             ("run", SKIPPED, "open"),
             ("verify --bytes", SKIPPED, "open"),
-            ("finish --yes", FAILED, "open"),
-            ("finish --yes --accept-skipped", SKIPPED, "finished"),
+            ("finish --yes --accept-unscanned-drives", FAILED, "open"),
+            ("finish --yes --accept-unscanned-drives --accept-skipped", SKIPPED, "finished"),
         ]:
             report = importer(*command.split(), status=status)
             skipped = report.subjects("skipped")
@@ -217,7 +217,7 @@ def test_finish_refuses_a_scan_that_is_older_than_a_write(root, minio, importer)
     bucket.put("a")
     bucket.put("a/hidden")
     importer("run")
-    assert importer("finish", "--yes", status=FAILED).subjects("error") == "hidden keys"
+    assert importer.finish("--yes", status=FAILED).subjects("error") == "hidden keys"
 
     importer.scan_drives(minio.data)
     importer.complete()
@@ -249,7 +249,7 @@ def test_identities_need_a_choice_once_only_some_buckets_are_finished(minio, imp
     for name in ("first", "second"):
         Bucket(minio.root(), name)
     importer("run")
-    importer("finish", "--bucket", "first", "--yes")
+    importer.finish("--bucket", "first", "--yes")
 
-    assert importer("finish", "--yes", status=FAILED).subjects("skipped") == "users and keys"
-    assert importer("finish", "--yes", "--identities").states() == {"first": "finished", "second": "finished"}
+    assert importer.finish("--yes", status=FAILED).subjects("skipped") == "users and keys"
+    assert importer.finish("--yes", "--identities").states() == {"first": "finished", "second": "finished"}

@@ -105,7 +105,7 @@ def test_tenants_cannot_change_an_open_bucket_or_choose_ids_and_dates(server, ro
     assert "bulkhead-import-" in mc.fails("admin", "user", "svcacct", "add", "s3", root.key["access_key_id"], *keys)
     assert "bulkhead-import-" in mc.fails("admin", "user", "add", "s3", *keys[1::2])
 
-    importer("finish", "--yes")
+    importer.finish("--yes")
     for tenant in tenants:
         assert_cannot_import(tenant, "data", source)
         tenant.s3.put_object(Bucket="data", Key="file", Body=b"new")
@@ -171,7 +171,7 @@ def test_change_of_only_a_header_that_minio_does_not_list_is_copied(root, minio,
 
     changed = {"ContentType": "text/plain", "Expires": datetime(2041, 1, 1, tzinfo=UTC)}
     bucket.s3.copy_object(**file, CopySource=file, MetadataDirective="REPLACE", **changed)
-    assert "data/file" in importer("finish", "--yes", status=FAILED).subjects("difference")
+    assert "data/file" in importer.finish("--yes", status=FAILED).subjects("difference")
 
     importer("run")
     importer("verify")
@@ -207,7 +207,7 @@ def test_finish_refuses_until_nothing_differs_and_later_runs_delete_nothing(root
 
     def assert_refused(subject):
         before = list_versions(root.s3, "data")
-        report = importer("finish", "--yes", "--accept-skipped", status=FAILED)
+        report = importer.finish("--yes", "--accept-skipped", status=FAILED)
         assert subject in report.subjects("difference")
         assert import_state(root, "data")["is_open"]
         assert list_versions(root.s3, "data") == before
@@ -234,9 +234,9 @@ def test_finish_refuses_until_nothing_differs_and_later_runs_delete_nothing(root
 
     importer("run", "--locks", "--yes")
     assert importer("run", "--locks", "--yes").changes() == 0
-    importer("finish", status=FAILED)
+    importer.finish(status=FAILED)
     assert import_state(root, "data")["is_open"]
-    importer("finish", "--yes")
+    importer.finish("--yes")
     assert error(root.s3.delete_object, **locked) == "AccessDenied"
 
     root.s3.put_object(Bucket="data", Key="after-the-cutover")
@@ -290,7 +290,7 @@ def test_lifecycle_events_and_default_retention_wait_for_finish(fleet, account, 
         wait("a lifecycle pass", lambda: read(account.s3, "witness", "logs/old") == "NoSuchKey")
     assert list_versions(account.s3, "data") == list_versions(bucket.s3, "data")
 
-    expirations = importer("finish", "--yes")["expirations"]["data"][OLD_LOGS["ID"]]
+    expirations = importer.finish("--yes", "--accept-no-receiver", WEBHOOK_NAME)["expirations"]["data"][OLD_LOGS["ID"]]
     assert (expirations["current_objects"], expirations["example_keys"]) == (1, ["logs/old"])
     wait("the expiration", lambda: read(account.s3, "data", "logs/old") == "NoSuchKey")
 

@@ -43,7 +43,7 @@ def test_imported_ids_survive_a_move_a_failover_a_rewind_a_restore_and_replicati
     importer("run")
     importer("verify", "--bytes")
     assert not list_versions(s3, "replica")
-    importer("finish", "--yes")
+    importer.finish("--yes")
 
     wait("the replicas", lambda: len(list_versions(s3, "replica")) >= len(list_versions(source, "data")))
     assert list_versions(s3, "replica") == list_versions(source, "data")

@@ -1,9 +1,9 @@
 //! Runs an import command, from its confirmation to the deletion of its import key.
 
 use super::{
-    DestinationOptions, ImportOptions,
+    AcceptedLosses, DestinationOptions, ImportOptions,
     destination::Target,
-    display::Display,
+    display::{Display, escape},
     keys::AccountKeys,
     plan,
     summary::{Summary, format_expirations, has_failed},
@@ -11,9 +11,10 @@ use super::{
 use crate::{CliError, GlobalOptions, Output, error::format_json_error, prompt::TypedConfirmation};
 use bulkhead_import::{
     Findings,
-    buckets::{self, BucketState},
+    buckets::{self, BucketState, Occupant},
     hidden_keys::HiddenKeys,
     objects,
+    operator::Operator as _,
     pass::{Import, PassReport, Step},
     selection::SourceKind,
 };
@@ -25,12 +26,12 @@ use std::{collections::BTreeSet, sync::Arc};
 /// As a shell reports for SIGINT.
 const INTERRUPTED_EXIT_STATUS: u8 = 130;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub enum Action {
     Plan,
-    Run { locks: bool, yes: TypedConfirmation },
+    Run { locks: bool, overwrite: bool, yes: TypedConfirmation },
     Verify { bytes: bool },
-    Finish { accept_skipped: bool, yes: TypedConfirmation },
+    Finish { accepted: AcceptedLosses, yes: TypedConfirmation },
 }
 
 /// How a command treats import keys.
@@ -75,7 +76,7 @@ pub async fn run(
         let message = "the Expires and website redirect headers of copied versions were not compared";
         session.options.findings.warning("--trust-listings", message);
     }
-    if selection.is_minio && options.hidden_keys.is_none() {
+    if selection.is_minio() && options.hidden_keys.is_none() {
         session.options.findings.warning(
             "hidden keys",
             "MinIO does not list the key a/b if the key a exists too, so such objects would be lost. Run `bulkhead \
@@ -86,7 +87,8 @@ pub async fn run(
     let Target { api, account, .. } = &session.target;
     let import = Import {
         selection: &selection,
-        operator: &AccountKeys { api, account: account.account_id },
+        operator: &AccountKeys { api, account: account.account_id, source_name: &selection.source_name },
+        should_overwrite: matches!(action, Action::Run { overwrite: true, .. }),
         with_identities: (options.identities || options.no_identities).then_some(options.identities),
         options: &session.options,
         on_step: &|step| session.display.set_step(step),
@@ -94,7 +96,7 @@ pub async fn run(
 
     let (key_use, work) = match action {
         Action::Plan => (KeyUse::None, plan::run(&session.target, &import).boxed_local()),
-        Action::Run { locks, yes } => {
+        Action::Run { locks, yes, .. } => {
             if locks {
                 let warning = "This copies retention and legal holds. Nobody can delete a version under COMPLIANCE \
                                retention, so `bulkhead import cancel` can no longer delete its bucket.";
@@ -103,9 +105,7 @@ pub async fn run(
             (KeyUse::Exclusive, session.copy(&import, locks).boxed_local())
         }
         Action::Verify { bytes } => (KeyUse::Shared, session.verify(&import, bytes).boxed_local()),
-        Action::Finish { accept_skipped, yes } => {
-            (KeyUse::Exclusive, session.finish(&import, accept_skipped, yes).boxed_local())
-        }
+        Action::Finish { accepted, yes } => (KeyUse::Exclusive, session.finish(&import, accepted, yes).boxed_local()),
     };
 
     session.execute(key_use, Some(selection.source_name.clone()), work).await
@@ -130,9 +130,21 @@ pub async fn cancel(
 
     let work = async {
         session.display.set_step(Step { description: format!("Cancelling the import of {list}"), ..Step::default() });
-        let buckets = buckets::cancel(&session.target.destination, names, keep_objects, &session.options).await?;
+        let Target { api, account, destination, .. } = &session.target;
+        let occupants = buckets::inspect(destination, names).await?;
+        let buckets = buckets::cancel(destination, names, keep_objects, &session.options).await?;
 
-        let report = PassReport { buckets, identities: None };
+        // The next run reports its differences again.
+        for occupant in names.iter().filter_map(|name| occupants.get(name)) {
+            if let Occupant::Import(import) = occupant {
+                let operator = AccountKeys { api, account: account.account_id, source_name: &import.source };
+                if let Err(error) = operator.report_differences(Vec::new()).await {
+                    session.options.findings.warning("health", format!("may still report this import: {error}"));
+                }
+            }
+        }
+
+        let report = PassReport { buckets, ..PassReport::default() };
         let (verb, state) =
             if keep_objects { ("Closed", BucketState::Finished) } else { ("Deleted", BucketState::Deleted) };
         let count = format_count(report.buckets_in(state).count(), "bucket");
@@ -253,41 +265,92 @@ impl Session {
             format!("The two sides differ. To fix that, run `{}`.", self.run_command())
         } else {
             let buckets = format_count(report.buckets_in(BucketState::Open).count(), "bucket");
-            let exception = if counts.skipped > 0 { ", except for what cannot be imported" } else { "" };
-            let extent = if bytes { "Every byte was compared." } else { "To compare the data too, add --bytes." };
-            format!("Found no difference in {buckets}{exception}. {extent}")
+            let exception = match (counts.skipped > 0, !report.kept_changes.is_empty()) {
+                (true, true) => ", except for what cannot be imported and the kept differences above",
+                (true, false) => ", except for what cannot be imported",
+                (false, true) => ", except for the kept differences above",
+                (false, false) => "",
+            };
+            format!("Found no difference in what was compared in {buckets}{exception}.")
         };
-        if report.buckets_in(BucketState::Finished).next().is_some() {
-            conclusion += "\nFinished buckets were not compared.";
+
+        let trusts_listings = self.options.trusts_listings && self.options.source_kind == SourceKind::MinioAsRoot;
+        let omissions = [
+            (self.lacks_scan(), "keys that MinIO does not list (add --hidden-keys)"),
+            (!bytes, "the data of objects (add --bytes)"),
+            (trusts_listings, "Expires and website redirect headers (omit --trust-listings)"),
+            (report.identities.is_none(), "users and keys"),
+            (report.buckets_in(BucketState::Finished).next().is_some(), "finished buckets"),
+        ];
+        let not_compared: Vec<_> =
+            omissions.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+        if !not_compared.is_empty() {
+            conclusion += &format!("\nNot compared: {}.", not_compared.join("; "));
         }
 
-        Ok(Summary::new(report, conclusion))
+        Ok(Summary { not_compared, ..Summary::new(report, conclusion) })
+    }
+
+    fn lacks_scan(&self) -> bool {
+        self.options.source_kind != SourceKind::Other && self.options.hidden_keys.is_none()
+    }
+
+    /// Returns why the import must not be finished, each reason with its remedy.
+    fn refusals(&self, report: &PassReport, accepted: &AcceptedLosses) -> Vec<String> {
+        let counts = self.options.findings.counts();
+        let mut reasons = Vec::new();
+        if counts.errors > 0 {
+            reasons.push("of the errors above. Fix them, and run the command again.".to_owned());
+        } else if has_failed(counts) {
+            let command = self.run_command();
+            reasons.push(format!("the two sides differ. Stop all writes to the source, and run `{command}` first."));
+        }
+        if counts.skipped > 0 && !accepted.accept_skipped {
+            reasons.push("some things cannot be imported. To finish without them, add --accept-skipped.".to_owned());
+        }
+
+        if report.kept_changes.iter().any(|change| !change.allows_no_more) && !accepted.accept_kept_changes {
+            reasons.push(
+                "the kept differences above may allow more than the source does. Undo them with `bulkhead import run \
+                 --overwrite`, or add --accept-kept-changes."
+                    .to_owned(),
+            );
+        }
+
+        let has_open_bucket = report.buckets_in(BucketState::Open).next().is_some();
+        if has_open_bucket && self.lacks_scan() && !accepted.accept_unscanned_drives {
+            reasons.push(
+                "MinIO's drives have not been scanned for the keys that it does not list. Run `bulkhead import \
+                 scan-drives`, and pass its output to `run` and `finish` as --hidden-keys. To lose any such keys, add \
+                 --accept-unscanned-drives."
+                    .to_owned(),
+            );
+        }
+
+        for target in report.targets_without_receiver.iter().filter(|name| !accepted.accept_no_receiver.contains(name))
+        {
+            let target = escape(target);
+            reasons.push(format!(
+                "the events for {target} have no confirmed receiver; see the warning above. If an application reads \
+                 them from a queue, or they are not needed, add --accept-no-receiver {target}."
+            ));
+        }
+        reasons
     }
 
     async fn finish(
         &self,
         import: &Import<'_, AccountKeys<'_>>,
-        accept_skipped: bool,
+        accepted: AcceptedLosses,
         yes: TypedConfirmation,
     ) -> Result<Summary, CliError> {
         let destination = &self.target.destination;
         let mut report = import.verify_exclusively(destination).await?;
 
-        let counts = self.options.findings.counts();
-        let refusal = if counts.errors > 0 {
-            Some("of the errors above. Fix them, and run the command again.".to_owned())
-        } else if has_failed(counts) {
-            Some(format!(
-                "the two sides differ. Stop all writes to the source, and run `{}` first.",
-                self.run_command()
-            ))
-        } else if counts.skipped > 0 && !accept_skipped {
-            Some("some things cannot be imported. To finish without them, add --accept-skipped.".to_owned())
-        } else {
-            None
-        };
-        if let Some(reason) = refusal {
-            return Ok(Summary { is_refused: true, ..Summary::new(report, format!("Not finished, because {reason}")) });
+        let refusals = self.refusals(&report, &accepted);
+        if !refusals.is_empty() {
+            let lines: Vec<_> = refusals.iter().map(|reason| format!("Not finished, because {reason}")).collect();
+            return Ok(Summary { refusals, ..Summary::new(report, lines.join("\n")) });
         }
 
         let open_count = report.buckets_in(BucketState::Open).count();
@@ -300,8 +363,8 @@ impl Session {
 
         let buckets = format_count(open_count, "bucket");
         let warning = format!(
-            "Found no difference. This allows writes to {buckets}, and enables lifecycle rules. Later changes in the \
-             source cannot be imported."
+            "This allows writes to {buckets}, and enables lifecycle rules. Later changes in the source cannot be \
+             imported."
         );
         self.display.confirm(yes, warning, self.account_name.clone()).await?;
         import.close(destination, &mut report).await;

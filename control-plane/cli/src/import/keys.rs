@@ -1,15 +1,37 @@
-//! The calls of the operator API with which the importer manages an account's access keys.
+//! The calls of the operator API with which the importer manages an account's access keys and its own records.
 
-use crate::{CliError, Connection, endpoints::accounts};
-use bulkhead_import::{Error, Result, identities::Operator};
+use crate::{
+    CliError, Connection,
+    declarations::{Declaration, secret_digest},
+    endpoints::accounts,
+};
+use bulkhead_import::{
+    Error, Result,
+    operator::{Operator, Record},
+};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::custom_keys::{CustomKey, KeyOutcome, SetKey},
+    api::{
+        custom_keys::{CustomKey, KeyOutcome, SecretAccessKey, SetKey},
+        declarations::{DeclarationStatus, ItemUpdates, Merge, digest},
+    },
 };
 
 pub struct AccountKeys<'a> {
     pub api: &'a Connection,
     pub account: AccountId,
+    pub source_name: &'a str,
+}
+
+impl AccountKeys<'_> {
+    /// These names are stored, so they must not change.
+    fn declaration(&self, record: Record) -> Declaration {
+        let prefix = match record {
+            Record::Identities => "import",
+            Record::FinishedBuckets => "import-buckets",
+        };
+        Declaration::new(&format!("{prefix}-{}", digest(&self.source_name)))
+    }
 }
 
 impl Operator for AccountKeys<'_> {
@@ -27,7 +49,8 @@ impl Operator for AccountKeys<'_> {
     }
 
     async fn set_key(&self, key: &SetKey) -> Result<KeyOutcome> {
-        let saved = self.api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&self.account), key).await;
+        let key = SetKey { is_declared: true, ..key.clone() };
+        let saved = self.api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&self.account), &key).await;
         Ok(saved.map_err(import_error)?.outcome)
     }
 
@@ -36,8 +59,29 @@ impl Operator for AccountKeys<'_> {
         self.api.call(endpoint.with_ids(&self.account, id)).await.map(drop).map_err(import_error)
     }
 
-    async fn delete_key(&self, id: &AccessKeyId) -> Result<()> {
-        self.api.call(accounts::DELETE_KEY.with_ids(&self.account, id)).await.map_err(import_error)
+    async fn load_record(&self, record: Record, should_overwrite: bool) -> Result<Merge> {
+        self.declaration(record).load(self.api, Some(self.account), should_overwrite).await.map_err(import_error)
+    }
+
+    async fn save_record(&self, record: Record, updates: &ItemUpdates) -> Result<()> {
+        self.declaration(record).save(self.api, Some(self.account), updates).await.map_err(import_error)
+    }
+
+    fn secret_digest(&self, id: &AccessKeyId, secret: &SecretAccessKey) -> String {
+        secret_digest(id, secret)
+    }
+
+    async fn report_differences(&self, differences: Vec<String>) -> Result<()> {
+        let status = DeclarationStatus {
+            subject: format!("import of {} into account {}", self.source_name, self.account),
+            differences,
+            error: None,
+            remedy: "make the same changes in the source, or undo them with `bulkhead import run --overwrite`; this \
+                     report ends with the import"
+                .into(),
+        };
+        let declaration = self.declaration(Record::Identities);
+        declaration.set_status(self.api, Some(self.account), status).await.map_err(import_error)
     }
 }
 

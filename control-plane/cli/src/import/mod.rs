@@ -9,13 +9,13 @@ mod summary;
 
 use crate::{CliError, GlobalOptions, Output, account_ref::AccountRef, amount, prompt::TypedConfirmation};
 use bulkhead_import::{
-    Endpoint, Source, hidden_keys,
+    Dialect, Endpoint, Source, hidden_keys,
     limits::{PARALLEL_DEFAULT, PARALLEL_MAX},
     selection::Selection,
 };
 use bulkhead_model::text::format_count;
 use bulkhead_service::Env;
-use clap::{Args, Subcommand, builder::RangedU64ValueParser};
+use clap::{Args, Subcommand, ValueEnum, builder::RangedU64ValueParser};
 use commands::Action;
 use futures::FutureExt as _;
 use std::{
@@ -33,7 +33,8 @@ pub enum Command {
     /// Copy everything that has changed in the source.
     ///
     /// Creates the buckets, and blocks other writes to them until `bulkhead import finish`. Versions that the source no
-    /// longer has are deleted. Run the command again to resume or to catch up.
+    /// longer has are deleted. Run the command again to resume or to catch up. Changes that were made by hand to
+    /// imported users, policies and keys are kept.
     #[command(after_help = "Example: bulkhead import run http://minio.example.org:9000 --account team-a")]
     Run {
         #[command(flatten)]
@@ -41,6 +42,9 @@ pub enum Command {
         /// Also copy retention and legal holds. Versions under COMPLIANCE retention can then not be deleted.
         #[arg(long)]
         locks: bool,
+        /// Also undo what was changed or deleted by hand in Bulkhead. Revoked keys and secrets stay revoked.
+        #[arg(long)]
+        overwrite: bool,
         #[command(flatten)]
         yes: TypedConfirmation,
     },
@@ -55,15 +59,15 @@ pub enum Command {
     },
     /// Allow writes to the imported buckets, and enable their lifecycle rules.
     ///
-    /// Stop all writes to the source first. The command refuses unless both sides are equal, and shows what the
-    /// lifecycle rules would delete before it asks for confirmation.
-    #[command(after_help = "Example: bulkhead import finish http://minio.example.org:9000 --account team-a")]
+    /// Stop all writes to the source first. The command refuses unless both sides are equal, MinIO's drives have been
+    /// scanned, and every event rule has a confirmed receiver. It shows what the lifecycle rules would delete before it
+    /// asks for confirmation.
+    #[command(after_help = "Example: bulkhead import finish http://minio:9000 --account team-a --hidden-keys keys.txt")]
     Finish {
         #[command(flatten)]
         options: ImportOptions,
-        /// Finish although some things cannot be imported.
-        #[arg(long)]
-        accept_skipped: bool,
+        #[command(flatten)]
+        accepted: AcceptedLosses,
         #[command(flatten)]
         yes: TypedConfirmation,
     },
@@ -93,6 +97,28 @@ pub enum Command {
         #[arg(value_name = "DIR", required = true)]
         drives: Vec<PathBuf>,
     },
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct AcceptedLosses {
+    /// Finish although some things cannot be imported.
+    #[arg(long)]
+    accept_skipped: bool,
+    /// Finish without --hidden-keys, and lose any keys that MinIO does not list.
+    #[arg(long)]
+    accept_unscanned_drives: bool,
+    /// Finish although this event target has no confirmed receiver. Can be repeated.
+    #[arg(long, value_name = "TARGET")]
+    accept_no_receiver: Vec<String>,
+    /// Finish although changed users, policies or keys may allow more than the source.
+    #[arg(long)]
+    accept_kept_changes: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum SourceDialect {
+    Minio,
+    Silo,
 }
 
 #[derive(Debug, Args)]
@@ -130,6 +156,9 @@ pub struct ImportOptions {
     /// Name that identifies the source, even if its URL changes. Default: the URL.
     #[arg(long, value_name = "NAME")]
     source_name: Option<String>,
+    /// Whose rules the source's policies follow: minio or silo. Default: detected.
+    #[arg(long, value_name = "SERVER", hide_possible_values = true)]
+    source_dialect: Option<SourceDialect>,
     /// Maximum bytes per second to read from the source, such as 100MiB.
     #[arg(long, value_name = "SIZE", value_parser = parse_bandwidth)]
     bandwidth: Option<u64>,
@@ -159,9 +188,9 @@ impl Command {
     async fn execute(self, global: &GlobalOptions, json: bool) -> Result<Output, CliError> {
         let (options, action) = match self {
             Self::Plan(options) => (options, Action::Plan),
-            Self::Run { options, locks, yes } => (options, Action::Run { locks, yes }),
+            Self::Run { options, locks, overwrite, yes } => (options, Action::Run { locks, overwrite, yes }),
             Self::Verify { options, bytes } => (options, Action::Verify { bytes }),
-            Self::Finish { options, accept_skipped, yes } => (options, Action::Finish { accept_skipped, yes }),
+            Self::Finish { options, accepted, yes } => (options, Action::Finish { accepted, yes }),
             Self::Cancel { destination, buckets, keep_objects, yes } => {
                 let buckets = buckets.into_iter().collect();
                 return commands::cancel(global, json, &destination, &buckets, keep_objects, yes).await;
@@ -188,7 +217,14 @@ impl ImportOptions {
         };
 
         let source = Source::new(endpoint, env.clone())?;
-        Ok(Selection::load(source, self.source_name.clone(), self.buckets.iter().cloned().collect()).await?)
+        let buckets = self.buckets.iter().cloned().collect();
+        let mut selection = Selection::load(source, self.source_name.clone(), buckets).await?;
+        match self.source_dialect {
+            Some(SourceDialect::Minio) => selection.set_dialect(Dialect::Minio)?,
+            Some(SourceDialect::Silo) => selection.set_dialect(Dialect::Silo)?,
+            None => {}
+        }
+        Ok(selection)
     }
 }
 

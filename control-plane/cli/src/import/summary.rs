@@ -28,14 +28,18 @@ pub struct Summary {
     pub estimate: Option<Estimate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expirations: Option<Expirations>,
+    /// What a comparison has left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_compared: Vec<&'static str>,
     /// Whether the command can have changed objects.
     #[serde(skip)]
     pub shows_changes: bool,
     /// What was done, and what to do next.
     #[serde(skip)]
     pub conclusion: String,
-    #[serde(skip)]
-    pub is_refused: bool,
+    /// Why `finish` has refused.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refusals: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -67,7 +71,7 @@ impl Summary {
         }
 
         let text = self.format(counts);
-        let exit_status = if self.is_refused { 1 } else { exit_status(counts) };
+        let exit_status = if self.refusals.is_empty() { exit_status(counts) } else { 1 };
         let finding_counts = BTreeMap::from([
             ("difference", counts.differences),
             ("error", counts.errors),

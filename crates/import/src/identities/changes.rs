@@ -1,57 +1,62 @@
 //! Orders the changes from one state of the identities to another, so that no state in between allows more.
 //!
-//! A user whose access changes is disabled first, and enabled again after all changes, including those of its keys.
+//! A user whose access changes is suspended until all changes are made, including those of its keys.
 
-use super::state::{Identity, Key, Kind, State};
+use super::{
+    items::{key_subject, policy_subject},
+    state::{Identity, Kind, State},
+};
 use bulkhead_model::{AccessKeyId, api::custom_keys::SetKey};
-use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     SetPolicy { name: String, document: String },
     DeletePolicy(String),
     Create(Kind, String),
-    Delete(Kind, String),
+    DeleteGroup(String),
     SetDisabled(Kind, String, bool),
+    SetSuspended(String, bool),
     SetAttached { kind: Kind, name: String, policy: String, is_attached: bool },
     SetMember { user: String, group: String, is_member: bool },
     SetKey(SetKey),
     SetKeyDisabled(AccessKeyId, bool),
-    DeleteKey(AccessKeyId),
 }
 
 impl Change {
     pub fn subject(&self) -> String {
         match self {
-            Self::SetPolicy { name, .. } | Self::DeletePolicy(name) => format!("policy {name}"),
-            Self::Create(kind, name)
-            | Self::Delete(kind, name)
-            | Self::SetDisabled(kind, name, _)
-            | Self::SetAttached { kind, name, .. } => kind.subject(name),
-            Self::SetMember { user, .. } => Kind::User.subject(user),
-            Self::SetKey(key) => format!("key {}", key.access_key_id.as_ref().map_or("", AccessKeyId::as_str)),
-            Self::SetKeyDisabled(id, _) | Self::DeleteKey(id) => format!("key {id}"),
+            Self::SetPolicy { name, .. } | Self::DeletePolicy(name) => policy_subject(name),
+            Self::Create(kind, name) | Self::SetDisabled(kind, name, _) | Self::SetAttached { kind, name, .. } => {
+                kind.subject(name)
+            }
+            Self::DeleteGroup(name) => Kind::Group.subject(name),
+            Self::SetMember { user, .. } | Self::SetSuspended(user, _) => Kind::User.subject(user),
+            Self::SetKey(key) => key.access_key_id.as_ref().map(key_subject).unwrap_or_default(),
+            Self::SetKeyDisabled(id, _) => key_subject(id),
         }
     }
 }
 
+/// `desired` must have all users and keys of `current`, and each of those keys must keep its user.
 pub fn plan(current: &State, desired: &State) -> Vec<Change> {
     let mut changes = Vec::new();
-    for (id, key) in &current.keys {
-        match key_of_same_user(desired, id, key) {
-            None => changes.push(Change::DeleteKey(id.clone())),
-            Some(new) if new.is_disabled && !key.is_disabled => changes.push(Change::SetKeyDisabled(id.clone(), true)),
-            Some(_) => {}
+    for (id, key) in &desired.keys {
+        if key.is_disabled && current.keys.get(id).is_some_and(|old| !old.is_disabled) {
+            changes.push(Change::SetKeyDisabled(id.clone(), true));
         }
     }
 
-    let mut disabled_users = BTreeSet::new();
-    for (name, user) in &current.users {
-        if user.is_disabled {
-            disabled_users.insert(name);
-        } else if access_changes(current, desired, Kind::User, name) {
-            disabled_users.insert(name);
-            changes.push(Change::SetDisabled(Kind::User, name.clone(), true));
+    let mut suspended_users = current.suspended_users.clone();
+    let mut enabled_users = Vec::new();
+    for (name, user) in &desired.users {
+        match (current.users.get(name).map(|old| old.is_disabled), user.is_disabled) {
+            (Some(false), true) => changes.push(Change::SetDisabled(Kind::User, name.clone(), true)),
+            (Some(true), false) => enabled_users.push(Change::SetDisabled(Kind::User, name.clone(), false)),
+            (Some(false), false) if access_changes(current, desired, Kind::User, name) => {
+                changes.push(Change::SetSuspended(name.clone(), true));
+                suspended_users.insert(name.clone());
+            }
+            _ => {}
         }
     }
 
@@ -60,14 +65,9 @@ pub fn plan(current: &State, desired: &State) -> Vec<Change> {
     add_missing(current, desired, &mut changes);
     set_keys(current, desired, &mut changes);
 
-    let enabled_users = desired.users.iter().filter(|(name, user)| !user.is_disabled && disabled_users.contains(name));
-    changes.extend(enabled_users.map(|(name, _)| Change::SetDisabled(Kind::User, name.clone(), false)));
+    changes.extend(enabled_users);
+    changes.extend(suspended_users.into_iter().map(|name| Change::SetSuspended(name, false)));
     changes
-}
-
-/// A key cannot move to another user, so such a key is deleted and created again.
-fn key_of_same_user<'s>(state: &'s State, id: &AccessKeyId, key: &Key) -> Option<&'s Key> {
-    state.keys.get(id).filter(|other| other.request.user == key.request.user)
 }
 
 fn access_changes(current: &State, desired: &State, kind: Kind, name: &str) -> bool {
@@ -85,8 +85,8 @@ fn remove_unwanted(current: &State, desired: &State, changes: &mut Vec<Change>) 
         for (name, old) in current.identities(kind) {
             let new = desired.identities(kind).get(name);
             changes.extend(set_links(kind, name, old, new.unwrap_or(&Identity::default()), false));
-            if new.is_none() {
-                changes.push(Change::Delete(kind, name.clone()));
+            if new.is_none() && kind == Kind::Group {
+                changes.push(Change::DeleteGroup(name.clone()));
             }
         }
     }
@@ -131,8 +131,10 @@ fn set_links(kind: Kind, name: &str, identity: &Identity, other: &Identity, is_a
 }
 
 fn set_keys(current: &State, desired: &State, changes: &mut Vec<Change>) {
-    for (id, new) in &desired.keys {
-        let old = key_of_same_user(current, id, new);
+    // Keys can share a secret, and the cell refuses one that only disabled keys have.
+    let (disabled, enabled): (Vec<_>, Vec<_>) = desired.keys.iter().partition(|(_, key)| key.is_disabled);
+    for (id, new) in enabled.into_iter().chain(disabled) {
+        let old = current.keys.get(id);
         if old.is_none() && new.is_disabled {
             // A new key is always enabled, so it has a generated secret until it is disabled.
             changes.push(Change::SetKey(SetKey { secret_access_key: None, replace: false, ..new.request.clone() }));
@@ -150,6 +152,7 @@ fn set_keys(current: &State, desired: &State, changes: &mut Vec<Change>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identities::state::Key;
     use bulkhead_model::api::custom_keys::SecretAccessKey;
 
     /// A user with one key, who has a policy through a group.
@@ -161,6 +164,7 @@ mod tests {
             groups: [("g".into(), Identity { policies: ["p".into()].into(), ..Identity::default() })].into(),
             users: [("bob".into(), Identity { groups: ["g".into()].into(), ..Identity::default() })].into(),
             keys: [("bob".parse().expect("valid id"), Key { request, is_disabled: is_key_disabled })].into(),
+            ..State::default()
         }
     }
 
@@ -170,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn member_is_disabled_while_the_policy_of_its_group_changes() {
-        let set_disabled = |is_disabled| Change::SetDisabled(Kind::User, "bob".into(), is_disabled);
+    fn member_is_suspended_while_the_policy_of_its_group_changes() {
+        let suspend = |is_suspended| Change::SetSuspended("bob".into(), is_suspended);
         let set_policy = Change::SetPolicy { name: "p".into(), document: "b".into() };
 
-        assert_eq!(plan(&state("a", false), &state("b", false)), [set_disabled(true), set_policy, set_disabled(false)]);
+        assert_eq!(plan(&state("a", false), &state("b", false)), [suspend(true), set_policy, suspend(false)]);
     }
 
     #[test]
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_deleted_first() {
-        assert!(matches!(plan(&state("a", false), &State::default())[0], Change::DeleteKey(_)));
+    fn keys_are_disabled_first() {
+        assert!(matches!(plan(&state("a", false), &state("b", true))[0], Change::SetKeyDisabled(_, true)));
     }
 }

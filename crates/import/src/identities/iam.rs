@@ -2,12 +2,17 @@
 
 use super::{
     changes::Change,
+    items::{is_recorded, policy_subject},
     state::{Identity, Kind, Marks, State},
 };
 use crate::{Destination, Error, Result, limits, xml::Element};
+use bulkhead_model::api::declarations::Merge;
 use bulkhead_policy::minio::{DISABLED_POLICY, DISABLED_POLICY_NAME};
 use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The inline policy of a suspended user. It differs from that of a disabled user, which may have been added by hand.
+const SUSPENDED_POLICY_NAME: &str = "ImportInProgress";
 
 /// What else must be known about the account.
 #[derive(Default)]
@@ -34,12 +39,13 @@ fn disabled_policy_name(kind: Kind) -> &'static str {
     }
 }
 
-/// Adds the imported users, groups and policies to `state`.
-pub async fn read(destination: &Destination, marks: &Marks, state: &mut State) -> Result<Account> {
+/// Adds the imported users, groups and policies to `state`. One that was deleted and created again by hand has lost its
+/// path, but `record` still has its name.
+pub async fn read(destination: &Destination, marks: &Marks, record: &Merge, state: &mut State) -> Result<Account> {
     let mut account = Account::default();
     for policy in list(destination, "ListPolicies", &[("Scope", "Local")], "Policies").await? {
         let name = policy.text_of("PolicyName");
-        if policy.text_of("Path") != marks.path {
+        if policy.text_of("Path") != marks.path && !is_recorded(record, &policy_subject(name)) {
             account.other_policies.insert(name.to_ascii_lowercase());
             continue;
         }
@@ -55,11 +61,11 @@ pub async fn read(destination: &Destination, marks: &Marks, state: &mut State) -
         let word = kind.word();
         for entity in list(destination, &format!("List{word}s"), &[], &format!("{word}s")).await? {
             let name = entity.text_of(&format!("{word}Name"));
-            if entity.text_of("Path") == marks.path {
-                let mut identity = read_identity(destination, &account, kind, name).await?;
+            if entity.text_of("Path") == marks.path || is_recorded(record, &kind.subject(name)) {
+                let (mut identity, is_suspended) = read_identity(destination, &account, kind, name).await?;
+                state.suspended_users.extend((is_suspended && kind == Kind::User).then(|| name.to_owned()));
                 identity.groups.retain(|group| state.groups.contains_key(group));
-                let identities = if kind == Kind::User { &mut state.users } else { &mut state.groups };
-                identities.insert(name.to_owned(), identity);
+                state.identities_mut(kind).insert(name.to_owned(), identity);
             } else {
                 let others = if kind == Kind::User { &mut account.other_users } else { &mut account.other_groups };
                 others.insert(name.to_ascii_lowercase());
@@ -69,7 +75,13 @@ pub async fn read(destination: &Destination, marks: &Marks, state: &mut State) -
     Ok(account)
 }
 
-async fn read_identity(destination: &Destination, account: &Account, kind: Kind, name: &str) -> Result<Identity> {
+/// Also returns whether the identity is suspended.
+async fn read_identity(
+    destination: &Destination,
+    account: &Account,
+    kind: Kind,
+    name: &str,
+) -> Result<(Identity, bool)> {
     let word = kind.word();
     let name_parameter = format!("{word}Name");
     let parameters = [(name_parameter.as_str(), name)];
@@ -87,7 +99,7 @@ async fn read_identity(destination: &Destination, account: &Account, kind: Kind,
         let groups = list(destination, "ListGroupsForUser", &parameters, "Groups").await?;
         identity.groups = groups.iter().map(|group| group.text_of("GroupName").to_owned()).collect();
     }
-    Ok(identity)
+    Ok((identity, inline_policies.iter().any(|policy| policy.text == SUSPENDED_POLICY_NAME)))
 }
 
 /// Makes a change of a user, a group or a policy.
@@ -115,16 +127,16 @@ pub async fn apply(destination: &Destination, marks: &Marks, account: &mut Accou
         Change::Create(kind, name) => {
             change_identity(destination, *kind, name, "Create{}", &[("Path", &marks.path)]).await
         }
-        Change::Delete(kind, name) => {
-            set_disabled(destination, *kind, name, false).await?;
-            let result = change_identity(destination, *kind, name, "Delete{}", &[]).await;
-            // Someone may have given the user a key of their own, which must not work without the user's restrictions.
-            if result.is_err() && *kind == Kind::User {
-                set_disabled(destination, *kind, name, true).await?;
-            }
-            result
+        Change::DeleteGroup(name) => {
+            set_denial(destination, Kind::Group, name, disabled_policy_name(Kind::Group), false).await?;
+            change_identity(destination, Kind::Group, name, "Delete{}", &[]).await
         }
-        Change::SetDisabled(kind, name, is_disabled) => set_disabled(destination, *kind, name, *is_disabled).await,
+        Change::SetDisabled(kind, name, is_disabled) => {
+            set_denial(destination, *kind, name, disabled_policy_name(*kind), *is_disabled).await
+        }
+        Change::SetSuspended(name, is_suspended) => {
+            set_denial(destination, Kind::User, name, SUSPENDED_POLICY_NAME, *is_suspended).await
+        }
         Change::SetAttached { kind, name, policy, is_attached } => {
             let action = if *is_attached { "Attach{}Policy" } else { "Detach{}Policy" };
             change_identity(destination, *kind, name, action, &[("PolicyArn", &account.policy_arn(policy))]).await
@@ -133,15 +145,16 @@ pub async fn apply(destination: &Destination, marks: &Marks, account: &mut Accou
             let action = if *is_member { "AddUserToGroup" } else { "RemoveUserFromGroup" };
             change_identity(destination, Kind::User, user, action, &[("GroupName", group)]).await
         }
-        Change::SetKey(_) | Change::SetKeyDisabled(..) | Change::DeleteKey(_) => {
+        Change::SetKey(_) | Change::SetKeyDisabled(..) => {
             unreachable!("keys are changed through the operator API")
         }
     }
 }
 
-async fn set_disabled(destination: &Destination, kind: Kind, name: &str, is_disabled: bool) -> Result<()> {
-    let policy_name = ("PolicyName", disabled_policy_name(kind));
-    if is_disabled {
+/// Adds or removes an inline policy that denies everything.
+async fn set_denial(destination: &Destination, kind: Kind, name: &str, policy: &str, is_denied: bool) -> Result<()> {
+    let policy_name = ("PolicyName", policy);
+    if is_denied {
         change_identity(destination, kind, name, "Put{}Policy", &[policy_name, ("PolicyDocument", DISABLED_POLICY)])
             .await
     } else {

@@ -2,33 +2,41 @@
 //! key.
 
 use super::{
-    Identities, Operator,
+    Identities,
+    items::{self, is_recorded, key_subject},
+    merge::{KeptChange, Secret, SecretState},
     state::{Key, Marks, State},
     translate::Owner,
 };
 use crate::{
-    Findings, Result, Source, limits,
+    Dialect, Findings, Result, Source, limits,
     minio_export::{IamExport, ServiceAccount},
+    operator::Operator,
     policy_translation::{self, SOURCE_IP_WARNING, mentions},
 };
 use bulkhead_model::{
     AccessKeyId, Timestamp,
     api::{
         custom_keys::{CustomKey, KeyOutcome, SecretAccessKey, SetKey},
+        declarations::{Decision, Merge},
         import::KEY_ID_PREFIX,
     },
+    error_text::is_revoked_secret,
 };
 use bulkhead_policy::{minio::DISABLED_POLICY, parse_date};
 use std::collections::BTreeMap;
 
 const ID_TAKEN: &str = "a key with this id exists, and was not imported from this source. Delete that key, or give the \
     application a new one";
+const OTHER_OWNER: &str = "is disabled, because it belongs to another user in the source than here. Delete it with \
+    `bulkhead key delete`, and give it a new secret in the source";
 
 pub fn translate(
     export: &IamExport,
     owners: &BTreeMap<String, Owner>,
     marks: &Marks,
     source: &Source,
+    dialect: Dialect,
     findings: &Findings,
 ) -> BTreeMap<AccessKeyId, Key> {
     let mut candidates = Vec::new();
@@ -52,7 +60,7 @@ pub fn translate(
                 "its owner {} is not a user. If that is MinIO's root user, import with the root credentials",
                 account.parent
             )),
-            owner => service_account_key(id, account, owner, findings),
+            owner => service_account_key(id, account, owner, dialect, findings),
         };
 
         if !key.as_ref().is_ok_and(|key| key.request.expires_at.is_some_and(|time| time <= now)) {
@@ -111,6 +119,7 @@ fn service_account_key(
     id: &str,
     account: &ServiceAccount,
     owner: Option<&Owner>,
+    dialect: Dialect,
     findings: &Findings,
 ) -> Result<Key, String> {
     let non_empty = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
@@ -135,7 +144,7 @@ fn service_account_key(
 
     let subject = format!("key {id}");
     let username = owner.is_none_or(|owner| owner.name != account.parent).then_some(account.parent.as_str());
-    match policy_translation::translate(policy, username, limits::KEY_POLICY_BYTES_MAX) {
+    match policy_translation::translate(policy, dialect, username, limits::KEY_POLICY_BYTES_MAX) {
         Ok(translation) => {
             translation.dropped.iter().for_each(|message| findings.skipped(&subject, message));
             key.request.policy = Some(translation.document);
@@ -159,44 +168,75 @@ fn parse_expiry(text: &str) -> Result<Option<Timestamp>, String> {
     Ok(milliseconds.filter(|milliseconds| *milliseconds != 0).map(Timestamp))
 }
 
-impl<O: Operator> Identities<'_, O> {
-    /// Adds the imported keys to `current`, and removes the keys from `desired` whose ids belong to someone else.
-    pub(super) async fn read_keys(
-        &self,
-        all_keys: &[CustomKey],
-        marks: &Marks,
-        current: &mut State,
-        desired: &mut State,
-    ) -> Result<()> {
-        for key in all_keys.iter().filter(|key| marks.owns_key(key)) {
-            let mut request = key.clone().into_request();
-            if let Some(Key { request: wanted, .. }) = desired.keys.get(&key.access_key_id)
-                && request == (SetKey { secret_access_key: None, ..wanted.clone() })
-                && self.is_unchanged(wanted).await?
-            {
-                request = wanted.clone();
-            }
+/// Adds the imported keys to `current`. `record` has those whose description has lost its mark.
+pub fn read(all_keys: &[CustomKey], marks: &Marks, record: &Merge, current: &mut State) {
+    for key in all_keys {
+        if marks.owns_key(key) || is_recorded(record, &key_subject(&key.access_key_id)) {
+            let request = key.clone().into_request();
             current.keys.insert(key.access_key_id.clone(), Key { request, is_disabled: key.disabled });
         }
+    }
+}
 
-        let new_ids: Vec<_> = desired.keys.keys().filter(|id| !current.keys.contains_key(id)).cloned().collect();
-        for id in new_ids {
-            if self.operator.key_exists(&id).await? {
-                self.findings.skipped(format_args!("key {id}"), ID_TAKEN);
-                desired.keys.remove(&id);
-            }
+impl<O: Operator> Identities<'_, O> {
+    /// Removes the keys from `desired` whose ids belong to someone else.
+    pub(super) async fn skip_taken_ids(&self, current: &State, desired: &mut State) -> Result<()> {
+        for (id, key) in desired.keys.clone() {
+            let reason = match current.keys.get(&id) {
+                Some(old) if old.request.user != key.request.user => OTHER_OWNER,
+                None if self.operator.key_exists(&id).await? => ID_TAKEN,
+                Some(_) | None => continue,
+            };
+            self.findings.skipped(key_subject(&id), reason);
+            desired.keys.remove(&id);
         }
         Ok(())
     }
 
-    /// Secrets cannot be read, but a dry run shows whether one would change.
-    async fn is_unchanged(&self, request: &SetKey) -> Result<bool> {
-        Ok(self.operator.set_key(&SetKey { dry_run: true, ..request.clone() }).await? == KeyOutcome::Unchanged)
+    pub(super) async fn read_secrets(&self, current: &State, desired: &State) -> Result<BTreeMap<AccessKeyId, Secret>> {
+        let mut secrets = BTreeMap::new();
+        for (id, key) in &desired.keys {
+            let secret = key.request.secret_access_key.as_ref().expect("every key of the source has a secret");
+            let state = self.secret_state(id, current.keys.get(id).map(|old| old.request.clone()), secret).await?;
+            secrets.insert(id.clone(), Secret { digest: self.operator.secret_digest(id, secret), state });
+        }
+        Ok(secrets)
+    }
+
+    /// Secrets cannot be read, but a dry run shows whether one would change. `existing` leaves the key as it is.
+    async fn secret_state(
+        &self,
+        id: &AccessKeyId,
+        existing: Option<SetKey>,
+        secret: &SecretAccessKey,
+    ) -> Result<SecretState> {
+        let is_new = existing.is_none();
+        let request = SetKey {
+            access_key_id: Some(id.clone()),
+            secret_access_key: Some(secret.clone()),
+            dry_run: true,
+            ..existing.unwrap_or_default()
+        };
+
+        match self.operator.set_key(&request).await {
+            Ok(KeyOutcome::Unchanged) => Ok(SecretState::Current),
+            Ok(KeyOutcome::Created | KeyOutcome::Changed) => Ok(SecretState::Unused),
+            Err(error) if is_revoked_secret(&error.to_string()) => Ok(SecretState::Revoked),
+            // The creation checks the secret again, and its error concerns only this key.
+            Err(_) if is_new => Ok(SecretState::Unused),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the request that creates MinIO's root key, if it is needed. That key has no mark, so it is never changed
     /// or deleted: the operator changes MinIO's root password during the cutover, while applications keep the old one.
-    pub(super) async fn missing_root_key(&self, export: &IamExport, all_keys: &[CustomKey]) -> Result<Option<SetKey>> {
+    pub(super) async fn missing_root_key(
+        &self,
+        export: &IamExport,
+        all_keys: &[CustomKey],
+        merge: &mut Merge,
+        kept: &mut Vec<KeptChange>,
+    ) -> Result<Option<SetKey>> {
         let endpoint = self.source.endpoint();
         if root_name(export, &endpoint.access_key_id) != Some(&endpoint.access_key_id) {
             let message = "is not imported, because MinIO does not export it. If applications use it, import with the \
@@ -206,23 +246,32 @@ impl<O: Operator> Identities<'_, O> {
         }
 
         let subject = format!("key {}", endpoint.access_key_id);
+        let secret = SecretAccessKey(endpoint.secret_access_key.clone());
         let mut request = SetKey {
-            secret_access_key: Some(SecretAccessKey(endpoint.secret_access_key.clone())),
+            secret_access_key: Some(secret.clone()),
             description: Some("MinIO's root key".to_owned()),
             ..SetKey::default()
         };
         let id = set_id(&mut request, &endpoint.access_key_id);
         let Ok(id) = id.map_err(|reason| self.findings.skipped(&subject, reason)) else { return Ok(None) };
 
+        let item = items::root_key(&id);
         if let Some(existing) = all_keys.iter().find(|key| key.access_key_id == id && key.user.is_none()) {
-            let request = SetKey { secret_access_key: request.secret_access_key, ..existing.clone().into_request() };
-            if !self.is_unchanged(&request).await? {
-                self.findings.warning(subject, "keeps its secret, which is not MinIO's current root password");
+            merge.settle(&item, Some(items::EXISTS));
+            if self.secret_state(&id, Some(existing.clone().into_request()), &secret).await? != SecretState::Current {
+                self.findings.warning(&subject, "keeps its secret, which is not MinIO's current root password");
+            }
+            if existing.disabled {
+                kept.push(KeptChange { subject, description: "is disabled here".into(), allows_no_more: true });
             }
         } else if self.operator.key_exists(&id).await? {
             self.findings.skipped(subject, ID_TAKEN);
-        } else {
+        } else if self.secret_state(&id, None, &secret).await? != SecretState::Revoked
+            && merge.decide(&item, items::EXISTS, false) == Decision::Apply
+        {
             return Ok(Some(request));
+        } else {
+            kept.push(KeptChange { subject, description: "does not exist here".into(), allows_no_more: true });
         }
         Ok(None)
     }

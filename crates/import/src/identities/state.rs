@@ -2,7 +2,10 @@
 
 use bulkhead_model::{
     AccessKeyId,
-    api::custom_keys::{CustomKey, SetKey},
+    api::{
+        custom_keys::{CustomKey, SetKey},
+        import::key_mark,
+    },
 };
 use md5::{Digest as _, Md5};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +17,8 @@ pub struct State {
     pub groups: BTreeMap<String, Identity>,
     pub users: BTreeMap<String, Identity>,
     pub keys: BTreeMap<AccessKeyId, Key>,
+    /// The users who are denied everything because a pass has begun to change their access.
+    pub suspended_users: BTreeSet<String>,
 }
 
 impl State {
@@ -21,6 +26,13 @@ impl State {
         match kind {
             Kind::User => &self.users,
             Kind::Group => &self.groups,
+        }
+    }
+
+    pub fn identities_mut(&mut self, kind: Kind) -> &mut BTreeMap<String, Identity> {
+        match kind {
+            Kind::User => &mut self.users,
+            Kind::Group => &mut self.groups,
         }
     }
 }
@@ -56,7 +68,7 @@ pub struct Identity {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Key {
-    /// The secret of an existing key is present only if it is known to be the desired one.
+    /// Without a secret, the key keeps the one that it has.
     pub request: SetKey,
     pub is_disabled: bool,
 }
@@ -72,7 +84,7 @@ impl Marks {
     /// These marks are stored, so they must not change.
     pub fn new(source_name: &str) -> Self {
         let hash = short_hash(source_name);
-        Self { path: format!("/imported/{hash}/"), key_suffix: format!("[imported {hash}]") }
+        Self { path: format!("/imported/{hash}/"), key_suffix: key_mark(&hash) }
     }
 
     pub fn owns_key(&self, key: &CustomKey) -> bool {

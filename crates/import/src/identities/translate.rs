@@ -5,7 +5,7 @@ use super::{
     state::{Identity, Kind, State, short_hash},
 };
 use crate::{
-    Findings, limits,
+    Dialect, Findings, limits,
     minio_export::{IamExport, Mapping},
     policy_translation::{self, SOURCE_IP_WARNING, mentions, uses_username},
 };
@@ -25,9 +25,15 @@ pub struct Owner {
 }
 
 /// Returns the desired state without keys, and the imported users by their names in MinIO.
-pub fn translate(export: &IamExport, account: &Account, findings: &Findings) -> (State, BTreeMap<String, Owner>) {
+pub fn translate(
+    export: &IamExport,
+    dialect: Dialect,
+    account: &Account,
+    findings: &Findings,
+) -> (State, BTreeMap<String, Owner>) {
     let mut translator = Translator {
         export,
+        dialect,
         account,
         findings,
         state: State::default(),
@@ -53,6 +59,7 @@ pub fn translate(export: &IamExport, account: &Account, findings: &Findings) -> 
 
 struct Translator<'a> {
     export: &'a IamExport,
+    dialect: Dialect,
     account: &'a Account,
     findings: &'a Findings,
     state: State,
@@ -202,7 +209,7 @@ impl<'a> Translator<'a> {
         let translation = if self.state.policies.len() + self.account.other_policies.len() >= limits::POLICIES_MAX {
             Err(format!("an account can have only {} policies", limits::POLICIES_MAX))
         } else {
-            policy_translation::translate(document, username, limits::POLICY_BYTES_MAX)
+            policy_translation::translate(document, self.dialect, username, limits::POLICY_BYTES_MAX)
         };
         self.policies.insert(name.clone(), translation.as_ref().ok().map(|translation| translation.has_deny));
         let translation = translation.map_err(|reason| self.findings.skipped(&subject, reason)).ok()?;
@@ -222,7 +229,8 @@ impl<'a> Translator<'a> {
 
     /// Leaves out unchanged built-in policies, which `mc admin` stores when they are first attached.
     fn add_unattached_policies(&mut self) {
-        let translate = |document: &Value| policy_translation::translate(document, None, limits::POLICY_BYTES_MAX);
+        let translate =
+            |document: &Value| policy_translation::translate(document, Dialect::Minio, None, limits::POLICY_BYTES_MAX);
         for (name, document) in &self.export.policies {
             let original = built_in(name).and_then(|text| text.parse::<Value>().ok());
             let is_built_in = original.is_some_and(|original| translate(&original) == translate(document));

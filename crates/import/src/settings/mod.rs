@@ -3,9 +3,10 @@
 mod document;
 mod lifecycle;
 mod policy;
+mod receivers;
 mod translate;
 
-use crate::{Destination, Error, Findings, Mode, Result, Source, minio_export, xml::Element};
+use crate::{Destination, Dialect, Error, Findings, Mode, Result, Source, minio_export, xml::Element};
 use document::{
     ACL, CORS, ENCRYPTION, LIFECYCLE, LOGGING, NOTIFICATIONS, OBJECT_LOCK, OWNERSHIP, PUBLIC_ACCESS_BLOCK, QUOTA,
     REPLICATION, Setting, TAGS, VERSIONING, WEBSITE, is_same,
@@ -17,7 +18,8 @@ use std::fmt::Display;
 #[derive(Clone, Copy)]
 pub struct Settings<'a> {
     pub source: &'a Source,
-    pub is_minio: bool,
+    /// `None` unless the source is MinIO or a fork of it.
+    pub dialect: Option<Dialect>,
     pub findings: &'a Findings,
 }
 
@@ -29,7 +31,7 @@ impl Settings<'_> {
     /// Fails if versioning, Object Lock or the ACL may be wrong, so that no object must be copied. Other failures are
     /// findings.
     pub async fn sync(&self, bucket: &str, mode: Mode<'_>) -> Result<()> {
-        let pass = Pass { source: self.source, is_minio: self.is_minio, findings: self.findings, bucket, mode };
+        let pass = Pass { source: self.source, dialect: self.dialect, findings: self.findings, bucket, mode };
         pass.sync_versioning_and_lock().await?;
         if pass.read_destination(&ACL).await?.is_some_and(|acl| translate::grants_others_access(&acl)) {
             return Err(Error::Usage(
@@ -42,7 +44,7 @@ impl Settings<'_> {
         for setting in [&TAGS, &CORS, &WEBSITE, &ENCRYPTION, &LIFECYCLE, &REPLICATION, &LOGGING, &ACL] {
             results.push(pass.sync_setting(setting).await);
         }
-        if !self.is_minio {
+        if !pass.is_minio() {
             results.push(pass.report_object_acls().await);
         }
         results.into_iter().filter_map(Result::err).for_each(|error| self.findings.error(pass.subject(), error));
@@ -55,7 +57,7 @@ impl Settings<'_> {
     /// Fails if the quota cannot be read or set.
     pub async fn apply_quota(&self, bucket: &str, destination: &Destination) -> Result<()> {
         let mode = Mode::Apply(destination);
-        let pass = Pass { source: self.source, is_minio: self.is_minio, findings: self.findings, bucket, mode };
+        let pass = Pass { source: self.source, dialect: self.dialect, findings: self.findings, bucket, mode };
         pass.reconcile(&QUOTA, pass.source_quota().await?).await
     }
 }
@@ -63,13 +65,17 @@ impl Settings<'_> {
 /// One pass over the settings of one bucket.
 struct Pass<'a> {
     source: &'a Source,
-    is_minio: bool,
+    dialect: Option<Dialect>,
     findings: &'a Findings,
     bucket: &'a str,
     mode: Mode<'a>,
 }
 
 impl Pass<'_> {
+    fn is_minio(&self) -> bool {
+        self.dialect.is_some()
+    }
+
     fn subject(&self) -> String {
         format!("bucket {}", self.bucket)
     }
@@ -130,7 +136,7 @@ impl Pass<'_> {
         let document = self.read_source(setting).await?;
         let desired = match setting.parameter {
             "tagging" => document.and_then(|document| self.translate_tags(document)),
-            "cors" => document.or_else(|| self.is_minio.then(translate::any_origin_cors)),
+            "cors" => document.or_else(|| self.is_minio().then(translate::any_origin_cors)),
             "encryption" => Some(self.translate_encryption(document.as_ref())),
             "lifecycle" => document.and_then(|document| lifecycle::translate(&document, &|text| self.skip(text))),
             "website" => {
@@ -150,12 +156,12 @@ impl Pass<'_> {
             return self.reconcile(&NOTIFICATIONS, None).await;
         };
 
-        let desired = translate::notification_rules(document, self.is_minio);
-        let advice = translate::notification_advice(&desired, self.is_minio);
+        let desired = translate::notification_rules(document, self.is_minio());
+        let advice = translate::notification_advice(&desired, self.is_minio());
         let current = self.read_destination(&NOTIFICATIONS).await?;
         match self.mode {
             _ if is_same(current.as_ref(), Some(&desired)) => {}
-            Mode::Plan if self.is_minio => self.warn(format_args!("its notification rules need targets. {advice}")),
+            Mode::Plan if self.is_minio() => self.warn(format_args!("its notification rules need targets. {advice}")),
             Mode::Compare(_) if current.is_some() => self.report_difference(NOTIFICATIONS.description),
             Mode::Plan | Mode::Compare(_) => {
                 self.skip(format_args!("its notification rules are not imported. {advice}"))
@@ -186,7 +192,7 @@ impl Pass<'_> {
     }
 
     async fn source_quota(&self) -> Result<Option<Element>> {
-        if !self.is_minio {
+        if !self.is_minio() {
             return self.read_source(&QUOTA).await;
         }
 
@@ -197,7 +203,7 @@ impl Pass<'_> {
     /// Copies the policy and the public access block, which depend on each other.
     async fn sync_policy(&self) -> Result<()> {
         let text = document::read_policy(self.source.get(self.bucket, "")).await?;
-        let policy = text.map(|text| policy::translate(&text, self.bucket, self.is_minio)).unwrap_or_default();
+        let policy = text.map(|text| policy::translate(&text, self.bucket, self.dialect)).unwrap_or_default();
         policy.skipped.iter().for_each(|message| self.skip(format_args!("in its policy, {message}")));
         policy.warnings.iter().for_each(|message| self.warn(format_args!("its policy {message}")));
 

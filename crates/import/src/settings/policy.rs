@@ -1,10 +1,11 @@
 //! Translates a bucket policy so that it allows nothing that the source denies. If a Deny cannot be kept, no Allow is.
 
 use crate::{
+    Dialect,
     limits::BUCKET_POLICY_BYTES_MAX,
     policy_translation::{
-        SOURCE_IP_WARNING, document, dropped_message, mentions, one_or_many, short_reason, statements,
-        translate_statement, uses_username,
+        SOURCE_IP_WARNING, depends_on_dialect, document, dropped_message, mentions, narrowed_message, one_or_many,
+        short_reason, statements, translate_statement, uses_username,
     },
 };
 use bulkhead_policy::Policy;
@@ -30,21 +31,26 @@ pub struct BucketPolicy {
     pub warnings: Vec<&'static str>,
 }
 
-pub fn translate(text: &str, bucket: &str, is_minio: bool) -> BucketPolicy {
-    translate_document(text, bucket, is_minio).unwrap_or_else(|reason| BucketPolicy {
+/// `dialect` is `None` for a source that follows S3's rules.
+pub fn translate(text: &str, bucket: &str, dialect: Option<Dialect>) -> BucketPolicy {
+    translate_document(text, bucket, dialect).unwrap_or_else(|reason| BucketPolicy {
         skipped: vec![format!("all statements are left out: {reason}")],
         ..BucketPolicy::default()
     })
 }
 
-fn translate_document(text: &str, bucket: &str, is_minio: bool) -> Result<BucketPolicy, String> {
+fn translate_document(text: &str, bucket: &str, dialect: Option<Dialect>) -> Result<BucketPolicy, String> {
     let source: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let mut policy = BucketPolicy::default();
     let mut kept = Vec::new();
     let mut has_lost_deny = false;
 
     for (statement, number) in statements(&source)?.iter().zip(1..) {
-        match if is_minio { from_minio(statement, bucket) } else { from_s3(statement, bucket) } {
+        let from_dialect = |dialect| from_minio(statement, bucket, dialect);
+        if dialect.is_some_and(|dialect| depends_on_dialect(dialect, from_dialect)) {
+            policy.skipped.push(narrowed_message(number));
+        }
+        match dialect.map_or_else(|| from_s3(statement, bucket), from_dialect) {
             Ok(translated) => kept.extend(translated),
             Err(reason) if statement["Effect"] == "Allow" => policy.skipped.push(dropped_message(number, &reason)),
             Err(reason) => {
@@ -67,7 +73,7 @@ fn translate_document(text: &str, bucket: &str, is_minio: bool) -> Result<Bucket
     policy.is_public = Policy::for_bucket(&text, bucket).map_err(|error| error.0)?.is_public();
     policy.document = Some(text);
     policy.warnings.extend(policy.is_public.then_some("makes it public"));
-    policy.warnings.extend((is_minio && mentions(&source, "aws:sourceip")).then_some(SOURCE_IP_WARNING));
+    policy.warnings.extend((dialect.is_some() && mentions(&source, "aws:sourceip")).then_some(SOURCE_IP_WARNING));
     Ok(policy)
 }
 
@@ -91,8 +97,9 @@ fn from_s3(statement: &Value, bucket: &str) -> Result<Vec<Value>, String> {
     check(&statement, bucket).map(|()| vec![statement])
 }
 
-/// MinIO evaluates a bucket policy only for anonymous requests, so the translation has a condition for that.
-fn from_minio(statement: &Value, bucket: &str) -> Result<Vec<Value>, String> {
+/// MinIO evaluates a bucket policy only for anonymous requests, so the translation has a condition for that. The
+/// cell hides it from MinIO's clients, so that `mc anonymous` can still withdraw the access.
+fn from_minio(statement: &Value, bucket: &str, dialect: Dialect) -> Result<Vec<Value>, String> {
     if !is_for_everyone(statement) {
         let has_pattern = statement["Principal"].to_string().contains('*') || statement["Principal"].is_null();
         return if has_pattern { Err("its principal is not supported".into()) } else { Ok(Vec::new()) };
@@ -108,7 +115,7 @@ fn from_minio(statement: &Value, bucket: &str) -> Result<Vec<Value>, String> {
     }
 
     let mut translated = Vec::new();
-    for mut part in translate_statement(&fields.into(), None)? {
+    for mut part in translate_statement(&fields.into(), dialect, None)? {
         if !one_or_many(&part["Action"]).iter().any(is_s3_action) {
             continue;
         }
@@ -157,7 +164,8 @@ mod tests {
 
     #[test]
     fn policy_of_minio_applies_only_to_anonymous_requests() {
-        let policy = translate(&format!(r#"{{"Statement":[{}]}}"#, PUBLIC.replace("b/*", "*")), "b", true);
+        let policy =
+            translate(&format!(r#"{{"Statement":[{}]}}"#, PUBLIC.replace("b/*", "*")), "b", Some(Dialect::Minio));
         let document = policy.document.expect("a policy");
 
         assert!(policy.is_public && policy.skipped.is_empty());
@@ -167,7 +175,7 @@ mod tests {
     #[test]
     fn allow_is_not_kept_without_its_deny() {
         let deny = PUBLIC.replace("Allow", "Deny").replace(r#""*""#, r#"{"AWS":"arn:aws:iam::111122223333:root"}"#);
-        let policy = translate(&format!(r#"{{"Statement":[{PUBLIC},{deny}]}}"#), "b", false);
+        let policy = translate(&format!(r#"{{"Statement":[{PUBLIC},{deny}]}}"#), "b", None);
 
         assert_eq!((policy.document, policy.skipped.len()), (None, 1));
     }

@@ -47,7 +47,7 @@ impl Pass<'_> {
                 default.text_of("KMSMasterKeyID")
             );
             // MinIO does not check who may use a key, so nobody gains access without it.
-            if self.is_minio { self.warn(message) } else { self.skip(message) }
+            if self.is_minio() { self.warn(message) } else { self.skip(message) }
         }
 
         let is_blocked = setting(BLOCKED).is_some_and(|types| types.children.iter().any(|name| name.text == "SSE-C"));
@@ -132,7 +132,7 @@ pub fn notification_advice(document: &Element, is_minio: bool) -> String {
     let names: BTreeSet<_> =
         document.children.iter().filter_map(|rule| rule.text_of("Queue").split(':').nth(4)).collect();
     format!(
-        "Create a queue or a topic with each of these names, and run the import: {}",
+        "Create a topic with each of these names, subscribe and confirm its receiver, and run the import: {}",
         Vec::from_iter(names).join(", ")
     )
 }
