@@ -17,7 +17,7 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::AccessKeyId;
 use bulkhead_policy::{Caller, Identity};
-use bulkhead_s3::Query;
+use bulkhead_s3::{Query, query};
 use http::Uri;
 use std::{collections::HashSet, sync::Arc};
 
@@ -82,10 +82,15 @@ impl Form {
     /// Parses the parameters in a request's URL and body.
     ///
     /// # Errors
-    /// Fails with `InvalidRequest` if the body is not UTF-8.
+    /// Fails with `InvalidRequest` if a parameter is not UTF-8. Replacing characters would change what a policy allows.
     pub fn parse(uri: &Uri, body: &[u8], caller: Caller, access_key: Option<AccessKeyId>) -> Result<Self, Error> {
-        let body = std::str::from_utf8(body).map_err(|_| Code::InvalidRequest)?;
-        let fields = Query::with_form(uri.query().unwrap_or_default(), body.as_bytes());
+        let url_query = uri.query().unwrap_or_default();
+        if !query::is_utf8(url_query, body) {
+            let message = "A parameter is not UTF-8. Convert the policy or other text to UTF-8, and send it again.";
+            return Err(Error::new(Code::InvalidRequest, message));
+        }
+
+        let fields = Query::with_form(url_query, body);
         Ok(Self {
             fields,
             caller,
