@@ -7,6 +7,7 @@
 mod access;
 mod accounts;
 mod audit_log;
+mod bucket_history;
 mod cell;
 mod custom_keys;
 mod damage;
@@ -253,6 +254,8 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
             listed!("/admin/v1/accounts/{account}/undo-log"),
             get(rewind::get_undo_log).put(rewind::set_retention_days),
         )
+        .route(listed!("/admin/v1/accounts/{account}/undo-log/bucket"), put(bucket_history::set_days))
+        .route(listed!("/admin/v1/accounts/{account}/undo-log/erase"), post(bucket_history::erase))
         .route(listed!("/admin/v1/accounts/{account}/restores"), post(rewind::start))
         .route(listed!("/admin/v1/accounts/{account}/restores/plan"), post(rewind::preview_rewind))
         .route(listed!("/admin/v1/accounts/{account}/restores/cancel"), post(rewind::cancel))

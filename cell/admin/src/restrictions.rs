@@ -11,7 +11,7 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::V15,
+    format::{V15, V16},
     keys::{self, accounts, row_types::AccountRowType},
     restrictions::{self, ConfigItem, RestrictionCommand, accounts_with_row_type},
     view::IndexView,
@@ -67,11 +67,23 @@ async fn activate_copy(
 async fn execute_restriction_command(
     admin: &AdminState,
     account: AccountId,
-    command: RestrictionCommand,
+    mut command: RestrictionCommand,
 ) -> Result<StatusCode, AdminError> {
     // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
     admin.index.linearizable_view(admin.deadline()).await?;
     admin.require_format(V15)?;
+
+    // Older nodes would compare the permission to read the undo log with other grants differently. No policy in their
+    // cell can have it.
+    if admin.index.replica().format_version() < V16
+        && let RestrictionCommand::Merge(entries)
+        | RestrictionCommand::Activate { activation: ActivateCopy { restrictions: entries, .. }, .. } = &mut command
+    {
+        *entries = std::mem::take(entries).filter(|restriction, _| {
+            !bulkhead_cell_index::undo::mentions_read_action(&append_unversioned(restriction, Vec::new()))
+        });
+    }
+
     admin.execute(Command::Restriction(account, command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

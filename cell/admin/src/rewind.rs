@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     rewind::{
         self, PlannedRewindPage, Rewind, RewindCommand, RewindItemCounts, RewindPageAction, RewindPosition, RewindScope,
     },
-    undo::{self, UndoCommand},
+    undo::{self, UndoCommand, bucket_history},
     view::IndexView,
 };
 use bulkhead_model::{
@@ -67,6 +67,7 @@ pub(super) async fn get_undo_log(
         bytes: log.size.bytes,
         records: log.size.records,
         rewind: keys::undo::latest_rewind(account).get(reader)?.map(to_rewind_status),
+        buckets: super::bucket_history::statuses(reader, account, now)?,
     }))
 }
 
@@ -188,6 +189,8 @@ pub(super) async fn preview_rewind(
 ) -> Result<Json<RewindPlan>, AdminError> {
     let (account, view) = parse_account_and_get_view(&admin, &account).await?;
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
+    let without_history =
+        if from.is_none() { bucket_history::gaps_in_scope(view.reader(), account, &scope)? } else { Vec::new() };
     let from = from.map_or_else(|| Ok(scope.start_position()), |from| serde_json::from_str(&from));
     let from =
         from.map_err(|_| AdminError::InvalidRequest("`from` must be the `next` value of a previous page".into()))?;
@@ -226,5 +229,6 @@ pub(super) async fn preview_rewind(
         changes: changes.collect(),
         compared: page.compared_count,
         next: next.map_err(|_| AdminError::UnexpectedOutcome)?,
+        without_history,
     }))
 }

@@ -8,12 +8,13 @@
 
 use super::{
     feed::{Feed, RowChange},
-    format::{V14, V15},
+    format::{V14, V15, V16},
     keys::{
         self,
         row_types::{AccountRowType, BucketRowType},
     },
     record::{BlobId, Bucket, BucketId},
+    undo::{self, IDENTITY_KINDS},
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -242,12 +243,27 @@ impl ImportPage {
             {
                 Some(BucketRowType::Notifications | BucketRowType::Deduplication) => Some(V14),
                 Some(BucketRowType::Quota | BucketRowType::Import) => Some(V15),
+                Some(_) | None if needs_format_16(*family_index, key, value.as_deref()) => Some(V16),
                 Some(_) | None if is_queue_row && has_webhook_password(key, value.as_deref()) => Some(V15),
                 Some(_) | None => is_queue_row.then_some(V14),
             };
             value.as_ref().and_then(|value| value.first().copied()).max(row_type_format)
         })
     }
+}
+
+/// Whether the row is the history of a bucket, or may contain a policy with the action for reading the undo log.
+fn needs_format_16(family_index: u8, key: &[u8], value: Option<&[u8]>) -> bool {
+    let may_have_policy = if family_index == keys::accounts::FAMILY.index {
+        match AccountRowType::of(key) {
+            Some(AccountRowType::BucketHistory) => return true,
+            Some(row_type) => IDENTITY_KINDS.contains(&row_type) || keys::restrictions::ROW_TYPES.contains(&row_type),
+            None => false,
+        }
+    } else {
+        family_index == keys::credentials::FAMILY.index
+    };
+    may_have_policy && value.is_some_and(undo::mentions_read_action)
 }
 
 fn has_webhook_password(key: &[u8], value: Option<&[u8]>) -> bool {

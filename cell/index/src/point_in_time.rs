@@ -1,12 +1,14 @@
 //! Reads a bucket's objects as they were at an earlier time, by overlaying the [undo log](super::undo) on the current
 //! objects. The undo log stores the previous values of recently changed objects.
+//!
+//! A key whose history at that time was [erased or not kept](super::undo::bucket_history) appears as it is now.
 
 use super::{
     format,
     keys::{self, entry_with_prefix, objects},
     record::{Bucket, BucketId, Object},
     restrictions,
-    undo::{self, OBJECT_KIND, PreviousValue, UndoItem},
+    undo::{self, OBJECT_KIND, PreviousValue, UndoItem, bucket_history::BucketHistory},
     version::{Tags, Versioning},
     version_lookup::{self, StoredVersion},
 };
@@ -86,7 +88,10 @@ pub struct KeyComparison {
 
 /// Iterates in key order over all keys that have a current object or an undo record.
 pub struct ComparisonCursor<'w> {
+    view: &'w dyn StateReader,
     bucket: &'w PointInTimeBucket,
+    /// Loaded by the first seek.
+    history: Option<BucketHistory>,
     current_objects: Box<dyn Cursor + 'w>,
     undo_records: Box<dyn Cursor + 'w>,
     /// The key prefixes of the bucket's rows for `current_objects` and for `undo_records`.
@@ -100,7 +105,9 @@ impl<'w> ComparisonCursor<'w> {
     /// Creates a cursor that yields nothing until [`ComparisonCursor::seek`] is called.
     pub fn new(view: &'w dyn StateReader, bucket: &'w PointInTimeBucket) -> Self {
         Self {
+            view,
             bucket,
+            history: None,
             current_objects: view.cursor(objects::FAMILY),
             undo_records: view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
             objects_prefix: bucket.id.map(|id| objects::key_prefix(id, &[])),
@@ -111,6 +118,9 @@ impl<'w> ComparisonCursor<'w> {
 
     /// Continues at the first key that is not before `from`.
     pub fn seek(&mut self, from: &[u8]) -> Result<(), StoreError> {
+        if self.history.is_none() {
+            self.history = Some(BucketHistory::load(self.view, self.bucket.account, &self.bucket.name)?);
+        }
         if let Some(id) = self.bucket.id {
             self.current_objects.seek(&objects::key_prefix(id, from))?;
         }
@@ -155,6 +165,9 @@ impl<'w> ComparisonCursor<'w> {
         if current_value.is_some() {
             self.current_objects.advance()?;
         }
+
+        let is_unknown = self.history.as_ref().is_some_and(|history| *as_of < history.known_since(&key));
+        let past_value = if is_unknown { current_value.clone() } else { past_value };
         Ok(Some(KeyComparison { key, past_value, current_value }))
     }
 }
@@ -179,6 +192,10 @@ impl StateReader for PointInTimeView<'_> {
         let Some(key) = self.object_key(family, row_key) else { return Ok(current_value) };
         let PointInTimeBucket { account, name, as_of, .. } = self.bucket;
         let key = objects::parse_key(key)?;
+        if *as_of < BucketHistory::load(self.view, *account, name)?.known_since(&key) {
+            return Ok(current_value);
+        }
+
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
         undo::value_at(
             &mut *self.view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),

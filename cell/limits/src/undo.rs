@@ -35,6 +35,12 @@ pub const SHORTAGE_MARGIN_DIVISOR: u64 = 3;
 /// compaction to run.
 pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION_INTERVAL.saturating_add(GARBAGE_ROW_RETENTION);
 
+/// Keys and prefixes of one bucket that can be erased during the period that the undo log covers.
+pub const ERASURES_PER_BUCKET_MAX: usize = 200;
+const _: () = assert!(ERASURES_PER_BUCKET_MAX * (KEY_BYTES_MAX + 16) < 1 << 18, "a bucket's erasures are one row");
+/// How often the records of a bucket with its own retention period are expired. Each time, all its keys are searched.
+pub const BUCKET_EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
+
 /// Records that a point-in-time read follows to find the last tags of a deleted object. With more records, the tags are
 /// unknown.
 pub const TAG_LOOKUP_UNDO_RECORDS_MAX: usize = 128;

@@ -84,7 +84,7 @@ pub mod version_id;
 mod account_key;
 mod acls;
 mod context;
-mod point_in_time;
+pub mod point_in_time;
 mod raw_space;
 mod retention;
 pub mod sns;

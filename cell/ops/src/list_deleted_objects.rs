@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
         deleted_objects::{DeletedObject, list_deleted},
     },
     point_in_time::PointInTimeBucket,
-    undo,
+    undo::{self, bucket_history::BucketHistory},
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_model::Timestamp;
@@ -21,7 +21,7 @@ use bulkhead_s3::Call;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Response {
-    /// `None` if the account has no undo log.
+    /// `None` if the account has no undo log, or the bucket keeps no history.
     pub readable_period: Option<ReadablePeriod>,
     pub objects: Vec<Entry>,
     pub common_prefixes: Vec<String>,
@@ -54,14 +54,16 @@ pub struct Entry {
 pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let view = node.linearizable_view(caller).await?;
     let Request { bucket: bucket_name, prefix, delimiter, start_after: after, entries_max } = request;
-    bucket::find_and_authorise(&view, caller, Call::ListDeletedObjects, &bucket_name)?;
-
     let live_bucket = bucket::find_and_authorise(&view, caller, Call::ListObjectsV2, &bucket_name)?;
     if !caller.belongs_to(live_bucket.owner) {
         return Err(OpError::AccessDenied(Some("Only the account that owns a bucket can read its undo log.".into())));
     }
+    point_in_time::authorise_undo_log(&view, caller, Call::ListDeletedObjects, &bucket_name)?;
 
-    let Some(undo_window) = undo::window(view.reader(), live_bucket.owner)? else { return Ok(Response::default()) };
+    let history = BucketHistory::load(view.reader(), live_bucket.owner, &bucket_name)?;
+    let undo_window = undo::window(view.reader(), live_bucket.owner)?
+        .and_then(|account_window| history.readable_window(account_window, live_bucket.created_at));
+    let Some(undo_window) = undo_window else { return Ok(Response::default()) };
     let latest = node.env.clock.wall_time();
     let readable_period =
         ReadablePeriod { days: undo_window.days, earliest: undo_window.earliest_time(latest), latest };

@@ -2,7 +2,8 @@
 //! Three more digits before the `z` select a millisecond.
 //!
 //! No bucket can be created with this suffix, so routers find no bucket of that name and send the request to the cell
-//! of the account that signed it. Only the account that owns the bucket can use an alias.
+//! of the account that signed it. Only the account that owns the bucket can use an alias, and its users
+//! need [`READ_UNDO_LOG`].
 
 use super::{
     AuthorizationContext, Caller, NodeContext, OpError,
@@ -10,16 +11,22 @@ use super::{
     bucket,
 };
 use bulkhead_cell_index::{
-    command::Rejection, date, point_in_time::PointInTimeBucket, undo, version::ClientVersionId, view::IndexView,
+    command::Rejection,
+    date,
+    point_in_time::PointInTimeBucket,
+    record::Bucket,
+    undo::{self, bucket_history::BucketHistory},
+    version::ClientVersionId,
+    view::IndexView,
 };
 use bulkhead_cell_limits::undo::PARENT_FOLDERS_TRIED_MAX;
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{ConditionValueSource, Key};
+use bulkhead_policy::{ConditionValueSource, Key, READ_UNDO_LOG};
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 
 /// Returns the bucket name and the time in a point-in-time alias.
-pub(super) fn parse_alias(name: &str) -> Option<(&str, Timestamp)> {
+pub fn parse_alias(name: &str) -> Option<(&str, Timestamp)> {
     let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
     let time = time.to_ascii_uppercase();
     Some((bucket, date::parse_amz_date(&time).or_else(|| date::parse_amz_date_with_millis(&time))?))
@@ -36,7 +43,8 @@ pub fn alias(bucket: &str, timestamp: Timestamp) -> String {
 /// If `name` is a point-in-time alias, replaces it with the real bucket name and returns a view of that time. Otherwise
 /// leaves the name and the view unchanged.
 ///
-/// A point-in-time view contains deleted objects, so reading it also requires the permissions for old versions.
+/// A point-in-time view contains deleted objects, so reading it also requires [`READ_UNDO_LOG`] and the permissions
+/// for old versions.
 ///
 /// # Errors
 /// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::PointInTimeUnavailable`].
@@ -53,14 +61,11 @@ pub fn resolve_alias(
     *name = real_name.to_owned();
     match object {
         Some((key, _)) => authorise_listing(&view, caller, name, key)?,
-        None => drop(bucket::find_and_authorise(&view, caller, Call::ListObjectVersions, &*name)?),
+        None => authorise_undo_log(&view, caller, Call::ListObjectVersions, name)?,
     }
 
-    if let Some(reason) =
-        undo::past_read_rejection_reason(view.reader(), live_bucket.owner, timestamp, node.env.clock.wall_time())?
-    {
-        return Err(OpError::PointInTimeUnavailable(reason));
-    }
+    let key = object.map(|(key, _)| key);
+    check_history_is_known(&view, (name, &live_bucket), key, timestamp, node.env.clock.wall_time())?;
 
     let view = view.at_point_in_time(PointInTimeBucket {
         account: live_bucket.owner,
@@ -83,7 +88,46 @@ pub fn resolve_alias(
     Ok(view)
 }
 
-/// Checks that the caller may list the versions of `key`. It is enough that the caller's permissions allow one listing
+/// Checks that the caller may make the listing `call`, and may read the bucket's undo log.
+pub(super) fn authorise_undo_log(view: &IndexView, caller: &Caller, call: Call, name: &String) -> Result<(), OpError> {
+    let bucket = bucket::find_and_authorise(view, caller, call, name)?;
+    authorise_action(view, caller, READ_UNDO_LOG, &bucket, name.into())
+}
+
+/// Checks that the undo log has the state of the bucket, and of `key` if there is one, at `time`.
+fn check_history_is_known(
+    view: &IndexView,
+    (name, bucket): (&str, &Bucket),
+    key: Option<&str>,
+    time: Timestamp,
+    now: Timestamp,
+) -> Result<(), OpError> {
+    let unavailable = |reason| Err(OpError::PointInTimeUnavailable(reason));
+    let Some(account_window) = undo::retention_window(view.reader(), bucket.owner)? else {
+        return unavailable(format!("account {} has no undo log", bucket.owner));
+    };
+    let history = BucketHistory::load(view.reader(), bucket.owner, name)?;
+    let Some(window) = history.readable_window(account_window, bucket.created_at) else {
+        return unavailable(format!("bucket {name} keeps no history"));
+    };
+
+    let earliest = window.earliest_time(now);
+    if !(earliest..=now).contains(&time) {
+        let [requested_date, from, to] = [time, earliest, now].map(date::xml_date_with_millis);
+        return unavailable(format!(
+            "{requested_date} is outside the undo log of bucket {name}, which covers {from} to {to}"
+        ));
+    }
+
+    match key.map(|key| history.known_since(key)).filter(|erased_at| time < *erased_at) {
+        Some(erased_at) => {
+            unavailable(format!("the history of this key was erased at {}", date::xml_date_with_millis(erased_at)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that the caller may list the past of `key`. It is enough that the caller's permissions allow one listing
 /// that would include the key: of the whole bucket, of the key itself, or of a folder that contains the key.
 fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str) -> Result<(), OpError> {
     let folders = || std::iter::once("").chain(key.match_indices('/').filter_map(|(index, _)| key.get(..=index)));
@@ -104,10 +148,9 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
             policy_cache: original_requester.policy_cache.clone(),
         });
 
-        match bucket::find_and_authorise(view, &Caller { requester, ..caller.clone() }, Call::ListObjectVersions, name)
-        {
+        match authorise_undo_log(view, &Caller { requester, ..caller.clone() }, Call::ListObjectVersions, name) {
             Err(OpError::AccessDenied(denial)) => last_denial = denial,
-            result => return result.map(drop),
+            result => return result,
         }
     }
 

@@ -24,6 +24,9 @@ pub fn check_supported_by_data_format(policy: &Policy, data_format: u8) -> Resul
     if policy.uses_replication() && data_format < bulkhead_cell_index::format::REPLICATION_MIN_FORMAT {
         return Err(OpError::UpgradeRequired("A policy that refers to replication"));
     }
+    if policy.needs_index_format_16() && data_format < bulkhead_cell_index::format::V16 {
+        return Err(OpError::UpgradeRequired("A policy with admin:ReadUndoLog"));
+    }
     if policy.needs_index_format_15() && data_format < bulkhead_cell_index::format::V15 {
         return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession or an admin: action"));
     }

@@ -1,10 +1,13 @@
 //! Writes lines of S3's server access log to the node's journal, for requests to buckets that have logging enabled.
 
-use super::{audit::AffectedResources, context::RequestContext, error::Code};
+use super::{audit::AffectedResources, calls::parse_copy_source_header, context::RequestContext, error::Code};
 use bulkhead_cell_index::date::access_log_date;
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
-use bulkhead_cell_ops::journal::access::{AccessLogEntry, AccessLogs};
-use bulkhead_model::{AccountId, Timestamp, headers};
+use bulkhead_cell_ops::{
+    journal::access::{AccessLogEntry, AccessLogs},
+    point_in_time::parse_alias,
+};
+use bulkhead_model::headers;
 use bulkhead_policy::{Caller, Identity};
 use bulkhead_raft_store::StoreError;
 use bulkhead_s3::{Call, ResourceKind};
@@ -21,25 +24,19 @@ const SECRET_PARAMETER_SUFFIXES: [&str; 3] = ["signature", "security-token", "cu
 /// DeleteObjects.
 const BATCH_OPERATION_PREFIX: &str = "BATCH";
 
+/// Logs a request. A request to a point-in-time alias, and a copy from one, go to the log of the alias's bucket.
 pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
-    let Some(bucket_name) =
-        cx.head.address.bucket.as_deref().filter(|bucket_name| logs.has_logging_enabled(bucket_name))
-    else {
-        return Ok(());
-    };
     // Throttled requests are not logged, so that rejecting a flood of requests stays cheap.
     if cx.response_state.error_code == Some(Code::SlowDown) {
         return Ok(());
     }
+    log_copy_from_alias(cx, logs)?;
 
-    let view = cx.node().index.local_view();
-    let Some(bucket) = view.bucket(bucket_name)? else { return Ok(()) };
-    let Some(logging) = view.logging(bucket.id)? else { return Ok(()) };
-    let now = cx.node().env.clock.wall_time();
-    let owner = bucket.owner;
-    let mut entry = AccessLogEntry { at: now, owner, bucket: bucket_name.to_owned(), logging, line: String::new() };
+    let Some(name) = cx.head.address.bucket.as_deref() else { return Ok(()) };
+    let bucket_name = parse_alias(name).map_or(name, |(bucket_name, _)| bucket_name);
+    let Some(mut entry) = new_entry(cx, logs, bucket_name)? else { return Ok(()) };
     let mut append = |operation: &str, key: Option<&str>, item_error_code| {
-        entry.line = format_line(cx, now, owner, operation, key, item_error_code);
+        entry.line = format_line(cx, &entry, operation, key, item_error_code);
         logs.append(&entry);
     };
 
@@ -60,11 +57,42 @@ pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreEr
     Ok(())
 }
 
+/// Logs the read of a copy's source. The source of a copy between cells is a request of its own, and is logged as such.
+fn log_copy_from_alias(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
+    if let Some((Call::CopyObject | Call::UploadPartCopy, _)) = cx.identified_call
+        && cx.cross_cell_copy_side.is_none()
+        && let Ok(Some(source)) = cx.head.header_text("x-amz-copy-source")
+        && let Ok((name, key, _)) = parse_copy_source_header(source)
+        && let Some((bucket_name, _)) = parse_alias(&name)
+        && let Some(mut entry) = new_entry(cx, logs, bucket_name)?
+    {
+        entry.line = format_line(cx, &entry, &format!("{}_GET", operation_name(cx)), Some(&key), None);
+        logs.append(&entry);
+    }
+    Ok(())
+}
+
+/// Returns an entry without a line, or `None` if the bucket has no access log.
+fn new_entry(cx: &RequestContext, logs: &AccessLogs, bucket_name: &str) -> Result<Option<AccessLogEntry>, StoreError> {
+    if !logs.has_logging_enabled(bucket_name) {
+        return Ok(None);
+    }
+
+    let view = cx.node().index.local_view();
+    let Some(bucket) = view.bucket(bucket_name)? else { return Ok(None) };
+    Ok(view.logging(bucket.id)?.map(|logging| AccessLogEntry {
+        at: cx.node().env.clock.wall_time(),
+        owner: bucket.owner,
+        bucket: bucket_name.to_owned(),
+        logging,
+        line: String::new(),
+    }))
+}
+
 /// Formats one log line. `item_error_code` is the error of one object of a batch.
 fn format_line(
     cx: &RequestContext,
-    now: Timestamp,
-    owner: AccountId,
+    entry: &AccessLogEntry,
     operation: &str,
     key: Option<&str>,
     item_error_code: Option<Code>,
@@ -109,9 +137,9 @@ fn format_line(
         .filter(|version| version.parse::<f64>().is_ok())
         .map(|version| format!("TLSv{version}"));
     let fields = [
-        owner.canonical_id(),
-        cx.bucket(),
-        format!("[{}]", access_log_date(now.minus(elapsed))),
+        entry.owner.canonical_id(),
+        entry.bucket.clone(),
+        format!("[{}]", access_log_date(entry.at.minus(elapsed))),
         unquoted(header(headers::CLIENT_IP)),
         unquoted(requester.as_deref()),
         cx.request_id.to_string(),

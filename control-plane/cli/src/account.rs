@@ -16,7 +16,7 @@ use crate::{
     account_limits::{self, StorageUsage},
     account_names::account_label,
     endpoints::{accounts, membership},
-    rewind,
+    erase_history, rewind,
 };
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, MoveRequest, PlacementExplanation};
 use bulkhead_model::{
@@ -257,9 +257,17 @@ pub enum Command {
         /// Days of history to keep: 0 to 90, or `default` to use the cell.undo-days setting.
         #[arg(long, value_parser = rewind::parse_days)]
         days: Option<SetUndoDays>,
+        /// Set the days for the objects of this bucket only, up to those of the account. `default` follows the account.
+        #[arg(long, requires = "days")]
+        bucket: Option<String>,
         #[command(flatten)]
         yes: Confirmation,
     },
+    /// Permanently erase the overwritten and deleted objects of a key or prefix from the undo log.
+    ///
+    /// Current objects, existing versions and backups are not changed, so delete the objects first.
+    #[command(after_help = "Example: bulkhead account erase-history team-a --bucket photos --key 2026/passport.jpg")]
+    EraseHistory(erase_history::Command),
 }
 
 impl Command {
@@ -348,9 +356,8 @@ impl Command {
                 }
             }
             Self::Timers(command) => command.run(api).await,
-            Self::UndoLog { account, days, yes: confirmation } => {
-                rewind::undo_log(api, &account, days, confirmation).await
-            }
+            Self::UndoLog { account, days, bucket, yes } => rewind::undo_log(api, &account, days, bucket, yes).await,
+            Self::EraseHistory(command) => command.run(api).await,
             Self::Delete { account, purge: true, now, yes: confirmation, wait } => {
                 purge(api, &account, now, (confirmation, wait)).await
             }

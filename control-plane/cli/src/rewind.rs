@@ -19,8 +19,8 @@ use crate::{
 use bulkhead_control_plane::http::periods::{format_with_millis, parse_past_time};
 use bulkhead_model::{
     api::cell::{
-        BeginRewind, CancelRewind, PlannedChange, RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest,
-        RewindStatus, RewindTarget, SetUndoDays, UndoLogStatus,
+        BeginRewind, BucketHistoryStatus, CancelRewind, PlannedChange, RewindCounts, RewindEffect, RewindPlan,
+        RewindPlanRequest, RewindStatus, RewindTarget, SetBucketUndoDays, SetUndoDays, UndoLogStatus,
     },
     text::{format_bytes, format_count, format_duration},
 };
@@ -64,6 +64,8 @@ struct Preview {
     examples: Vec<PlannedChange>,
     #[serde(rename = "compared")]
     compared_keys: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    without_history: Vec<String>,
 }
 
 impl RewindOptions {
@@ -147,9 +149,10 @@ async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) 
     let mut preview = Preview::default();
     let mut request = RewindPlanRequest { target: target.clone(), from: None };
     loop {
-        let RewindPlan { changes, compared, next } =
+        let RewindPlan { changes, compared, next, without_history } =
             api.call_with_body(rewind::PLAN.with_ids(account), &request).await?;
         preview.compared_keys += compared;
+        preview.without_history.extend(without_history);
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
             *count += 1;
@@ -186,8 +189,9 @@ fn format_preview(preview: &Preview, target: &RewindTarget) -> String {
     let deletes_users = preview.counts.get("user").is_some_and(|effects| effects.contains_key(&RewindEffect::Delete));
     let warning =
         if deletes_users { "The access keys of deleted users are lost, even if you undo the rewind.\n" } else { "" };
+    let gaps = preview.without_history.iter().fold(String::new(), |text, gap| text + "Would not rewind " + gap + ".\n");
     format!(
-        "Rewind to {} ({} compared):\n{changes}{warning}",
+        "Rewind to {} ({} compared):\n{changes}{gaps}{warning}",
         format_time(target.at),
         format_count(preview.compared_keys, "key")
     )
@@ -242,22 +246,30 @@ fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'st
     lines
 }
 
-/// Shows an account's undo log, after setting its retention if `retention_request` is specified.
+/// Shows an account's undo log, after setting its retention, or that of `bucket`, if `retention_request` is specified.
 pub async fn undo_log(
     api: &Connection,
     account: &AccountRef,
     retention_request: Option<SetUndoDays>,
+    bucket: Option<String>,
     confirmation: Confirmation,
 ) -> Result<Output, CliError> {
     let mut undo_log_status = api.call(rewind::UNDO_LOG.with_ids(account)).await?;
     if let Some(request) = retention_request {
-        if undo_log_status.records > 0 && request.days.is_none_or(|days| days < undo_log_status.days) {
+        let may_shorten = request.days.map_or(bucket.is_none(), |days| days < undo_log_status.days);
+        if undo_log_status.records > 0 && may_shorten {
             confirmation.confirm(&format!(
                 "{}\nThis permanently deletes records that are older than the new retention period.",
                 format_undo_log(&undo_log_status, account)
             ))?;
         }
-        undo_log_status = api.call_with_body(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
+        undo_log_status = match bucket {
+            Some(bucket) => {
+                let request = SetBucketUndoDays { bucket, days: request.days };
+                api.call_with_body(rewind::SET_BUCKET_UNDO_DAYS.with_ids(account), &request).await?
+            }
+            None => api.call_with_body(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?,
+        };
     }
 
     Ok(Output::new(format_undo_log(&undo_log_status, account), &undo_log_status))
@@ -293,6 +305,16 @@ fn format_undo_log(undo_log_status: &UndoLogStatus, account: &AccountRef) -> Str
         }),
     );
 
+    lines.extend(undo_log_status.buckets.iter().map(|status| ("bucket", format_bucket_history(status))));
     lines.extend(undo_log_status.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));
     key_value_lines(&lines)
+}
+
+fn format_bucket_history(status: &BucketHistoryStatus) -> String {
+    let details = [
+        status.days.map(|days| format!("keeps {}", format_count(days, "day"))),
+        (status.erasures > 0).then(|| format_count(status.erasures, "erasure")),
+        status.is_deleting.then(|| "records are being deleted".to_owned()),
+    ];
+    format!("{}: {}", status.bucket, details.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

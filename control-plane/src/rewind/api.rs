@@ -13,8 +13,8 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,
-    RewindTarget, SetUndoDays, UndoLogStatus,
+    BeginRewind, CancelRewind, EraseHistory, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest,
+    RewindStatus, RewindTarget, SetBucketUndoDays, SetUndoDays, UndoLogStatus,
 };
 use http::Method;
 
@@ -25,6 +25,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RESUME_PAUSED_ACTIONS, resume_paused_actions)
         .add(endpoints::UNDO_LOG, show_undo_log)
         .add(endpoints::SET_UNDO_DAYS, set_undo_days)
+        .add(endpoints::SET_BUCKET_UNDO_DAYS, set_bucket_undo_days)
+        .add(endpoints::ERASE_HISTORY, erase_history)
         .add(endpoints::START, start)
         .add(endpoints::PLAN, plan)
 }
@@ -50,6 +52,42 @@ async fn set_undo_days(
         .await
         .map_err(cell_error_to_http)?;
     record_audit_entry(&cx, "SetUndoDays", format!("{} days of account {account}", undo_log_status.days)).await;
+    Ok(Json(undo_log_status))
+}
+
+async fn set_bucket_undo_days(
+    State(cx): State<Context>,
+    Path(account): Path<String>,
+    JsonBody(request): JsonBody<SetBucketUndoDays>,
+) -> ApiResult<UndoLogStatus> {
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let undo_log_status = cx
+        .cell_admin
+        .call_account_api(&cell, account, (Method::PUT, "undo-log/bucket"), Some(&request))
+        .await
+        .map_err(cell_error_to_http)?;
+
+    let days = request.days.map_or_else(|| "the default".to_owned(), |days| format!("{days} days"));
+    record_audit_entry(&cx, "SetBucketUndoDays", format!("{days} for bucket {} of account {account}", request.bucket))
+        .await;
+    Ok(Json(undo_log_status))
+}
+
+async fn erase_history(
+    State(cx): State<Context>,
+    Path(account): Path<String>,
+    JsonBody(request): JsonBody<EraseHistory>,
+) -> ApiResult<UndoLogStatus> {
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let undo_log_status = cx
+        .cell_admin
+        .call_account_api(&cell, account, (Method::POST, "undo-log/erase"), Some(&request))
+        .await
+        .map_err(cell_error_to_http)?;
+
+    let EraseHistory { bucket, key, is_prefix } = request;
+    let kind = if is_prefix { "prefix" } else { "key" };
+    record_audit_entry(&cx, "EraseHistory", format!("{kind} {key:?} in bucket {bucket} of account {account}")).await;
     Ok(Json(undo_log_status))
 }
 

@@ -2,8 +2,8 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,
-    SetUndoDays, UndoLogStatus,
+    BeginRewind, CancelRewind, EraseHistory, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest,
+    RewindStatus, SetBucketUndoDays, SetUndoDays, UndoLogStatus,
 };
 
 pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
@@ -20,6 +20,16 @@ pub const UNDO_LOG: Endpoint<(), UndoLogStatus, 1> =
 pub const SET_UNDO_DAYS: Endpoint<SetUndoDays, UndoLogStatus, 1> = Endpoint::put(
     "/v1/accounts/{account}/undo-log",
     "Set the undo log's retention in days. Lowering it permanently deletes older records.",
+)
+.require_admin();
+pub const SET_BUCKET_UNDO_DAYS: Endpoint<SetBucketUndoDays, UndoLogStatus, 1> = Endpoint::put(
+    "/v1/accounts/{account}/undo-log/bucket",
+    "Set the undo log's retention for the objects of one bucket. Lowering it permanently deletes older records.",
+)
+.require_admin();
+pub const ERASE_HISTORY: Endpoint<EraseHistory, UndoLogStatus, 1> = Endpoint::post(
+    "/v1/accounts/{account}/undo-log/erase",
+    "Permanently erase the overwritten and deleted objects of one key or prefix from the undo log.",
 )
 .require_admin();
 pub const START: Endpoint<BeginRewind, UndoLogStatus, 1> =

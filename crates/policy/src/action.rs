@@ -44,6 +44,12 @@ const S3_EXTENSION_CALLS: [Call; 5] = [
 /// same names as in MinIO.
 const ADMIN_ACTIONS: [&str; 3] = ["admin:GetBucketQuota", "admin:ServerInfo", "admin:SetBucketQuota"];
 
+/// The action for reading and listing the undo log of a bucket, which contains deleted objects.
+///
+/// Only an identity policy that lists this name allows it, whereas a wildcard or `NotAction` can deny it. It is not
+/// among the [`action_names`], so it never makes a pattern valid, and no translated policy contains it.
+pub const READ_UNDO_LOG: &str = "admin:ReadUndoLog";
+
 /// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActionTarget {
@@ -132,6 +138,11 @@ pub struct ActionSet {
     /// Whether one of the parsed patterns matches only `sts:RevokeSession` or [`ADMIN_ACTIONS`], which require format
     /// 15 of a cell's index.
     pub needs_index_format_15: bool,
+    /// Whether [`READ_UNDO_LOG`] is one of the parsed names.
+    pub names_undo_log: bool,
+    /// Whether [`READ_UNDO_LOG`] is in the set, either by name or through a wildcard or an inversion.
+    matches_undo_log: bool,
+    is_inverted: bool,
 }
 
 impl ActionSet {
@@ -145,10 +156,18 @@ impl ActionSet {
         let mut uses_replication = false;
         let mut needs_index_format_14 = false;
         let mut needs_index_format_15 = false;
+        let mut names_undo_log = false;
+        let mut matches_undo_log = false;
 
         for name in names {
             let pattern =
                 Pattern::parse(&name.to_ascii_lowercase(), PatternSyntax { wildcards: true, variables: false })?;
+            matches_undo_log |= pattern.matches(&READ_UNDO_LOG.to_ascii_lowercase(), &NoConditionValues) == Some(true);
+            if name.eq_ignore_ascii_case(READ_UNDO_LOG) {
+                names_undo_log = true;
+                continue;
+            }
+
             let mut matched = false;
             let mut is_only_kms = true;
             let mut is_only_replication = true;
@@ -184,6 +203,9 @@ impl ActionSet {
             uses_replication,
             needs_index_format_14,
             needs_index_format_15,
+            names_undo_log,
+            matches_undo_log,
+            is_inverted: false,
         })
     }
 
@@ -191,8 +213,18 @@ impl ActionSet {
     pub fn inverted(self) -> Self {
         Self {
             contains_action_at_index: self.contains_action_at_index.into_iter().map(|is_member| !is_member).collect(),
+            matches_undo_log: !self.matches_undo_log,
+            is_inverted: !self.is_inverted,
             ..self
         }
+    }
+
+    /// Whether a statement with these actions applies to `action`. `is_deny` is the statement's effect.
+    pub fn applies_to(&self, action: &str, is_deny: bool) -> bool {
+        if action != READ_UNDO_LOG {
+            return self.contains(action);
+        }
+        if is_deny { self.matches_undo_log } else { self.names_undo_log && !self.is_inverted }
     }
 
     pub fn contains(&self, action: &str) -> bool {
@@ -255,6 +287,22 @@ mod tests {
 
         assert!(admin_actions.needs_index_format_15);
         assert!(!parse_actions(&["*"]).expect("all").needs_index_format_15);
+    }
+
+    #[test]
+    fn undo_log_is_allowed_only_by_name_and_denied_by_any_match() {
+        let allows_and_denies = |actions: ActionSet| [false, true].map(|deny| actions.applies_to(READ_UNDO_LOG, deny));
+        for (name, as_action, as_not_action) in [
+            ("ADMIN:readundolog", [true, true], [false, false]),
+            ("*", [false, true], [false, false]),
+            ("admin:*", [false, true], [false, false]),
+            ("s3:*", [false, false], [false, true]),
+        ] {
+            let actions = parse_actions(&[name]).expect("known");
+            assert_eq!(allows_and_denies(actions.clone()), as_action, "{name}");
+            assert_eq!(allows_and_denies(actions.inverted()), as_not_action, "all but {name}");
+        }
+        assert!(parse_actions(&["admin:ReadUndo*"]).is_err());
     }
 
     #[test]

@@ -2,10 +2,10 @@
 //!
 //! This crate uses no I/O or clock. The caller supplies the request's values for condition keys.
 //!
-//! The state machine of a cell's index calls this crate, so replicas that run different builds diverge if it changes one
-//! of these results: whether a bucket, queue or topic policy is valid, whether a queue or topic policy allows a delivery,
-//! [`Operator::parse`], [`parse_date`] and [`restore_point_tags`]. `tests/index_results.txt` pins them as release 0.1.0
-//! computed them. A change requires a new index format, and the old result until the cell has that format.
+//! The state machine of a cell's index calls this crate, so replicas that run different builds diverge if it changes
+//! one of these results: whether a bucket, queue or topic policy is valid, whether a queue or topic policy allows a
+//! delivery, [`Operator::parse`], [`parse_date`] and [`restore_point_tags`]. `tests/index_results.txt` pins them as
+//! release 0.1.0 computed them. A change requires a new index format, and the old result until the cell has it.
 
 mod action;
 mod condition;
@@ -24,7 +24,7 @@ mod resource;
 pub mod restore_point_tags;
 mod web_identity;
 
-pub use action::{ActionTarget, action_names, find_action, matching_actions};
+pub use action::{ActionTarget, READ_UNDO_LOG, action_names, find_action, matching_actions};
 pub use condition::parse_date;
 pub use condition_key::{ConditionValueList, ConditionValueSource, Key, NoConditionValues, TagOwner, ValueType};
 pub use decide::{

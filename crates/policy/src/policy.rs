@@ -1,7 +1,7 @@
 //! Parses IAM policies into statements, and checks what each kind of policy may contain.
 
 use crate::{
-    action::{ActionSet, ActionTarget},
+    action::{ActionSet, ActionTarget, READ_UNDO_LOG},
     condition::Condition,
     condition_key::{ConditionValueSource, Key},
     document::{self, Document, Principals, StringList},
@@ -174,7 +174,9 @@ impl Policy {
 
     /// Whether a statement allows the action, on any resource and under any conditions.
     pub fn may_allow(&self, action: &str) -> bool {
-        self.statements.iter().any(|statement| statement.effect == Effect::Allow && statement.actions.contains(action))
+        self.statements
+            .iter()
+            .any(|statement| statement.effect == Effect::Allow && statement.actions.applies_to(action, false))
     }
 
     /// Whether one statement denies every action on every resource, without conditions.
@@ -229,6 +231,11 @@ impl Policy {
         self.statements.iter().any(|statement| statement.actions.needs_index_format_15)
     }
 
+    /// Whether the policy refers to [`READ_UNDO_LOG`], which requires index format 16.
+    pub fn needs_index_format_16(&self) -> bool {
+        self.statements.iter().any(|statement| statement.actions.names_undo_log)
+    }
+
     /// Whether the policy refers to a KMS action, resource or condition key. A wildcard that also matches actions of
     /// other services does not count.
     pub fn uses_kms(&self) -> bool {
@@ -255,6 +262,10 @@ impl Statement {
         let (StringList(names), inverted) =
             positive_or_negated("Action", raw.action, raw.not_action)?.ok_or("Action or NotAction is required")?;
         let listed_actions = ActionSet::parse(&names)?;
+        if listed_actions.names_undo_log && policy_kind != PolicyKind::Identity {
+            return Err(format!("{READ_UNDO_LOG} is allowed only in the policy of a user, group, role or session"));
+        }
+
         let actions = if inverted { listed_actions.inverted() } else { listed_actions };
         let principals = match (positive_or_negated("Principal", raw.principal, raw.not_principal)?, policy_kind) {
             (None, PolicyKind::Identity) => None,
@@ -320,7 +331,8 @@ impl Statement {
         resource: &str,
         values: &dyn ConditionValueSource,
     ) -> PrincipalMatch {
-        if !self.actions.contains(action) {
+        let is_deny = self.effect == Effect::Deny;
+        if !self.actions.applies_to(action, is_deny) {
             return PrincipalMatch::NoMatch;
         }
 
@@ -357,7 +369,6 @@ impl Statement {
         };
 
         // If a policy variable has no value, an `Allow` statement must not apply, and a `Deny` must not be bypassed.
-        let is_deny = self.effect == Effect::Deny;
         let applies = principal_match != PrincipalMatch::NoMatch
             && self.resources.as_ref().is_none_or(|resources| resources.matches_arn(resource, values, is_deny))
             && self.conditions.iter().all(|condition| condition.holds(values, is_deny));

@@ -18,7 +18,7 @@ fn statement(action: &str, resource: &str) -> String {
     )
 }
 
-/// Lists the policies that may contain the action: a bucket's with each of [`BUCKET_RESOURCES`], a queue's and a topic's.
+/// Lists the policies that may contain the action: a bucket's for each of [`BUCKET_RESOURCES`], a queue's, a topic's.
 fn policies_that_accept(action: &str) -> String {
     let in_bucket = BUCKET_RESOURCES.map(|resource| Policy::for_bucket(&statement(action, resource), "b"));
     let in_messaging = [MessagingService::Sqs, MessagingService::Sns]

@@ -8,7 +8,7 @@ from botocore.exceptions import ClientError
 from support.errors import DENIED, OK
 from support.fleet import code, compliance, moment, read, wait
 from support.identities import create_user
-from support.policies import SECRET, allow, deny, policy
+from support.policies import SECRET, allow, allow_past, deny, policy
 
 pytestmark = pytest.mark.any_endpoint
 
@@ -24,7 +24,7 @@ def outcome(call, **arguments):
 
 
 def user(tenant, name, *statements):
-    s3 = create_user(tenant, name, policy(allow("s3:ListAllMyBuckets"), *statements)).s3
+    s3 = create_user(tenant, name, policy(allow("s3:ListAllMyBuckets"), allow_past(), *statements)).s3
     wait("the user's key", s3.list_buckets)
     return s3
 

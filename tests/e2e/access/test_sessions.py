@@ -171,7 +171,8 @@ def links_read_only_their_object(near, keys, bucket, old):
 
 
 def sharing_needs_permission(near):
-    key = user(near, "reader", allow("s3:*"), allow(SHARE, "arn:aws:s3:::near/private/*", Effect="Deny"))
+    no_private_links = allow(SHARE, "arn:aws:s3:::near/private/*", Effect="Deny")
+    key = user(near, "reader", allow(["s3:*", "admin:ReadUndoLog"]), no_private_links)
     past = f"near-{moment().replace('-', '').replace(':', '').lower()}-s3alias"
     for keys in (key, sign_in(near, key)):
         for bucket in ("near", past):

@@ -62,7 +62,7 @@ journey.variant("a file behind delete markers is restored without an undo log", 
   await root.fleet.run("account", "undo-log", root.id, "--days", "0", "--yes");
   await until("the end of the log", async () => !(await root.fleet.json("account", "undo-log", root.id)).days);
   await signIn(page, root, "buckets/versioned/history");
-  await see(page, "This account has no undo log");
+  await see(page, "This bucket has no undo log");
   await follow(page, "Deleted files");
   await follow(page, "Delete markers");
   await press(rowWith(page, file.Key), "Restore");
@@ -85,6 +85,7 @@ journey("a folder is compared with its past and restored", async (page) => {
     "editor",
     { Effect: "Allow", Action: ["s3:Get*", "s3:PutObject"], Resource: "arn:aws:s3:::projects/site/*" },
     { Effect: "Allow", Action: "s3:List*", Resource: "*", Condition: { StringLike: { "s3:prefix": "site/*" } } },
+    { Effect: "Allow", Action: "admin:ReadUndoLog", Resource: "arn:aws:s3:::projects" },
     { Effect: "Deny", Action: "s3:PutObject", Resource: "arn:aws:s3:::projects/site/notes.md" },
   );
   await signIn(page, editor, "buckets/projects/history?prefix=site/");

@@ -179,6 +179,7 @@ def test_unsent_newcomer_gets_the_denial_of_a_group_that_was_renamed(fleet, acco
 @pytest.mark.release
 @one_cell
 def test_deleted_object_keeps_unknown_tags_after_the_confirmation(fleet, account, iam, user):
+    iam.put_user_policy(UserName="app", PolicyName="past", PolicyDocument=policy(allow("admin:ReadUndoLog")))
     iam.put_user_policy(UserName="app", PolicyName="guard", PolicyDocument=policy(deny_if("s3:Get*", SECRET)))
     fleet.standby(account)
     fail_over_unnoticed(fleet, account, lambda: account.s3.put_object_tagging(**OBJECT, Tagging={"TagSet": tags(**{"class": "secret"})}))

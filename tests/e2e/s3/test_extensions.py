@@ -13,7 +13,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.exceptions import ClientError
 from support.fleet import NEAR, one_cell, read, wait
 from support.identities import create_user
-from support.policies import SECRET, allow, deny, policy
+from support.policies import SECRET, allow, allow_past, deny, policy
 from support.sessions import connect, credentials, keys_of
 
 pytestmark = pytest.mark.any_endpoint
@@ -194,7 +194,7 @@ def deleted(caller, bucket, **query):
 
 def check_deleted_objects(tenant, other):
     s3, root = tenant.s3, Caller.root(tenant)
-    in_home = allow("s3:ListBucket*", Condition={"StringLike": {"s3:prefix": "home/*"}})
+    in_home = allow(["s3:ListBucket*", "admin:ReadUndoLog"], Condition={"StringLike": {"s3:prefix": "home/*"}})
     limited = Caller.user(tenant, "limited", in_home, allow("s3:GetObject*", "arn:aws:s3:::*/home/*"))
     gone = ["home/a <&>", "home/old/b", "private"]
     for bucket in ("files", "versions"):
@@ -218,7 +218,8 @@ def check_deleted_objects(tenant, other):
 
     grant = allow("s3:ListBucket*", "arn:aws:s3:::files", Principal={"AWS": other.id})
     s3.put_bucket_policy(Bucket="files", Policy=policy(grant))
-    partial = [Caller.user(tenant, action, allow(f"s3:{action}")) for action in ("ListBucket", "ListBucketVersions")]
+    actions = ("ListBucket", "ListBucketVersions")
+    partial = [Caller.user(tenant, action, allow(f"s3:{action}"), allow_past()) for action in actions]
     equal([deleted(caller, "files") for caller in (limited, Caller.root(other), *partial)], [403] * 4)
     # Links with Signature Version 2 cover only some parameters.
     link = s3.generate_presigned_url("list_objects", {"Bucket": "files"})

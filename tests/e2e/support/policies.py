@@ -13,6 +13,11 @@ def allow(action="*", resource="*", **more):
     return {"Effect": "Allow", "Action": action, "Resource": resource, **more}
 
 
+def allow_past(**more):
+    """Allows reading the undo log, which no wildcard does."""
+    return allow("admin:ReadUndoLog", **more)
+
+
 def deny(action, resource="*", **more):
     return allow(action, resource, **more) | {"Effect": "Deny"}
 

@@ -136,6 +136,7 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
 
     identities::delete_all(transaction, account)?;
     queues::delete_all(transaction, account)?;
+    super::bucket_history::delete_all(transaction, account)?;
     moves::on_account_deleted(transaction, account)?;
 
     // Remove all consumers of the account's change feed. A *pinned* consumer is exempt from expiry, and would otherwise

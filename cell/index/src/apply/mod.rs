@@ -7,6 +7,7 @@
 
 mod accounts;
 mod blobs;
+mod bucket_history;
 mod bucket_import;
 mod buckets;
 mod cell_recovery;
@@ -251,6 +252,9 @@ fn apply_command(
     let change_source = ChangeSource::from_command(command.without_import());
     bucket_import::reject_other_writers(transaction, &command)?;
     let response = execute(transaction, command)?;
+    if change_source == ChangeSource::TransferOrDeletion {
+        bucket_history::sweep_imported_histories(transaction)?;
+    }
     restrictions::change_tracking::derive_restrictions(transaction, change_source)?;
     if !may_change_unserved_accounts && change_source != ChangeSource::DirectoryRestrictions {
         moves::reject_writes_to_unserved_accounts(transaction)?;

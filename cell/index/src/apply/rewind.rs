@@ -26,6 +26,7 @@ use crate::{
     rewind::{
         self, Rewind, RewindCommand, RewindItemCounts, RewindPage, RewindPageAction, RewindPosition, RewindScope,
     },
+    undo::bucket_history,
     version::{VersionAttributes, Versioning},
 };
 use bulkhead_cell_limits::undo::REWIND_FAILURE_REASONS_MAX;
@@ -104,8 +105,9 @@ pub(super) fn start(
     // Advance the time, so that `started_at` precedes every change that the rewind makes.
     transaction.cell_state.last_applied_at = Timestamp(started_at.0 + 1);
     let position = scope.start_position();
-    let counts = RewindItemCounts::default();
-    let failures = Vec::new();
+    let mut failures = bucket_history::gaps_in_scope(transaction.view_before_command(), account, &scope)?;
+    let counts = RewindItemCounts { failed: failures.len() as u64, ..RewindItemCounts::default() };
+    failures.truncate(REWIND_FAILURE_REASONS_MAX);
     let has_data_loss_safeguards = safeguard_params.is_some();
     let is_cancelled = false;
     let managed_key_id = safeguard_params.and_then(|(_, managed_key_id)| managed_key_id);

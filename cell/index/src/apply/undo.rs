@@ -1,12 +1,12 @@
 //! Writes and expires the records of undo logs. An account's undo log stores the previous values of changed rows, so
 //! that the account can be rewound to an earlier time.
 
-use super::{ApplyResult, feeds, moves, ref_counts, rewind, transaction::Transaction, undo_transfer};
+use super::{ApplyResult, bucket_history, feeds, moves, ref_counts, rewind, transaction::Transaction, undo_transfer};
 use crate::{
     apply::restrictions::protective_settings,
     command::{CommandResponse, Rejection},
     format,
-    keys::{self, accounts, buckets, entry_with_prefix, objects, row_types::AccountRowType},
+    keys::{self, Row, accounts, buckets, entry_with_prefix, objects, row_types::AccountRowType},
     record::{Bucket, BucketId, Object},
     undo::{
         IDENTITY_KINDS, OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow,
@@ -39,6 +39,9 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
             rewind::apply_page(transaction, account, (id, expected_page_count), page)?
         }
         UndoCommand::TransferLog { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
+        UndoCommand::BucketHistory { account, bucket, command } => {
+            bucket_history::run(transaction, account, &bucket, command)?
+        }
     }
 
     Ok(CommandResponse::Ok)
@@ -132,11 +135,14 @@ pub(super) fn write_records(transaction: &mut Transaction<'_>) -> Result<(), Sto
     }
 
     let now = transaction.time();
-    let mut has_log_by_account = BTreeMap::new();
+    let mut has_log_by_scope = BTreeMap::new();
     for ChangedItem { account, bucket, kind, key, old_value } in changed_items {
-        let has_log = match has_log_by_account.entry(account) {
+        let has_log = match has_log_by_scope.entry((account, (kind == OBJECT_KIND).then(|| bucket.clone()))) {
             Entry::Occupied(occupied) => *occupied.get(),
-            Entry::Vacant(vacant) => *vacant.insert(has_log(transaction, account)?),
+            Entry::Vacant(vacant) => {
+                let has_log = has_log(transaction, account, vacant.key().1.as_deref())?;
+                *vacant.insert(has_log)
+            }
         };
 
         let item = UndoItem { bucket: &bucket, kind, key: &key };
@@ -156,10 +162,17 @@ pub(super) fn write_records(transaction: &mut Transaction<'_>) -> Result<(), Sto
     Ok(())
 }
 
-fn has_log(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
-    Ok(!account.is_reserved_for_testing()
-        && covered_window(transaction, account)?.is_some()
-        && !moves::is_fenced_or_copy(transaction, account)?)
+/// Whether changes get undo records: those of the objects in `bucket`, or else those of settings and identities.
+fn has_log(transaction: &Transaction<'_>, account: AccountId, bucket: Option<&str>) -> Result<bool, StoreError> {
+    if account.is_reserved_for_testing()
+        || covered_window(transaction, account)?.is_none()
+        || moves::is_fenced_or_copy(transaction, account)?
+    {
+        return Ok(false);
+    }
+
+    let Some(bucket) = bucket else { return Ok(true) };
+    Ok(transaction.get(&accounts::bucket_history(account, bucket))?.is_none_or(|history| !history.is_disabled()))
 }
 
 /// Describes the change of a written row, or returns `None` if the row needs no undo record. `bucket_cache` caches the
@@ -222,6 +235,24 @@ fn changed_item(
     Ok(owner_and_bucket.map(|(account, bucket)| ChangedItem { account, bucket, kind, key, old_value }))
 }
 
+/// Deletes the value of a record and releases its blobs. Returns the amount of work, as it counts towards
+/// [`RECORDS_EXPIRED_PER_COMMAND`].
+pub(super) fn delete_record(
+    transaction: &mut Transaction<'_>,
+    kind: u8,
+    row: Row<PreviousValue>,
+) -> Result<usize, StoreError> {
+    let mut work_units = 1;
+    if let Some(PreviousValue(Some(object))) = transaction.get(&row)?.filter(|_| kind == OBJECT_KIND) {
+        let object: Object = format::decode(&object)?;
+        ref_counts::drop_undo_references(transaction, &object)?;
+        work_units = object.layout.blob_count().max(1);
+    }
+
+    transaction.delete(row);
+    Ok(work_units)
+}
+
 pub(super) fn expire_records(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -250,15 +281,8 @@ pub(super) fn expire_records(
             break;
         }
 
-        if let Some(PreviousValue(Some(object))) = transaction.get(&row)?.filter(|_| kind == OBJECT_KIND) {
-            let object: Object = format::decode(&object)?;
-            ref_counts::drop_undo_references(transaction, &object)?;
-            expiry_work_units += object.layout.blob_count().saturating_sub(1);
-        }
-
-        transaction.delete(row);
+        expiry_work_units += delete_record(transaction, kind, row)?;
         transaction.delete_raw(keys::mixed_records::MIXED_RECORDS_FAMILY, [&time_prefix, rest].concat());
-        expiry_work_units += 1;
         expired_count += 1;
         last_time = Some(time);
         cursor.advance()?;

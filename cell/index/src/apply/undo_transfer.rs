@@ -1,7 +1,9 @@
 //! Imports an account's undo log into the account's copy in this cell, and decides how far back the log reaches when
 //! the copy is activated.
 
-use super::{ApplyResult, blobs, import, moves, ref_counts, transaction::Transaction, undo, write::ObjectRef};
+use super::{
+    ApplyResult, blobs, bucket_history, import, moves, ref_counts, transaction::Transaction, undo, write::ObjectRef,
+};
 use crate::{
     bookkeeping::BlobState,
     command::{CapacityDimension, Rejection},
@@ -103,6 +105,11 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPa
         log.expired_up_to = oldest_time.map_or(log.expired_up_to, |oldest_time| oldest_time.min(log.expired_up_to));
         log.shortened_at = shortened_at;
     })?;
+
+    // The page may have been exported before some of its records were erased.
+    for bucket in BTreeSet::from_iter(records.iter().map(|(record, _)| &record.bucket)) {
+        bucket_history::start_sweep(transaction, account, bucket)?;
+    }
 
     for (record, object) in records {
         if let Some(object) = object {

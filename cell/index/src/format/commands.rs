@@ -8,7 +8,7 @@
 //! Since format 14, any bytes after the command are its `RequestDetails`: the details of the client's request for event
 //! notifications.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, format_for_algorithm, format_for_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, V16, format_for_algorithm, format_for_checksum};
 use crate::{
     command::{BucketChange, Command, CommandEnvelope, DeleteObject, ObjectChange, PutObject},
     identity::AccountConfigChange,
@@ -130,10 +130,11 @@ type EnvelopeHeader = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>)
 
 impl Record for CommandEnvelope {
     const TYPE_NAME: &'static str = "a command";
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 
     fn version(&self) -> u8 {
         match &self.command {
+            Command::Undo(UndoCommand::BucketHistory { .. }) => V16,
             Command::Recovery(_)
             | Command::Restriction(..)
             | Command::ResendReplicas(..)

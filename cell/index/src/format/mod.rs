@@ -37,7 +37,11 @@ use super::{
     restrictions::{OriginalConfigItem, PausedItem, StoredRestriction},
     sharing::{DedupSavings, DeduplicationEnabled, SharedBlob},
     storage_class::StorageClass,
-    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
+    undo::{
+        BlobRefCounts, PreviousValue, UndoDays, UndoLog,
+        bucket_history::{BucketHistory, SweepPosition},
+        transfer::UndoLogPosition,
+    },
     version::{BucketTags, ClientVersionId, DeleteMarker, Version, VersionId},
     website::WebsiteConfig,
 };
@@ -81,8 +85,10 @@ pub const V14: u8 = 14;
 /// rotation of secrets, and the history of rewritten deduplication packs. From this format on, quotas and capacity
 /// count the bytes actually stored.
 pub const V15: u8 = 15;
+/// Adds the erasure of keys from undo logs, the undo retention of buckets, and the permission to read undo logs.
+pub const V16: u8 = 16;
 /// The newest format that this build reads.
-pub const NEWEST_FORMAT: u8 = V15;
+pub const NEWEST_FORMAT: u8 = V16;
 /// The first format in which buckets can have versions.
 pub const VERSIONING_MIN_FORMAT: u8 = V4;
 /// The first format in which an account's capacity reservation can differ from its quota.
@@ -183,6 +189,9 @@ records! {
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
     OriginalConfigItem => "withdrawn access";
+    V16;
+    BucketHistory => "the history of a bucket",
+    SweepPosition => "the position of an erasure";
 }
 
 impl Record for Message {

@@ -23,6 +23,7 @@ use super::{
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp};
 use std::fmt::Debug;
 
+mod bucket_histories;
 mod bucket_imports;
 mod bucket_quotas;
 mod coding;

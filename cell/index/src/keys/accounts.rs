@@ -8,6 +8,7 @@
 //! | `04`, account | [`AccountSettingsRecord`] |
 //! | `11`, account | [`AccountSecret`], unless it is derived from the cell key |
 //! | `12`, account | [`UndoDays`], if the account overrides the cell's default |
+//! | `20`, account, bucket name | [`BucketHistory`], if the undo log keeps less of the bucket than of the account |
 //!
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in
 //! this family.
@@ -18,7 +19,7 @@ use crate::{
     format,
     move_state::AccountSecret,
     record::{Account, AccountSettingsRecord, RateLimitsRecord},
-    undo::UndoDays,
+    undo::{UndoDays, bucket_history::BucketHistory},
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{Cursor, StateColumnFamily, StoreError};
@@ -67,6 +68,10 @@ pub fn kms_key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion
 
 pub fn undo_days(account: AccountId) -> Row<UndoDays> {
     Row::new(FAMILY, row_type_prefix(AccountRowType::UndoDays, account))
+}
+
+pub fn bucket_history(account: AccountId, bucket: &str) -> Row<BucketHistory> {
+    Row::new(FAMILY, key_with_name(AccountRowType::BucketHistory as u8, account, bucket))
 }
 
 /// Returns the key of a row that is identified by a name within its account, such as a user.

@@ -77,6 +77,7 @@ row_types! {
         Paused = 29: Tenant,
         Withdrawn = 30: Tenant,
         Deliveries = 31: Tenant,
+        BucketHistory = 32: Tenant,
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `09`, account | the latest [`Rewind`] |
 //! | `0a`, account | empty; exists while a rewind is running |
 //! | `0f`, account | [`UndoLogPosition`], in a copy of the account that has imported a valid undo log |
+//! | `40`, account, bucket name | [`SweepPosition`], while erased records of the bucket are being deleted |
 //!
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
@@ -18,7 +19,7 @@ use super::{Row, accounts, blobs, escaped, key_too_short, mixed_records::MIXED_R
 use crate::{
     record::BlobId,
     rewind::Rewind,
-    undo::{BlobRefCounts, PreviousValue, UndoItem, UndoLog, transfer::UndoLogPosition},
+    undo::{BlobRefCounts, PreviousValue, UndoItem, UndoLog, bucket_history::SweepPosition, transfer::UndoLogPosition},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
@@ -31,6 +32,7 @@ const REF_COUNTS: u8 = 8;
 const LATEST_REWIND: u8 = 9;
 const RUNNING_REWIND: u8 = 10;
 const LOG_POSITION: u8 = 15;
+const SWEEP_POSITION: u8 = 0x40;
 
 /// Prefixes of the keys of [`log`] and of [`running_rewind_marker`].
 pub const LOG_PREFIX: [u8; 1] = [LOG];
@@ -50,6 +52,10 @@ pub fn running_rewind_marker(account: AccountId) -> Row<()> {
 
 pub fn log_position(account: AccountId) -> Row<UndoLogPosition> {
     Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(LOG_POSITION, account))
+}
+
+pub fn sweep_position(account: AccountId, bucket: &str) -> Row<SweepPosition> {
+    Row::new(MIXED_RECORDS_FAMILY, accounts::key_with_name(SWEEP_POSITION, account, bucket))
 }
 
 /// Returns the account that follows [`LOG_PREFIX`] or [`RUNNING_REWIND_PREFIX`].
@@ -128,6 +134,12 @@ pub fn seek_key(prefix: &[u8], start: &[u8]) -> Vec<u8> {
 /// Returns the bucket name that follows [`account_prefix`], or the key that follows [`kind_prefix`].
 pub fn parse_name(rest: &[u8]) -> Result<String, StoreError> {
     Ok(escaped::take(NAME_IN_ERRORS, rest)?.0)
+}
+
+/// Returns the key and the time that follow [`kind_prefix`].
+pub fn parse_key_and_time(rest: &[u8]) -> Result<(String, Timestamp), StoreError> {
+    let (key, time) = escaped::take(NAME_IN_ERRORS, rest)?;
+    Ok((key, parse_record_time(time)?))
 }
 
 /// Returns the time that follows [`item_prefix`].

@@ -9,7 +9,7 @@ use super::{
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_policy::Policy;
+use bulkhead_policy::{Policy, READ_UNDO_LOG};
 use serde_json::{Map, Value, json};
 
 /// The version of the policy language that has variables.
@@ -97,9 +97,20 @@ pub fn grant_covers(wide: &Value, narrow: &Value) -> bool {
     }
 
     match wide {
+        Value::Object(_) if grants_undo_log(narrow) && !grants_undo_log(wide) => false,
         Value::Object(fields) => fields.iter().all(|(name, value)| field_covers(name, value, narrow)),
         _ => wide == narrow,
     }
+}
+
+/// Whether the statement allows reading the undo log. No wildcard allows that, so comparing patterns is not enough.
+/// Policies can contain the action only from data format 16 on.
+fn grants_undo_log(statement: &Value) -> bool {
+    !is_denial(statement) && as_list(&statement["Action"]).iter().any(is_undo_log_action)
+}
+
+fn is_undo_log_action(action: &Value) -> bool {
+    action.as_str().is_some_and(|name| name.eq_ignore_ascii_case(READ_UNDO_LOG))
 }
 
 fn field_covers(name: &str, wide: &Value, narrow: &Value) -> bool {
@@ -184,7 +195,13 @@ fn intersect_fields(first: &Value, other: &Value) -> Option<Value> {
         }
     }
 
-    Some(common_fields.into())
+    let mut common = Value::from(common_fields);
+    if grants_undo_log(&common) && !(grants_undo_log(first) && grants_undo_log(other)) {
+        let actions: Vec<_> =
+            as_list(&common["Action"]).iter().filter(|action| !is_undo_log_action(action)).cloned().collect();
+        common["Action"] = (!actions.is_empty()).then_some(actions)?.into();
+    }
+    Some(common)
 }
 
 /// Rewrites `user_grant` as a grant to the accounts in `account_grant`, with a condition on the principal's ARN.
@@ -243,7 +260,8 @@ pub fn parts_not_in(statement: &Value, other: &Value) -> Vec<Value> {
         part[name] = rest;
         part
     };
-    remaining_lists.chain(conditions).map(with_field).collect()
+    let undo_log = (grants_undo_log(statement) && !grants_undo_log(other)).then(|| ("Action", READ_UNDO_LOG.into()));
+    remaining_lists.chain(conditions).chain(undo_log).map(with_field).collect()
 }
 
 /// Removes the actions that apply to none of the statement's resources, because a bucket policy with such actions is

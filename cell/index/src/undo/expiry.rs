@@ -1,7 +1,7 @@
 //! Decides which records of undo logs (the previous values of changed items) to delete: those that have expired and, if
 //! the cell is short of space, the oldest of the others. Nothing here writes to the index.
 
-use super::{OBJECT_KIND, PreviousValue, UndoCommand, UndoLog, UndoSize, UndoWindow, retention_window};
+use super::{OBJECT_KIND, PreviousValue, UndoCommand, UndoLog, UndoSize, UndoWindow, bucket_history, retention_window};
 use crate::{
     format,
     keys::{self, entry_with_prefix},
@@ -31,6 +31,7 @@ pub fn due_commands(
     let amount_of_exceeded_resource = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
     let mut log_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut commands = Vec::new();
+    let mut bucket_commands = Vec::new();
     let mut largest_log = None;
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
 
@@ -46,6 +47,12 @@ pub fn due_commands(
 
         let window = retention_window(view, account)?;
         let presence = move_state::load(view, account)?.presence;
+        if bucket_commands.len() < EXPIRY_ACCOUNTS_MAX {
+            let may_expire = matches!(presence, AccountPresence::Serving { .. })
+                && window.is_some_and(|window| !window.is_expiry_paused());
+            bucket_commands.extend(bucket_history::due_commands(view, account, now, may_expire)?);
+        }
+
         let is_served = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),
@@ -85,6 +92,7 @@ pub fn due_commands(
         );
     }
 
+    commands.append(&mut bucket_commands);
     Ok(commands)
 }
 

@@ -4,8 +4,9 @@
 //! An item's value at a past time is the value in its first record after that time, or else its current value. A new
 //! object needs no record, since its modification time shows that it did not exist before. The log is ordered by item,
 //! so a past state of a bucket is read in one pass ([`super::point_in_time`]). The log moves with its account
-//! ([`transfer`]).
+//! ([`transfer`]). An operator can remove objects from it ([`bucket_history`]).
 
+pub mod bucket_history;
 mod expiry;
 pub mod transfer;
 
@@ -20,6 +21,7 @@ use super::{
 use crate::date;
 use bulkhead_cell_limits::undo::RETENTION_AFTER_SUSPENSION;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_policy::READ_UNDO_LOG;
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -141,6 +143,11 @@ pub struct UndoWindow {
 }
 
 impl UndoWindow {
+    /// Whether [`retention_window`] has extended the window because the account is suspended.
+    pub fn is_expiry_paused(self) -> bool {
+        self.days == u16::MAX
+    }
+
     /// Returns the earliest time to which the account can be rewound, or at which it can be read.
     pub fn earliest_time(self, now: Timestamp) -> Timestamp {
         self.complete_since.max(now.minus(Duration::from_secs(u64::from(self.days) * 24 * 60 * 60)))
@@ -183,6 +190,12 @@ pub enum UndoCommand {
         account: AccountId,
         transfer: transfer::UndoLogTransfer,
     },
+    /// Requires data format 16.
+    BucketHistory {
+        account: AccountId,
+        bucket: String,
+        command: bucket_history::BucketHistoryCommand,
+    },
 }
 
 /// Returns the period that an account's undo log covers, or `None` if it has no undo log.
@@ -207,7 +220,7 @@ pub fn retention_window(view: &dyn StateReader, account: AccountId) -> Result<Op
         .map(|window| if is_expiry_paused { UndoWindow { days: u16::MAX, ..window } } else { window }))
 }
 
-/// Returns the reason why an account cannot be read as it was at `time`, or `None` if it can.
+/// Returns the reason why an account cannot be rewound to `time`, or `None` if it can.
 pub fn past_read_rejection_reason(
     view: &dyn StateReader,
     account: AccountId,
@@ -246,4 +259,10 @@ pub fn value_at(
 /// Whether an encoded object was written at or before `time`.
 pub fn existed_at(object: &[u8], time: Timestamp) -> Result<bool, StoreError> {
     Ok(format::decode::<ObjectHead>(object)?.modified_at <= time)
+}
+
+/// Whether an encoded record contains the name of the action for reading the undo log, which the nodes of a cell with a
+/// data format before 16 may not know.
+pub fn mentions_read_action(record: &[u8]) -> bool {
+    record.windows(READ_UNDO_LOG.len()).any(|text| text.eq_ignore_ascii_case(READ_UNDO_LOG.as_bytes()))
 }

@@ -2,6 +2,7 @@
 //! random sequences of commands.
 
 mod accounts;
+mod bucket_histories;
 mod bucket_imports;
 mod bucket_quotas;
 mod buckets;

@@ -59,17 +59,17 @@ fn app_user_statements(test_index: &TestIndex) -> Vec<&'static str> {
     [ALLOW_GET, ALLOW_PUT, ALLOW_ALL, DENY_GET].into_iter().filter(is_present).collect()
 }
 
-fn recorded_restrictions(test_index: &TestIndex) -> Restrictions {
+pub(super) fn recorded_restrictions(test_index: &TestIndex) -> Restrictions {
     restrictions::load(&test_index.store, account(1)).expect("in-memory read")
 }
 
-fn make_copy(test_index: &mut TestIndex) -> TestIndex {
+pub(super) fn make_copy(test_index: &mut TestIndex) -> TestIndex {
     let mut copy = target_cell();
     AccountCopier::start(test_index, &mut copy, 1, None).catch_up(test_index, &mut copy);
     copy
 }
 
-fn activate_copy(copy: &mut TestIndex, restrictions: Restrictions) {
+pub(super) fn activate_copy(copy: &mut TestIndex, restrictions: Restrictions) {
     let activation = ActivateCopy {
         copy_start_epoch: Epoch(1),
         epoch: Epoch(2),
@@ -102,6 +102,29 @@ fn outdated_copy_loses_only_the_access_that_was_withdrawn() {
         activate_copy(&mut copy, recorded_restrictions(&test_index));
 
         assert_eq!(app_user_statements(&copy), expected, "{case}");
+    }
+}
+
+#[test]
+fn wildcard_does_not_keep_a_withdrawn_permission_to_read_the_undo_log() {
+    let allow = |actions: &str| format!(r#"{{"Action":[{actions}],"Effect":"Allow","Resource":"*"}}"#);
+    let [everything, by_name, both] = [r#""*""#, r#""admin:ReadUndoLog""#, r#""*","admin:ReadUndoLog""#].map(allow);
+    for (before, after, keeps_permission) in [
+        (vec![&*everything, &*by_name], vec![&*everything], false),
+        (vec![&*both], vec![&*everything], false),
+        (vec![&*by_name], vec![&*everything], false),
+        (vec![&*both], vec![&*by_name], true),
+    ] {
+        let mut test_index = TestIndex::new();
+        set_app_user_statements(&mut test_index, &before);
+        let mut copy = make_copy(&mut test_index);
+        set_app_user_statements(&mut test_index, &after);
+
+        activate_copy(&mut copy, recorded_restrictions(&test_index));
+
+        let user = copy.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
+        let has_permission = user.inline_policies.iter().any(|policy| policy.document.contains("ReadUndoLog"));
+        assert_eq!(has_permission, keeps_permission, "{before:?} to {after:?}");
     }
 }
 

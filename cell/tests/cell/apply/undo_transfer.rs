@@ -1,6 +1,7 @@
 //! Tests that an account's undo log is transferred with the account when it moves to another cell.
 
 use super::{
+    bucket_histories::erase_command,
     bucket_id, clean_up_deleted_buckets,
     encryption::{account_key, account_key_encryption, create_key_command},
     imports::{apply_config_or_tag_change, encrypt_some_writes},
@@ -428,4 +429,36 @@ fn cell_with_shorter_retention_or_no_space_rejects_undo_log() {
     let error = translate::build_clear_log_command(&destination.store, (account(1), Epoch(1)), &transfer_page)
         .expect_err("the destination would keep the undo log for 6 days less");
     assert!(error.to_string().contains("1-day undo log retention is shorter than the source's 7-day"), "{error}");
+}
+
+#[test]
+fn erased_records_are_deleted_from_every_copy_of_the_log() {
+    let (mut first, mut second) = source_and_destination();
+    first.create_bucket("b", 1);
+    for key in ["during", "after"] {
+        put(&mut first, key, 1);
+    }
+    let before = advance_time(&mut first);
+    for key in ["during", "after"] {
+        put(&mut first, key, 2);
+    }
+
+    // The target already has the record when it is erased.
+    let mut first_move = TestMove::start(&mut first, &mut second, 1);
+    first_move.copy_undo_records();
+    first_move.from.run_ok(erase_command("during", false));
+    first_move.finish();
+    expire_due_undo_records(&mut second, None);
+    assert_eq!(undo_log_size(&second, 1).bytes, MIB);
+
+    // The first cell has kept its log for a move back.
+    second.run_ok(erase_command("after", false));
+    assert_eq!(undo_log_size(&first, 1).bytes, MIB);
+    TestMove::start(&mut second, &mut first, 2).finish();
+    expire_due_undo_records(&mut first, None);
+    assert_eq!(undo_log_size(&first, 1).bytes, 0);
+
+    let counts = rewind_after_move(&mut first, &second, before).counts;
+    assert_eq!((counts.restored, counts.deleted, counts.failed), (0, 0, 2));
+    clean_up_deleted_buckets(&mut first);
 }

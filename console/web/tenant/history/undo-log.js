@@ -20,7 +20,7 @@ async function readUndoLog({ bucket, prefix, signal, limit, delimiter, cursor })
 
 /**
  * @param {Place} place
- * @returns {Promise<Period | undefined>} `undefined` if the account has no undo log.
+ * @returns {Promise<Period | undefined>} `undefined` if the account or the bucket keeps no history.
  */
 export async function readPeriod(place) {
   const found = (await readUndoLog({ ...place, delimiter: "/", limit: 0 })).find("Window");
@@ -50,5 +50,5 @@ export function noUndoLog() {
   const text =
     "Ask your operator to enable it, so that you can recover overwritten and deleted files. " +
     "Until then, only buckets with versioning keep earlier data.";
-  return empty({ icon: "clock", title: "This account has no undo log", text });
+  return empty({ icon: "clock", title: "This bucket has no undo log", text });
 }

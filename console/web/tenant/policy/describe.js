@@ -11,6 +11,7 @@ import { asList, S3_ARN } from "./document.js";
 /** @type {Record<string, string>} */
 const ACTIONS = {
   "*": "all actions",
+  "admin:ReadUndoLog": "read overwritten and deleted objects",
   "iam:*": "all IAM actions",
   "s3:*": "all S3 actions",
   "s3:AbortMultipartUpload": "cancel uploads",

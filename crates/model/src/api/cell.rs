@@ -99,9 +99,9 @@ pub use queues::{QueueProblem, QueueProblemKind, QueueScanResult};
 pub use recovery::{FreshnessMarker, IndexCopyStatus, IndexRecovery, LastLogId, RecoverIndex, UncheckedAccount};
 pub use restrictions::{AccountRestrictions, AccountsNeedingAction, ActivateCopy, ReplicaLoss, ResendReplicas};
 pub use rewind::{
-    BeginRewind, CancelRewind, KeyDeletion, PausedActions, PausedLifecycleRules, PlannedChange, ResumePausedActions,
-    RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX,
-    UndoLogStatus,
+    BeginRewind, BucketHistoryStatus, CancelRewind, EraseHistory, KeyDeletion, PausedActions, PausedLifecycleRules,
+    PlannedChange, ResumePausedActions, RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus,
+    RewindTarget, SetBucketUndoDays, SetUndoDays, UNDO_DAYS_MAX, UndoLogStatus,
 };
 pub use summary::{CELL_SUMMARY_PATH, CellSummary, NodeSummary, RequestCounts, RequestGroup};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};

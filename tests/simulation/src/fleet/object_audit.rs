@@ -61,9 +61,9 @@ pub async fn verify_all_objects(fleet: &Fleet) {
     }
 }
 
-/// Whether the history lists the writes to this bucket. Replicas and imported buckets have their own checks.
+/// Whether the history lists the writes to this bucket. The other buckets have their own checks.
 fn is_audited(bucket: &str) -> bool {
-    !bucket.starts_with("replicas") && !bucket.starts_with(imports::BUCKET_PREFIX)
+    !["replicas", "history-", imports::BUCKET_PREFIX].iter().any(|prefix| bucket.starts_with(prefix))
 }
 
 fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<ObjectWrite> {

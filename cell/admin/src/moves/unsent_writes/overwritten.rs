@@ -12,13 +12,17 @@ use bulkhead_cell_index::{
     keys::{self, entry_with_prefix},
     record::Object,
     restrictions,
-    undo::{self, OBJECT_KIND, PreviousValue, UndoItem},
+    undo::{
+        self, OBJECT_KIND, PreviousValue, UndoItem,
+        bucket_history::{self, BucketHistory},
+    },
     unsent,
 };
 use bulkhead_cell_limits::moves::UNSENT_WRITES_PER_CALL;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
 use bulkhead_raft_store::StateReader;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// The prefix of the descriptor of an overwritten object. A descriptor identifies an unsent write without its data. The
 /// cell that now serves the account needs the object only if versioning was enabled before the object was written.
@@ -34,6 +38,7 @@ pub(super) struct UndoLogCoverage {
     recovery_times: Vec<Timestamp>,
     /// The earliest time that the undo log covers, or `None` if the log is disabled.
     logged_since: Option<Timestamp>,
+    bucket_histories: BTreeMap<String, BucketHistory>,
 }
 
 impl UndoLogCoverage {
@@ -49,16 +54,22 @@ impl UndoLogCoverage {
             }
         }
 
-        Ok(Self { recovery_times, logged_since: undo::window(view, account)?.map(|window| window.complete_since) })
+        Ok(Self {
+            recovery_times,
+            logged_since: undo::window(view, account)?.map(|window| window.complete_since),
+            bucket_histories: bucket_history::list(view, account)?.into_iter().collect(),
+        })
     }
 
     /// Whether the object may have replaced objects that were written after a recovery and are not in the undo log.
-    pub fn may_have_replaced_unlogged_objects(&self, object: &Object) -> bool {
+    pub fn may_have_replaced_unlogged_objects(&self, bucket: &str, key: &str, object: &Object) -> bool {
+        let known_since = self.bucket_histories.get(bucket).map(|history| history.known_since(key)).unwrap_or_default();
         let last_recovery_time =
             self.recovery_times.iter().filter(|recovery_time| **recovery_time <= object.modified_at).max();
         object.version().is_null()
-            && last_recovery_time
-                .is_some_and(|recovery_time| self.logged_since.is_none_or(|since| since > *recovery_time))
+            && last_recovery_time.is_some_and(|recovery_time| {
+                self.logged_since.is_none_or(|since| since.max(known_since) > *recovery_time)
+            })
     }
 }
 

@@ -141,8 +141,9 @@ fn list_fenced_or_copy_candidates<R: StateReader>(
         let version = version_id::format(unsent_version.metadata.version.client_version_id());
         let name = format!("{}/{} (version {version})", unsent_version.bucket, unsent_version.key.escape_debug());
         let locks = VersionLocks::from_attributes(&object.attributes, now);
-        let may_have_replaced_unlogged_objects =
-            is_fenced && is_in_bucket && undo_log_coverage.may_have_replaced_unlogged_objects(&object);
+        let may_have_replaced_unlogged_objects = is_fenced
+            && is_in_bucket
+            && undo_log_coverage.may_have_replaced_unlogged_objects(&unsent_version.bucket, key, &object);
         let descriptor = call::encode(&VersionDescriptor { location, unsent_version, etag: object.etag, locks });
 
         if may_have_replaced_unlogged_objects {

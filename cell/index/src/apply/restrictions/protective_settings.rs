@@ -1,5 +1,6 @@
 //! Ensures that a failover or restore does not disable the settings that protect data: versioning, object lock, the
-//! blocking of SSE-C, and the retention of the undo log. Also pauses lifecycle rules that the tenant has since changed.
+//! blocking of SSE-C, and the retention of the undo log. Also pauses lifecycle rules that the tenant has since changed,
+//! and repeats what an operator did to the history of a bucket.
 //!
 //! Each change of such a setting is recorded as a `Restriction::Denial`, which survives the recovery, although nothing
 //! is denied: its scope names the setting, and its text is the value as JSON. After a recovery, the latest value is
@@ -9,9 +10,9 @@
 use super::{impose, objects, update};
 use crate::{
     account_scan,
-    apply::{ApplyResult, buckets, scheduled_deletions, transaction::Transaction, undo, usage},
+    apply::{ApplyResult, bucket_history, buckets, scheduled_deletions, transaction::Transaction, undo, usage},
     command::{BucketChange, Rejection},
-    format::V15,
+    format::{V15, V16},
     keys,
     record::{Bucket, BucketId},
     restrictions::{
@@ -24,6 +25,7 @@ use crate::{
         safeguards::BucketSafeguard,
         withdrawals::Withdrawals,
     },
+    undo::bucket_history::Erasure,
     version::{ObjectLockConfig, Versioning},
 };
 use bulkhead_model::{
@@ -32,6 +34,10 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 use serde::{Serialize, de::DeserializeOwned};
+
+/// The scope of a change to a bucket's history consists of this prefix, the bucket's name, a space and a suffix.
+const HISTORY_SCOPE_PREFIX: &str = "history of ";
+const ERASURE_SUFFIX: &str = ":erased";
 
 /// Applies a tenant's change to a bucket. If it sets one of the protective settings, records the new value.
 pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: BucketChange) -> ApplyResult {
@@ -126,6 +132,56 @@ pub fn change_undo_days(transaction: &mut Transaction<'_>, account: AccountId, d
     Ok(record_setting(transaction, account, UNDO_DAYS_SUFFIX.into(), &days)?)
 }
 
+pub fn record_bucket_undo_days(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    bucket: &str,
+    days: Option<u16>,
+) -> Result<(), StoreError> {
+    record_setting(transaction, account, format!("{HISTORY_SCOPE_PREFIX}{bucket} {UNDO_DAYS_SUFFIX}"), &days)
+}
+
+/// Records an erasure as an indirect denial, so that many erasures cannot evict a revocation.
+pub fn record_erasure(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    bucket: &str,
+    erasure: &Erasure,
+) -> Result<(), StoreError> {
+    let scope = format!("{HISTORY_SCOPE_PREFIX}{bucket} {ERASURE_SUFFIX}");
+    let description = serde_json::to_string(erasure).expect("an erasure can always be serialized");
+    impose(transaction, account, [Restriction::IndirectDenial { scope, description }])
+}
+
+/// Repeats the erasures and the latest retention periods of buckets that `new_restrictions` record.
+fn reapply_bucket_histories(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    new_restrictions: &Restrictions,
+    changes: &Withdrawals,
+) -> Result<(), StoreError> {
+    for restriction in new_restrictions.imposed() {
+        let (Restriction::Denial { scope, description } | Restriction::IndirectDenial { scope, description }) =
+            restriction
+        else {
+            continue;
+        };
+
+        let bucket_and_suffix = scope.strip_prefix(HISTORY_SCOPE_PREFIX).and_then(|rest| rest.split_once(' '));
+        if let Some((bucket, ERASURE_SUFFIX)) = bucket_and_suffix
+            && let Ok(erasure) = serde_json::from_str(description)
+        {
+            bucket_history::erase(transaction, account, bucket, erasure)?;
+        } else if let Some((bucket, UNDO_DAYS_SUFFIX)) = bucket_and_suffix
+            && let Some(days) = latest_setting_value(changes, scope)
+        {
+            bucket_history::set_days(transaction, account, bucket, days)?;
+        }
+    }
+
+    Ok(())
+}
+
 /// Reapplies the settings that `new_restrictions` record, unless a later change has replaced them.
 pub(super) fn reapply_settings(
     transaction: &mut Transaction<'_>,
@@ -133,6 +189,9 @@ pub(super) fn reapply_settings(
     new_restrictions: &Restrictions,
 ) -> ApplyResult<()> {
     let changes = latest_setting_changes(transaction, account, new_restrictions)?;
+    if transaction.cell_format >= V16 {
+        reapply_bucket_histories(transaction, account, new_restrictions, &changes)?;
+    }
     if changes.is_empty() {
         return Ok(());
     }

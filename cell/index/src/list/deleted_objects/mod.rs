@@ -10,7 +10,7 @@ use crate::{
     keys::{self, entry_with_prefix, objects, prefix_end},
     point_in_time::PointInTimeBucket,
     record::ObjectHead,
-    undo::{OBJECT_KIND, PreviousValue, UndoItem},
+    undo::{OBJECT_KIND, PreviousValue, UndoItem, bucket_history::BucketHistory},
 };
 use bulkhead_cell_limits::undo::{
     DELETED_KEY_RECORDS_SEARCHED_MAX, DELETED_LISTING_SEEKS_MAX, LINEAR_SEEKS_BEFORE_BISECTION,
@@ -47,6 +47,7 @@ pub fn list_deleted(
     let mut search = DeletedObjectSearch {
         view,
         bucket,
+        history: BucketHistory::load(view, bucket.account, &bucket.name)?,
         undo_record_cursor: view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY),
         seek_count: 0,
     };
@@ -75,6 +76,7 @@ pub fn list_deleted(
 struct DeletedObjectSearch<'s> {
     view: &'s dyn StateReader,
     bucket: &'s PointInTimeBucket,
+    history: BucketHistory,
     undo_record_cursor: Box<dyn Cursor + 's>,
     seek_count: u64,
 }
@@ -147,7 +149,7 @@ impl DeletedObjectSearch<'_> {
         let PointInTimeBucket { account, name, as_of, .. } = self.bucket;
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key };
         let item_prefix = keys::undo::item_prefix(*account, item);
-        let mut start_ms = as_of.0.saturating_add(1);
+        let mut start_ms = self.history.known_since(key).max(*as_of).0.saturating_add(1);
         let mut attempt_count = 0;
         let mut latest_record = None;
 

@@ -25,6 +25,39 @@ pub struct UndoLogStatus {
     /// The last rewind in this cell.
     #[serde(rename = "restore")]
     pub rewind: Option<RewindStatus>,
+    /// The buckets that have their own retention period, or from whose history objects were erased.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub buckets: Vec<BucketHistoryStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketHistoryStatus {
+    pub bucket: String,
+    /// `None` if the bucket follows the account's retention period.
+    pub days: Option<u16>,
+    /// The number of keys and prefixes that were erased during the period that the undo log covers.
+    pub erasures: usize,
+    /// Whether records are still being deleted. They can no longer be read.
+    pub is_deleting: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetBucketUndoDays {
+    pub bucket: String,
+    /// 0 keeps no history of the bucket's objects. `None` follows the account's retention period.
+    pub days: Option<u16>,
+}
+
+/// Erases the overwritten and deleted objects of one key or prefix from the undo log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EraseHistory {
+    pub bucket: String,
+    pub key: String,
+    /// Selects every key that begins with `key`.
+    #[serde(default)]
+    pub is_prefix: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -182,6 +215,9 @@ pub struct RewindPlan {
     pub compared: u64,
     /// `None` on the last page.
     pub next: Option<String>,
+    /// The objects that would stay as they are, because their history was erased or not kept. Only on the first page.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_history: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -19,6 +19,7 @@ mod coding;
 pub mod disasters;
 mod disks;
 pub mod endpoints;
+mod erasures;
 mod guests;
 mod health;
 pub mod imports;
@@ -76,6 +77,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<revocations::Revocations>::default(),
         Box::<webhooks::Webhooks>::default(),
         Box::<rewind::Rewinds>::default(),
+        Box::<erasures::Erasures>::default(),
         Box::new(chunk_damage::ChunkDamage),
         Box::new(outages::Outages),
         Box::new(node_replacements::NodeReplacements),
