@@ -56,7 +56,7 @@ class Hosts(Fleet):
     """The hosts a, b and c. Each runs the control plane, a router and a node of the cell c1.
 
     It has the methods of a fleet, as far as they apply to hosts. Commands and S3 requests go to a; see `on`.
-    It must be created in a `private_network`.
+    It must be created in a `private_network`. The cell declares low rates, so create accounts before much traffic.
     """
 
     def __init__(self, programs):
@@ -83,7 +83,7 @@ class Hosts(Fleet):
     def command_prefix(self):
         return self.host.wrap(self.dir)
 
-    def init(self, *options):
+    def init(self, *options, **blueprint_values):
         """Sets up a new fleet, which takes about a minute. The options are those of `bulkhead init`."""
         first, *others = self.hosts.values()
         for host in self.hosts.values():
@@ -91,7 +91,8 @@ class Hosts(Fleet):
 
         log = Path(self.dir, "init.log")
         options += ("--address", first.address, "--name", first.name, "--recovery-file", self.recovery_file)
-        process = first.spawn("bulkhead", "init", "--blueprint", self.write_light_blueprint(), *options, log=log)
+        blueprint = self.write_light_blueprint(blueprint_values)
+        process = first.spawn("bulkhead", "init", "--blueprint", blueprint, *options, log=log)
 
         def printed(pattern):
             assert process.poll() is None, log.read_text()
@@ -107,9 +108,9 @@ class Hosts(Fleet):
         assert process.wait(3 * DEADLINE_SECONDS) == 0, log.read_text()
         self.wait_until_ready()
 
-    def write_light_blueprint(self):
+    def write_light_blueprint(self, values):
         text = BLUEPRINT.read_text()
-        for name, value in LOAD_TEST.items():
+        for name, value in (LOAD_TEST | values).items():
             text = re.sub(rf"^{name} = .*$", f"{name} = {value}", text, flags=re.MULTILINE)
         path = Path(self.dir, BLUEPRINT.name)
         path.write_text(text)

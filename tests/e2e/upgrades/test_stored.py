@@ -2,6 +2,8 @@
 
 `scripts/stored/COMMIT.tar.xz` is a data directory that the build of COMMIT wrote, and `COMMIT.json` describes its
 contents. `compare.py` compares the two, and does so again after moving the accounts and encrypting old objects.
+
+`store.py` has stored the files `COMMIT-KIND.*`, and `reopen.py` checks them.
 """
 
 import datetime
@@ -10,15 +12,15 @@ import json
 import os
 import runpy
 import tarfile
-import time
 from pathlib import Path
 
 import pytest
 from support import dedup
 from support.fleet import BLUEPRINT, Account, Fleet, read, wait
-from support.tools import SCRIPTS
+from support.namespaces import isolated
+from support.stored import STORED, set_clock
+from support.tools import REPOSITORY, run_tool, script
 
-STORED = SCRIPTS / "stored"
 ORIGINAL_DIRECTORY = "/srv/bulkhead"
 # Nodes know each other by their addresses, so a fleet needs its original ports. The oldest description omits them.
 DEFAULT_PORT = 9600
@@ -37,22 +39,6 @@ def unpack(commit, directory):
     for path in Path(directory).rglob("*"):
         if path.suffix in (".toml", ".json"):
             path.write_text(path.read_text().replace(ORIGINAL_DIRECTORY, directory))
-
-
-def set_clock(monkeypatch, moment):
-    """Shifts the clock of boto3, and that of programs started from now on, to `moment`."""
-    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
-    if not library:
-        pytest.skip("libfaketime is not installed")
-
-    offset = round(moment.timestamp() - time.time())
-    monkeypatch.setattr(
-        "botocore.auth.get_current_datetime",
-        lambda: datetime.datetime.fromtimestamp(time.time() + offset, datetime.UTC),
-    )
-    monkeypatch.setenv("LD_PRELOAD", str(library))
-    monkeypatch.setenv("FAKETIME", f"{offset:+}")
-    monkeypatch.setenv("DONT_FAKE_MONOTONIC", "1")
 
 
 class StoredFleet(Fleet):
@@ -168,3 +154,9 @@ def test_stored_fleet_with_queues_archives_and_coded_data_opens(open_stored, scr
     assert_archive_restores(account, contents["archive"], scratch / "after-move")
 
     fleet.compare_backup()
+
+
+@pytest.mark.parametrize("kind", ["fleet", "hosts", "server"])
+def test_stored_installation_of_release_0_1_0_opens(kind, programs, scratch):
+    command = isolated(*script("stored/reopen"), programs, scratch, "769d0e0a", kind)
+    run_tool(*command, home=scratch, env={"PYTHONPATH": str(REPOSITORY / "tests/e2e")})
