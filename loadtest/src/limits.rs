@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// Interval between checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a certificate and a key that do not match are read again.
+pub const TLS_REREADS_MAX: usize = 40;
 /// The largest response that is read into memory: a listing page of 1,000 keys of 1,024 bytes, escaped.
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The largest body that is read for an error or another short XML response.

@@ -1,6 +1,9 @@
 //! Mutual TLS for calls to a fleet's internal listeners, and TLS for S3 endpoints.
 
-use crate::{client::ByteStream, limits::CONNECT_TIMEOUT};
+use crate::{
+    client::ByteStream,
+    limits::{CONNECT_TIMEOUT, POLL_INTERVAL, TLS_REREADS_MAX},
+};
 use anyhow::Context as _;
 use clap::Args;
 use rustls::{
@@ -66,6 +69,20 @@ impl TlsClient {
     /// # Errors
     /// Fails if a file is unusable. The error names the file.
     pub fn load(files: &TlsFiles) -> anyhow::Result<Self> {
+        for _ in 0..TLS_REREADS_MAX {
+            match Self::load_once(files) {
+                // A renewal may have replaced only the certificate or the key so far.
+                #[expect(clippy::disallowed_methods, reason = "the condition is polled, and the wait is bounded")]
+                Err(error) if matches!(error.downcast_ref(), Some(rustls::Error::InconsistentKeys(_))) => {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+        Self::load_once(files)
+    }
+
+    fn load_once(files: &TlsFiles) -> anyhow::Result<Self> {
         let key = PrivateKeyDer::from_pem_slice(&read_pem(&files.key)?);
         let key = key.with_context(|| format!("reading a private key from {}", files.key.display()))?;
         let config = builder_with_ca(&files.ca)?.with_client_auth_cert(read_certificates(&files.certificate)?, key);

@@ -328,7 +328,7 @@ async fn start_public_tls(
         env.tasks.spawn("acme", acme.run());
     }
 
-    Ok(tls::open_public_tls(&certificates, config.http2, env)?)
+    Ok(tls::open_public_tls(&certificates, config.http2, env).await?)
 }
 
 /// Starts obtaining the certificate of account names, if that is configured. The result follows the certificate.

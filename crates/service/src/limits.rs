@@ -58,6 +58,9 @@ pub const PROXY_HEADER_BYTES_MAX: usize = 4 << 10;
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a process checks whether its TLS certificate was renewed, and whether keys were revoked.
 pub const TLS_RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How often, and with which pause, a starting process reads TLS files again that may be partly replaced.
+pub const TLS_REREADS_MAX: usize = 40;
+pub const TLS_REREAD_PAUSE: Duration = Duration::from_millis(50);
 /// How long before a TLS certificate expires the warnings start, and how often a process logs them.
 pub const TLS_EXPIRY_WARNING_LEAD_TIME: Duration = Duration::from_hours(30 * 24);
 pub const TLS_EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);

@@ -117,7 +117,7 @@ impl Endpoint {
     pub async fn listen(&self, config: &EndpointConfig) -> Result<EndpointListeners, StartError> {
         let mut https = None;
         if let Some(EndpointTls { listen, certificates, redirect, http2, .. }) = &config.tls {
-            let open = || std::future::ready(tls::open_public_tls(certificates, *http2, &self.router.env));
+            let open = || tls::open_public_tls(certificates, *http2, &self.router.env);
             let certificates = self.public_tls.get_or_try_init(open).await?;
             https =
                 Some(HttpsConfig { name: "endpoint-tls", listen: *listen, certificates, redirects_http: *redirect });

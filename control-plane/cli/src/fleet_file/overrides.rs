@@ -12,6 +12,7 @@ use bulkhead_agent::overrides::apply_overrides;
 use bulkhead_control_plane::context::endpoint_url::EndpointUrlTemplate;
 use bulkhead_hosting::{host_config::OVERRIDE_FILES, process::path_to_string};
 use bulkhead_model::IpNetwork;
+use bulkhead_service::limits::{TLS_REREAD_PAUSE, TLS_REREADS_MAX};
 use std::net::SocketAddr;
 use toml::{Table, Value};
 
@@ -26,31 +27,22 @@ pub const CONSOLE_S3_URL: &str = "router.console.s3_url";
 
 /// Returns the overrides that the hosts should have, by the kind of process.
 pub fn merge(file: &FleetFile, files: &mut HostFiles<'_>) -> Result<Table, CliError> {
-    let overrides = files.current.overrides.clone();
+    let current = files.current;
     if file.first_host_key().is_none() {
-        return Ok(overrides);
+        return Ok(current.overrides.clone());
     }
 
-    let mut merger = Merger { files, overrides };
-    merger.remove_replaced_values(file);
-    if let Some(hosts) = &file.hosts {
-        merger.merge_raw(hosts)?;
+    let mut rereads_left = TLS_REREADS_MAX;
+    loop {
+        let mut merger = Merger { files, overrides: current.overrides.clone(), has_unusable_certificate: false };
+        match merger.merge_sections(file) {
+            // A renewal may have replaced only the certificate or the key so far.
+            #[expect(clippy::disallowed_methods, reason = "the condition is polled, and the wait is bounded")]
+            Err(_) if merger.has_unusable_certificate && rereads_left > 0 => std::thread::sleep(TLS_REREAD_PAUSE),
+            result => return result.map(|()| merger.overrides),
+        }
+        rereads_left -= 1;
     }
-    if let Some(domains) = &file.domains {
-        merger.merge_domains(domains)?;
-    }
-    if let Some(tls) = &file.tls {
-        merger.merge_tls(tls)?;
-    }
-    if let Some(console) = &file.console {
-        merger.merge_console(console)?;
-    }
-    if let Some(sign_on) = &file.sign_on {
-        merger.merge_sign_on(sign_on)?;
-    }
-
-    merger.merge_urls(file)?;
-    Ok(merger.overrides)
 }
 
 fn domains(overrides: &Table, current: &CurrentHosts) -> Vec<String> {
@@ -70,9 +62,31 @@ pub fn https_url(overrides: &Table, current: &CurrentHosts) -> Option<String> {
 struct Merger<'a, 'b> {
     files: &'a mut HostFiles<'b>,
     overrides: Table,
+    has_unusable_certificate: bool,
 }
 
 impl Merger<'_, '_> {
+    fn merge_sections(&mut self, file: &FleetFile) -> Result<(), CliError> {
+        self.remove_replaced_values(file);
+        if let Some(hosts) = &file.hosts {
+            self.merge_raw(hosts)?;
+        }
+        if let Some(domains) = &file.domains {
+            self.merge_domains(domains)?;
+        }
+        if let Some(tls) = &file.tls {
+            self.merge_tls(tls)?;
+        }
+        if let Some(console) = &file.console {
+            self.merge_console(console)?;
+        }
+        if let Some(sign_on) = &file.sign_on {
+            self.merge_sign_on(sign_on)?;
+        }
+
+        self.merge_urls(file)
+    }
+
     fn has(&self, path: &str) -> bool {
         get(&self.overrides, path).is_some()
     }
@@ -300,7 +314,9 @@ impl Merger<'_, '_> {
         }
 
         let domain = domains(&self.overrides, self.files.current).into_iter().next().unwrap_or_default();
-        let is_covered = self.check_certificates(file, &domain)?;
+        let is_covered = self.check_certificates(file, &domain);
+        self.has_unusable_certificate = is_covered.is_err();
+        let is_covered = is_covered?;
         let Some(url) = https_url(&self.overrides, self.files.current) else { return Ok(()) };
         let has_other_endpoint = self.has(ENDPOINT_URL) || self.has("control-plane.dns.name_servers");
         if !is_covered && !has_other_endpoint {

@@ -27,11 +27,8 @@ pub(super) struct PemFiles {
 
 impl PemFiles {
     pub fn read(config: &TlsConfig) -> Result<Self, TlsError> {
-        Ok(Self {
-            certificate: read_pem_file(&config.certificate, CERTIFICATE_FILE_KIND)?,
-            key: read_pem_file(&config.key, KEY_FILE_KIND)?,
-            ca: read_pem_file(&config.ca, CA_FILE_KIND)?,
-        })
+        let (certificate, key) = read_certificate_and_key(&config.certificate, &config.key)?;
+        Ok(Self { certificate, key, ca: read_pem_file(&config.ca, CA_FILE_KIND)? })
     }
 
     /// Returns the certificate and its key, if peers that trust the CA will accept them when they connect to any of
@@ -118,7 +115,7 @@ pub(super) fn parse_roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsE
 }
 
 pub(super) const CERTIFICATE_FILE_KIND: &str = "certificate";
-pub(super) const KEY_FILE_KIND: &str = "private key";
+const KEY_FILE_KIND: &str = "private key";
 const CA_FILE_KIND: &str = "CA certificate";
 
 /// Returns a verifier that accepts client certificates issued by the CA.
@@ -185,6 +182,13 @@ pub(super) fn parse_chain(
 
 pub(super) fn parse_key(pem: &[u8], file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| pem_error(file, KEY_FILE_KIND, error))
+}
+
+/// A file that holds both is read once, so that they come from the same version of it.
+pub(super) fn read_certificate_and_key(certificate: &Path, key: &Path) -> Result<(Vec<u8>, Vec<u8>), TlsError> {
+    let certificate_pem = read_pem_file(certificate, CERTIFICATE_FILE_KIND)?;
+    let key_pem = if key == certificate { certificate_pem.clone() } else { read_pem_file(key, KEY_FILE_KIND)? };
+    Ok((certificate_pem, key_pem))
 }
 
 pub(super) fn read_pem_file(file: &Path, kind: &'static str) -> Result<Vec<u8>, TlsError> {

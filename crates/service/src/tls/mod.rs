@@ -16,6 +16,7 @@ mod mutual;
 mod pinned;
 mod public;
 mod renewal;
+mod replacement;
 mod report;
 mod revocation;
 pub mod x509;
@@ -28,7 +29,7 @@ pub use public::{PublicTls, TlsFiles, open_public_tls};
 pub use report::{report_certificates_until_stopped, report_with_token_user};
 pub use revocation::{RevokedKeys, key_digest};
 
-use crate::{Env, access::Role, reload};
+use crate::{Env, access::Role, env::UnfinishedTaskError, reload};
 use bulkhead_model::api::control_plane::TlsCertificateInfo;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -131,6 +132,8 @@ pub enum TlsError {
     RevokedKeys { file: PathBuf, reason: String },
     #[error("no trusted CAs were found on this machine: {0}")]
     NoRoots(String),
+    #[error("the certificates could not be read: {0}")]
+    Unfinished(#[from] UnfinishedTaskError),
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
     #[error("the CA in {} cannot verify clients: {reason}", ca.display())]

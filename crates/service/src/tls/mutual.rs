@@ -4,7 +4,7 @@ use super::{
     ClientTls, RevokedKeys, TlsConfig, TlsError, crypto_provider, expiry,
     identity::{self, PemFiles},
     renewal::RenewableCertificates,
-    x509,
+    replacement, x509,
 };
 use crate::{
     access::{Identity, Role},
@@ -120,9 +120,14 @@ impl MutualTls {
         listen_addresses: &[SocketAddr],
         clock: &Clock,
     ) -> Result<Self, TlsError> {
-        let selected = select_files(config, role.as_ref());
-        let files = PemFiles::read(&selected)?;
-        let current = Generation::build(0, files.clone(), &selected, listen_addresses, clock)?;
+        let current = replacement::read_until_usable(
+            || {
+                let selected = select_files(config, role.as_ref());
+                Ok((PemFiles::read(&selected)?, selected))
+            },
+            |(files, selected)| Generation::build(0, files, &selected, listen_addresses, clock),
+        )?;
+        let files = current.files.clone();
         let shared = Arc::new(Shared {
             config: config.clone(),
             role,

@@ -5,9 +5,9 @@
 
 use super::{
     TlsError, crypto_provider, expiry,
-    identity::{CERTIFICATE_FILE_KIND, KEY_FILE_KIND, parse_chain, parse_key, read_pem_file},
+    identity::{CERTIFICATE_FILE_KIND, parse_chain, parse_key, read_certificate_and_key},
     renewal::{self, RenewableCertificates},
-    x509,
+    replacement, x509,
 };
 use crate::{Env, http::HTTP2_ALPN};
 use arc_swap::ArcSwap;
@@ -65,8 +65,9 @@ impl PublicTls {
 ///
 /// # Errors
 /// Reports the file that cannot be used.
-pub fn open_public_tls(files: &[TlsFiles], allow_http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
-    let certificates = Arc::new(ServerCertificates::open(files)?);
+pub async fn open_public_tls(files: &[TlsFiles], allow_http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
+    let files_to_open = files.to_vec();
+    let certificates = Arc::new(env.tasks.run_blocking_work(move || ServerCertificates::open(&files_to_open)).await??);
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -95,9 +96,13 @@ type FileContents = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl ServerCertificates {
     fn open(files: &[TlsFiles]) -> Result<Self, TlsError> {
-        let contents = read_contents(files)?;
-        let certified_keys = ArcSwap::from_pointee(parse_certified_keys(files, &contents)?);
-        Ok(Self { files: files.to_vec(), certified_keys, last_contents: Mutex::new(contents) })
+        replacement::read_until_usable(
+            || read_contents(files),
+            |contents| {
+                let certified_keys = ArcSwap::from_pointee(parse_certified_keys(files, &contents)?);
+                Ok(Self { files: files.to_vec(), certified_keys, last_contents: Mutex::new(contents) })
+            },
+        )
     }
 
     fn for_host(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
@@ -146,12 +151,7 @@ fn is_valid_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
 }
 
 fn read_contents(files: &[TlsFiles]) -> Result<FileContents, TlsError> {
-    files
-        .iter()
-        .map(|files| {
-            Ok((read_pem_file(&files.certificate, CERTIFICATE_FILE_KIND)?, read_pem_file(&files.key, KEY_FILE_KIND)?))
-        })
-        .collect()
+    files.iter().map(|files| read_certificate_and_key(&files.certificate, &files.key)).collect()
 }
 
 fn parse_certified_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
@@ -168,6 +168,7 @@ fn parse_certified_keys(files: &[TlsFiles], contents: &FileContents) -> Result<V
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::replacement::tests::replace_after_next_read;
     use rcgen::{CertificateParams, KeyPair};
     use std::{fs, path::Path};
 
@@ -181,6 +182,47 @@ mod tests {
         fs::write(&files.certificate, certificate.pem()).expect("writable");
         fs::write(&files.key, key.serialize_pem()).expect("writable");
         files
+    }
+
+    fn text(file: &Path) -> String {
+        fs::read_to_string(file).expect("readable")
+    }
+
+    fn presented_certificate(certificates: &ServerCertificates) -> Vec<u8> {
+        certificates.for_host(None).expect("a certificate").cert[0].to_vec()
+    }
+
+    #[test]
+    fn file_with_certificate_and_key_is_read_as_one_version() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let [first, second, third] = ["first", "second", "third"].map(|stem| {
+            let files = write_certificate(dir.path(), stem, &["s3.example.org"]);
+            text(&files.certificate) + &text(&files.key)
+        });
+        let file = dir.path().join("both.pem");
+        fs::write(&file, first).expect("writable");
+        let files = TlsFiles { certificate: file.clone(), key: file.clone() };
+        let certificates = Arc::new(ServerCertificates::open(&[files]).expect("usable"));
+
+        // Unlike a start, a reload reads the files only once.
+        let renewal = replace_after_next_read(&file, second, third);
+        assert!(certificates.reload_if_changed().expect("the key matches"));
+        renewal.join().expect("the file was replaced");
+    }
+
+    #[test]
+    fn start_waits_for_a_key_that_is_replaced_after_its_certificate() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let old_key = text(&write_certificate(dir.path(), "old", &["s3.example.org"]).key);
+        let files = [write_certificate(dir.path(), "new", &["s3.example.org"])];
+        let expected = presented_certificate(&ServerCertificates::open(&files).expect("usable"));
+
+        // The old key is still there, or `cp` has truncated the file and not yet written it.
+        for earlier_contents in [old_key, String::new()] {
+            let renewal = replace_after_next_read(&files[0].key, earlier_contents, text(&files[0].key));
+            assert_eq!(presented_certificate(&ServerCertificates::open(&files).expect("usable")), expected);
+            renewal.join().expect("the file was replaced");
+        }
     }
 
     #[test]
