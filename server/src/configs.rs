@@ -4,7 +4,7 @@ use crate::addresses::{ConsoleAddress, PublicAddresses};
 use anyhow::Context as _;
 use bulkhead_agent::{
     configs::{ConfigGenerator, DesiredProcess},
-    overrides::Overrides,
+    overrides::{Overrides, read_table},
 };
 use bulkhead_hosting::{
     files::{to_toml, write_if_changed},
@@ -20,6 +20,9 @@ use std::{
     path::{Path, PathBuf},
 };
 use toml::{Table, Value};
+
+/// The tables in a router's configuration that have a listener for clients, besides S3.
+const OPTIONAL_LISTENERS: [&[&str]; 3] = [&["s3_tls"], &["s3_tls", "acme"], &["console"]];
 
 /// Everything that determines the configurations, except for the overrides.
 pub struct Layout {
@@ -110,12 +113,35 @@ impl Layout {
         set_address(&mut table, "s3", self.public.s3);
         set_address(&mut table, "admin", self.internal.router_admin);
         table.insert("control_plane".into(), apis);
+        self.confine_listeners(&mut table)?;
         self.configure_console(&mut table)?;
         Ok(Configs { control_plane, node, router: ConfigFile::new(&process, &table) })
     }
 
-    /// Unless the fleet file configures the console, it is as exposed as S3, and operators may use it only from this
-    /// machine.
+    /// Gives the IP address of S3 to each listener that the fleet's configuration puts on all interfaces. That
+    /// configuration keeps its wildcards, because hosts that join later need them. An address in `host.d` is meant for
+    /// this server, so it is used as it is.
+    fn confine_listeners(&self, router: &mut Table) -> anyhow::Result<()> {
+        let s3_ip = self.public.s3.ip();
+        if s3_ip.is_unspecified() {
+            return Ok(());
+        }
+
+        let mut own_overrides = read_table(&self.overrides().local_dir.join("router.toml"))?.unwrap_or_default();
+        for path in OPTIONAL_LISTENERS {
+            if listen_value(&mut own_overrides, path).is_none()
+                && let Some(value) = listen_value(router, path)
+                && let Some(address) = value.as_str().and_then(|text| text.parse::<SocketAddr>().ok())
+                && address.ip().is_unspecified()
+            {
+                *value = SocketAddr::new(s3_ip, address.port()).to_string().into();
+            }
+        }
+        Ok(())
+    }
+
+    /// Unless the fleet file configures the console, it has the port after that of S3, and operators may use it only
+    /// from this machine.
     fn configure_console(&self, router: &mut Table) -> anyhow::Result<()> {
         let (ConsoleAddress::Default(address) | ConsoleAddress::Specified(address)) = self.public.console else {
             router.remove("console");
@@ -165,6 +191,10 @@ pub fn client_addresses(router: &bulkhead_router::config::Config) -> Vec<SocketA
         router.console.as_ref().map(|console| console.listen),
     ];
     optional_addresses.into_iter().flatten().chain([router.s3]).collect()
+}
+
+fn listen_value<'a>(router: &'a mut Table, path: &[&str]) -> Option<&'a mut Value> {
+    path.iter().try_fold(router, |table, key| table.get_mut(*key)?.as_table_mut())?.get_mut("listen")
 }
 
 fn set_address(table: &mut Table, key: &str, address: SocketAddr) {

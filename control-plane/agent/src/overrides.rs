@@ -100,7 +100,10 @@ pub(super) fn remove_file(file: &Path) -> Result<(), HostError> {
 }
 
 /// Reads a TOML file. Returns `None` if the file does not exist.
-pub(super) fn read_table(file: &Path) -> Result<Option<Table>, HostError> {
+///
+/// # Errors
+/// Fails if the file cannot be read or parsed.
+pub fn read_table(file: &Path) -> Result<Option<Table>, HostError> {
     let table = host_dir::read_text(file)?.map(|text| text.parse::<Table>()).transpose();
     table.map_err(|reason| HostError::InvalidFile { file: file.into(), reason: reason.to_string() })
 }
