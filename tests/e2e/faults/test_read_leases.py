@@ -1,4 +1,4 @@
-"""Nodes that read under a lease never return an overwritten object, even if they are paused and resumed."""
+"""Nodes use read leases only if asked to, and then return no overwritten object even if they are paused and resumed."""
 
 import os
 import re
@@ -47,7 +47,33 @@ def assert_not_outdated(connection, acknowledged):
 
 
 @one_cell
+def test_leases_are_off_by_default_also_without_the_control_plane(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="counter", Body=b"0")
+    node = Node(fleet, account, NODES[0])
+
+    def read_repeatedly(_):
+        with node.connect() as connection:
+            for _ in range(200):
+                connection.request("GET", node.path)
+                assert_not_outdated(connection, 0)
+
+    def assert_no_leased_reads():
+        wait("the node", lambda: node.s3.head_object(Bucket="data", Key="counter"))
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(read_repeatedly, range(4)))
+        assert leased_reads(fleet, node.name) == 0
+
+    assert_no_leased_reads()
+    fleet.control_plane("kill")
+    fleet.run("node", "kill", node.name)
+    fleet.run("node", "start", node.name)
+    assert_no_leased_reads()
+
+
+@one_cell
 def test_paused_node_returns_no_overwritten_object(fleet, account):
+    fleet.run("setting", "set", "cell.read-leases", "true", "--bake-seconds", 0)
     account.bucket("data")
     account.s3.put_object(Bucket="data", Key="counter", Body=b"0")
     nodes, stop, acknowledged = [Node(fleet, account, name) for name in NODES], Event(), 0

@@ -33,6 +33,8 @@ pub struct CellLayout {
     pub has_tiny_capacity: bool,
     /// The cell has one node, and keeps one copy.
     pub is_standalone: bool,
+    /// The nodes have the setting `cell.read-leases` turned on.
+    pub uses_read_leases: bool,
 }
 
 impl CellLayout {
@@ -46,6 +48,7 @@ impl CellLayout {
         erasure: None,
         has_tiny_capacity: false,
         is_standalone: false,
+        uses_read_leases: false,
     };
 
     /// An erasure-coded cell. Blobs are coded immediately, because most objects of a run are overwritten within a
@@ -60,9 +63,16 @@ impl CellLayout {
         }
     }
 
-    /// Chooses the layout for a seed. Among the seeds without erasure coding, every fourth pass through
-    /// [`PROFILE_CYCLE`] has several disks per node, and a third of those seeds have nine nodes.
+    /// Chooses the layout for a seed. Read leases are on in [`LEASE_SEEDS`], and in most other seeds so that they meet
+    /// every feature. Four of every eleven have the default, which is off.
     pub fn for_seed(seed: u64) -> Self {
+        let has_default_settings = !LEASE_SEEDS.contains(&seed) && seed % 11 >= 7;
+        Self { uses_read_leases: !has_default_settings, ..Self::nodes_and_disks_for_seed(seed) }
+    }
+
+    /// Among the seeds without erasure coding, every fourth pass through
+    /// [`PROFILE_CYCLE`] has several disks per node, and a third of those seeds have nine nodes.
+    fn nodes_and_disks_for_seed(seed: u64) -> Self {
         if STANDALONE_SEEDS.contains(&seed) {
             return Self { is_standalone: true, ..Self::MINIMAL };
         }

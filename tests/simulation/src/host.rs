@@ -12,6 +12,7 @@ use crate::{
     disk_slots::DiskSlots,
     entropy::splitmix64,
     faults::{AZ_COUNT, AzNumber},
+    leased_reads,
     net::{AckKind, HostId, Network, PEER_PORT, S3_PORT, SimTransport, host_address},
 };
 use bulkhead_cell::{clock, node};
@@ -562,6 +563,10 @@ impl BootConfig {
             .with_cell_key(CellKey::new(key))
             .with_capacity(blueprint.capacity.clone())
             .with_raw_space_budget(raw_space_budget);
+        if self.layout.uses_read_leases {
+            leased_reads::turn_on(&node_context.settings);
+        }
+
         let internal_api = internal_api.merge(TransferService::new(node_context.clone(), &token()).routes());
         let request_guards =
             RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, env.clock.clone()) };

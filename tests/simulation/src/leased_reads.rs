@@ -7,6 +7,8 @@ use crate::{
     world::CellSimulation,
 };
 use bulkhead_loadtest::oracle::Precondition;
+use bulkhead_model::settings::{READ_LEASES, ScopedSettingValues, SettingValue, Settings, Value};
+use bulkhead_service::settings::LiveSettings;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use std::{
     sync::{
@@ -27,6 +29,14 @@ const READ_INTERVAL: Duration = Duration::from_millis(8);
 const READ_TIMEOUT: Duration = Duration::from_millis(40);
 /// All clients use the same key for this long. The time to check a key's history grows with the square of its length.
 const KEY_DURATION_MS: u64 = 2_000;
+
+/// Gives a node the settings of a fleet that has turned leases on.
+pub fn turn_on(settings: &LiveSettings) {
+    let fleet = Some(SettingValue::for_all_accounts(Value::Switch(true)));
+    let values = ScopedSettingValues { fleet, ..ScopedSettingValues::default() };
+    let scoped_values = [(READ_LEASES.name.to_owned(), values)].into();
+    settings.apply(Settings { version: 0, scoped_values }).expect("a valid setting");
+}
 
 impl CellSimulation {
     /// Starts writers that use the routers. Also starts a reader that connects to each node directly, because a router

@@ -195,14 +195,15 @@ pub static ENCRYPT_EXISTING_OBJECTS: Setting = Setting {
         are preserved.",
 };
 
+/// Off by default, because leases depend on clocks, which many hypervisors stop while they pause a machine.
 pub static READ_LEASES: Setting = Setting {
     name: "cell.read-leases",
-    kind: SettingKind::Switch { default: true },
+    kind: SettingKind::Switch { default: false },
     requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
-    description: "Whether nodes read busy buckets without asking the leader. Turn it off if a machine can be paused \
-        together with its clocks.",
+    description: "Whether nodes read busy buckets without asking the leader. Turn it on only on physical \
+        machines: a virtual machine that was paused can return stale data.",
 };
 
 /// A new fleet sets this to 7. The default is 0, because an upgrade must not start retaining data that tenants have
