@@ -148,7 +148,7 @@ impl ControlPlaneFixture {
                 TransportSecurity::Plain,
                 clock,
             ),
-            headroom_config: HeadroomConfig::default(),
+            headroom_config: HeadroomConfig { blueprint: Some("dev".into()), ..HeadroomConfig::default() },
             moves_config: Default::default(),
             undelete_window_days: 0,
             dns_config: None,

@@ -30,7 +30,8 @@ pub enum Command {
         /// Name of the new cell: up to 32 lowercase letters, digits and hyphens.
         #[arg(long)]
         name: CellId,
-        /// Name of a blueprint, or path to a .toml file. Default: on hosts, fitted to their spare disks; otherwise dev.
+        /// Name of a blueprint, or path to a .toml file. Default: on hosts, fitted to their spare disks; otherwise the
+        /// configured one, or that of the newest cell.
         #[arg(long)]
         blueprint: Option<String>,
         /// Region of the cell. Default: the control plane's region.

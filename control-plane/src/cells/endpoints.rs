@@ -79,4 +79,7 @@ pub struct CellBlueprint {
 pub struct ProvisionerInfo {
     /// Whether cells run on hosts, as in a fleet that was created with `bulkhead init`.
     pub has_hosts: bool,
+    /// The blueprint that automatically stamped cells get. Without hosts, it is also the default of `cell stamp`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_blueprint: Option<String>,
 }

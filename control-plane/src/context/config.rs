@@ -19,13 +19,13 @@ pub struct HeadroomConfig {
     pub floor_percent: u64,
     /// Maximum number of cells in all regions, failed ones included.
     pub cells_max: u64,
-    /// Blueprint for automatically stamped cells. On hosts, `dev` stands for the blueprint of the newest cell.
-    pub blueprint: String,
+    /// Blueprint for new cells. Default: that of the newest cell, unless it is for development.
+    pub blueprint: Option<String>,
 }
 
 impl Default for HeadroomConfig {
     fn default() -> Self {
-        Self { floor_percent: 0, cells_max: 8, blueprint: "dev".into() }
+        Self { floor_percent: 0, cells_max: 8, blueprint: None }
     }
 }
 

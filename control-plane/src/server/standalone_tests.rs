@@ -122,7 +122,8 @@ async fn full_standalone_cell_accepts_accounts_and_causes_no_stamping() {
     cx.cell_monitor.observe(&cx.cell_admin, &cell_id("standalone"), &fixture.cell_record("standalone")).await;
 
     let mut controller = HeadroomController::new(cx);
-    controller.config = HeadroomConfig { floor_percent: 50, ..HeadroomConfig::default() };
+    controller.config =
+        HeadroomConfig { floor_percent: 50, blueprint: Some("dev".into()), ..HeadroomConfig::default() };
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("standalone").state, CellState::Active);
     assert_eq!(read::cells(&cx.directory.local_view()).expect("readable").len(), 2);

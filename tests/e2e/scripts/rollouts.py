@@ -211,7 +211,7 @@ def rebuild():
 
 
 def good_build():
-    command("cell", "stamp", "--name", "c3")
+    command("cell", "stamp", "--name", "c3", "--blueprint", "dev")
     before = cells()
     with tenants(), another_build(9) as programs:
         command("rollout", "start", "--build", programs, "--bake-seconds", "1", "--requests", "20", "--wait", "0")

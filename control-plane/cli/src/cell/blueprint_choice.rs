@@ -31,14 +31,19 @@ pub async fn stamp(
         blueprint_text,
     };
 
-    if choice.is_some_and(|choice| choice != FIT) || !has_hosts(api).await? {
-        let blueprint = resolve(api, choice.unwrap_or("dev")).await?;
-        return api.call_with_body(cells::STAMP, &request(blueprint)).await;
+    if let Some(choice) = choice
+        && (choice != FIT || !has_hosts(api).await?)
+    {
+        return api.call_with_body(cells::STAMP, &request(resolve(api, choice).await?)).await;
     }
 
     // The command is being repeated, to keep waiting or to retry.
     if let Some(existing) = api.call_optional(cells::SHOW.with_ids(cell)).await? {
         return api.call_with_body(cells::STAMP, &request((existing.blueprint, None))).await;
+    }
+
+    if !has_hosts(api).await? {
+        return api.call_with_body(cells::STAMP, &request((default_blueprint(api).await?, None))).await;
     }
 
     if choice.is_some() {
@@ -54,6 +59,17 @@ pub async fn stamp(
     let operation = api.call_with_body(cells::STAMP, &request((fitted.name.clone(), Some(to_toml(&fitted))))).await?;
     eprintln!("Fitted this blueprint to the spare hosts and disks:\n{}", blueprint::format_blueprint(&fitted));
     Ok(operation)
+}
+
+async fn default_blueprint(api: &Connection) -> Result<String, CliError> {
+    let provisioner = api.call_optional(cells::PROVISIONER.without_ids()).await?;
+    provisioner.and_then(|provisioner| provisioner.default_blueprint).ok_or_else(|| {
+        CliError::Failed(
+            "the cell was not stamped, because this fleet has no default blueprint; give --blueprint a file, or a name \
+             from `bulkhead blueprint list`"
+                .into(),
+        )
+    })
 }
 
 /// Resolves a blueprint's name or path. Prints a warning if a blueprint for development is about to be used on hosts.

@@ -82,9 +82,13 @@ struct CertificationConfig {
     waived: bool,
 }
 
+/// The blueprint of a local fleet's cells, unless the user chooses another.
+pub const DEFAULT_BLUEPRINT: &str = "dev";
+
 #[derive(Serialize)]
 struct HeadroomConfig {
     floor_percent: u64,
+    blueprint: &'static str,
 }
 
 /// The options of `dev up` that go into the configuration.
@@ -332,7 +336,7 @@ fn control_plane_config<'a>(
             key_file: layout.file_path("certify.key"),
             waived: options.waive_certification,
         },
-        headroom: HeadroomConfig { floor_percent: options.headroom_floor_percent },
+        headroom: HeadroomConfig { floor_percent: options.headroom_floor_percent, blueprint: DEFAULT_BLUEPRINT },
         backup: BackupConfig { dir: layout.file_path("backups").join(&node.file_stem) },
         dns: layout.dns_spec().map(|_| dns::zone()),
         tls: layout.mutual_tls_files(),

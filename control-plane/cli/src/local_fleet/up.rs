@@ -49,7 +49,6 @@ use std::{
 };
 
 const CELL_NAMES: [&str; 2] = ["c1", "c2"];
-const DEFAULT_BLUEPRINT: &str = "dev";
 /// The default minimum free capacity, as a percentage of one cell. Below it, the control plane creates another cell.
 /// Half a cell leaves enough capacity for new accounts until the new cell is ready.
 const HEADROOM_FLOOR_PERCENT: u64 = 50;
@@ -438,7 +437,7 @@ async fn select_blueprint(api: &Connection, requested: Option<&str>) -> Result<S
              --blueprint {requested}`, or create another fleet with --data and --port"
         ))),
         (Some(existing), _) => Ok(existing),
-        (None, _) => Ok(requested.unwrap_or(DEFAULT_BLUEPRINT).into()),
+        (None, _) => Ok(requested.unwrap_or(configs::DEFAULT_BLUEPRINT).into()),
     }
 }
 

@@ -77,8 +77,11 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PROVISIONER, show_provisioner)
 }
 
-async fn show_provisioner(State(cx): State<Context>) -> Json<ProvisionerInfo> {
-    Json(ProvisionerInfo { has_hosts: cx.provisioner.host_provisioner().is_some() })
+async fn show_provisioner(State(cx): State<Context>) -> ApiResult<ProvisionerInfo> {
+    let cells = read::cells(&cx.directory.local_view())?;
+    let default_blueprint =
+        headroom::blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, &cells).map(str::to_owned);
+    Ok(Json(ProvisionerInfo { has_hosts: cx.provisioner.host_provisioner().is_some(), default_blueprint }))
 }
 
 pub async fn stamp(

@@ -7,7 +7,7 @@ use super::{
     endpoints,
     plan::{
         cells,
-        headroom::{blueprint_to_stamp, fleet_headroom},
+        headroom::{NO_BLUEPRINT, blueprint_to_stamp, fleet_headroom},
     },
     rules::regions,
 };
@@ -28,7 +28,8 @@ pub async fn get_fleet_overview(State(cx): State<Context>) -> ApiResult<FleetOve
     let view = cx.directory.linearizable_view().await?;
     let cell_records = read::cells(&view)?;
     let (regions, headroom) = fleet_headroom(&cx, &view, &cell_records)?;
-    let configured_blueprint = blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, &cell_records);
+    let configured_blueprint =
+        blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, &cell_records).unwrap_or(NO_BLUEPRINT);
     let least_headroom_and_action =
         regions::region_with_least_headroom(&regions, configured_blueprint).map(|(region, percent)| {
             let (deciding_blueprint, _) = region.blueprint_for_stamp_decision(configured_blueprint);

@@ -7,8 +7,8 @@ mod tests;
 
 use super::{
     plan::headroom::{
-        blueprint_to_stamp, count_cells_towards_limit, count_stamp_attempts, declared_capacity, headroom_by_region,
-        is_dev_blueprint_on_hosts, record_blocked_stamp_metric,
+        NO_BLUEPRINT, blueprint_to_stamp, count_cells_towards_limit, count_stamp_attempts, declared_capacity,
+        headroom_by_region, record_blocked_stamp_metric,
     },
     rules::{
         headroom::{self, CellHeadroom, StampDecision},
@@ -137,7 +137,7 @@ impl HeadroomController {
             &self.cell_monitor,
             self.clock.wall_time(),
             self.provisioner.default_region(),
-            blueprint_to_stamp(&self.provisioner, &self.config, cells),
+            blueprint_to_stamp(&self.provisioner, &self.config, cells).unwrap_or(NO_BLUEPRINT),
         )
     }
 
@@ -307,7 +307,7 @@ impl HeadroomController {
         let all_regions = self.region_headrooms(&view, &cells)?;
         for (region, stamp_decision) in regions::stamp_decisions(
             &all_regions,
-            blueprint_to_stamp(&self.provisioner, &self.config, &cells),
+            blueprint_to_stamp(&self.provisioner, &self.config, &cells).unwrap_or(NO_BLUEPRINT),
             *floor_percent,
             count_cells_towards_limit(&cells) < *cells_max,
         ) {
@@ -360,14 +360,12 @@ impl HeadroomController {
     ) -> Option<Command> {
         let name = next_cell_name(cells);
         let blueprints = &self.provisioner.blueprints;
-        let blueprint_name = blueprint_to_stamp(&self.provisioner, &self.config, cells);
-        let existing_blueprint = blueprints.find_in_use(blueprint_name, view, cells);
-        if matches!(existing_blueprint, Ok(None)) && is_dev_blueprint_on_hosts(&self.provisioner, blueprint_name) {
+        let Some(blueprint_name) = blueprint_to_stamp(&self.provisioner, &self.config, cells) else {
             tracing::warn!("headroom is low, but there is no blueprint to stamp; set headroom.blueprint");
             return None;
-        }
+        };
 
-        let result = existing_blueprint.and_then(|existing_blueprint| {
+        let result = blueprints.find_in_use(blueprint_name, view, cells).and_then(|existing_blueprint| {
             existing_blueprint.map_or_else(|| blueprints.load_feasible(blueprint_name), Ok)
         });
 

@@ -8,7 +8,10 @@ use crate::{
     context::config::HeadroomConfig,
     directory::{format, read},
     limits::STAMP_ATTEMPTS_MAX,
-    placement::rules::{headroom::retry_backoff, regions::RegionHeadroom},
+    placement::{
+        plan::headroom::blueprint_to_stamp,
+        rules::{headroom::retry_backoff, regions::RegionHeadroom},
+    },
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, ClosedBy};
@@ -27,9 +30,29 @@ fn new_controller(fixture: &ControlPlaneFixture, floor_percent: u64, cells_max: 
         certificate_verifier: cx.certificate_verifier.clone(),
         cell_monitor: cx.cell_monitor.clone(),
         certificate_cache: Default::default(),
-        config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
+        config: HeadroomConfig { floor_percent, cells_max, blueprint: Some("dev".into()) },
         clock: cx.env.clock.clone(),
     }
+}
+
+#[tokio::test]
+async fn dev_blueprint_is_stamped_only_if_it_is_configured() {
+    let fixture = ControlPlaneFixture::start().await;
+    let cells = || read::cells(&fixture.cx.directory.local_view()).expect("readable");
+    let mut controller = new_controller(&fixture, 50, 2);
+    observe_cell_with_used_bytes(&fixture, 7 * GIB).await;
+
+    let configured_blueprint = controller.config.blueprint.take();
+    controller.check_cells().await.expect("readable");
+    assert_eq!(cells().len(), 1);
+
+    let mut production_cells = cells();
+    production_cells[0].1.blueprint = "small".into();
+    assert_eq!(blueprint_to_stamp(&controller.provisioner, &controller.config, &production_cells), Some("small"));
+
+    controller.config.blueprint = configured_blueprint;
+    controller.check_cells().await.expect("readable");
+    assert_eq!(cells().len(), 2);
 }
 
 /// Sets the usage that the fake cell reports, and makes the cell monitor observe the cell.
@@ -456,7 +479,7 @@ async fn erasure_coded_blueprint_requires_directory_format_12() {
             controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
             "the dev blueprint has no options that require format 12"
         );
-        controller.config.blueprint = "dev-coded".into();
+        controller.config.blueprint = Some("dev-coded".into());
         assert_eq!(
             controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
             is_stamped,

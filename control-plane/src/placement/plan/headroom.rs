@@ -23,6 +23,9 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 
+/// The name under which a region without cells is shown, if there is no blueprint to stamp.
+pub const NO_BLUEPRINT: &str = "none";
+
 /// Returns the regions, and the headroom and next automatic step for each region and blueprint.
 pub fn fleet_headroom(
     cx: &Context,
@@ -30,7 +33,8 @@ pub fn fleet_headroom(
     cell_records: &[(CellId, record::Cell)],
 ) -> Result<(Vec<RegionHeadroom>, Vec<BlueprintHeadroom>), StoreError> {
     let HeadroomConfig { floor_percent, cells_max, .. } = &cx.headroom_config;
-    let configured_blueprint = blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, cell_records);
+    let next_blueprint = blueprint_to_stamp(&cx.provisioner, &cx.headroom_config, cell_records);
+    let configured_blueprint = next_blueprint.unwrap_or(NO_BLUEPRINT);
     let regions = headroom_by_region(
         view,
         cell_records,
@@ -49,6 +53,7 @@ pub fn fleet_headroom(
         for (blueprint, percent) in region.headroom_by_blueprint() {
             let next_action = match stamp_decision {
                 _ if *floor_percent == 0 => "nothing: automatic stamping is off".to_owned(),
+                _ if next_blueprint.is_none() => "nothing: set headroom.blueprint for automatic stamping".to_owned(),
                 _ if blueprint != deciding_blueprint => {
                     format!("nothing: automatic stamping in this region is based on {deciding_blueprint}")
                 }
@@ -80,26 +85,24 @@ pub fn fleet_headroom(
     Ok((regions, blueprint_headrooms))
 }
 
-/// Returns whether `blueprint` is a development blueprint in a fleet on hosts, where it must not be used as a default.
-pub fn is_dev_blueprint_on_hosts(provisioner: &Provisioner, blueprint: &str) -> bool {
-    provisioner.host_provisioner().is_some() && DEV_BLUEPRINTS.contains(&blueprint)
-}
-
-/// Returns the name of the blueprint for automatically stamped cells. On hosts, the blueprint of the newest cell in
-/// service takes the place of a development blueprint.
+/// Returns the name of the blueprint for new cells: the configured one, or else that of the newest cell in service. A
+/// development blueprint is chosen only if it is configured, as `dev up` does, and never on hosts.
 pub fn blueprint_to_stamp<'a>(
     provisioner: &Provisioner,
     config: &'a HeadroomConfig,
     cells: &'a [(CellId, Cell)],
-) -> &'a str {
-    if !is_dev_blueprint_on_hosts(provisioner, &config.blueprint) {
-        return &config.blueprint;
-    }
+) -> Option<&'a str> {
+    let is_for_production = |blueprint: &str| !DEV_BLUEPRINTS.contains(&blueprint);
+    let has_hosts = provisioner.host_provisioner().is_some();
+    let configured = config.blueprint.as_deref().filter(|blueprint| !has_hosts || is_for_production(blueprint));
 
-    let records = cells.iter().map(|(_, record)| record).filter(|record| !record.is_standalone());
-    let in_service =
-        records.filter(|record| cell::is_routed(&record.state) && !temporary::is_generated_name(&record.blueprint));
-    in_service.max_by_key(|record| record.created).map_or(&config.blueprint, |record| &record.blueprint)
+    let candidates = cells.iter().map(|(_, record)| record).filter(|record| {
+        cell::is_routed(&record.state)
+            && !record.is_standalone()
+            && !temporary::is_generated_name(&record.blueprint)
+            && is_for_production(&record.blueprint)
+    });
+    configured.or_else(|| candidates.max_by_key(|record| record.created).map(|record| record.blueprint.as_str()))
 }
 
 /// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the

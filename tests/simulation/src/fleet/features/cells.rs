@@ -93,9 +93,9 @@ impl Feature for Cells {
 }
 
 pub async fn stamp_cell(fleet: &Fleet, cell: CellNumber) -> bool {
-    let blueprint = if fleet.layout.is_erasure_coded(cell) { " --blueprint dev-coded" } else { "" };
+    let blueprint = if fleet.layout.is_erasure_coded(cell) { "dev-coded" } else { "dev" };
     let command_line =
-        format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
+        format!("cell stamp --name c{cell} --blueprint {blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
     fleet.run_cli_and_record("stamp", None, command_line).await.is_success()
 }
 
