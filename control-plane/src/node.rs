@@ -48,7 +48,8 @@ use crate::{
     settings::controller::SettingsController,
     transfers::{
         backups::controller::{
-            BackupController, damage::ObjectRepairController, restriction_import::RestrictionImporter,
+            BackupController, damage::ObjectRepairController, expiry::BackupExpiryController,
+            restriction_export::RestrictionExporter, restriction_import::RestrictionImporter,
             target_checks::TargetCheckJob,
         },
         moves::controller::MoveController,
@@ -496,6 +497,8 @@ fn start_jobs(
     cx.start_per_cell_controller(ExpelledWritesSaver(cx.clone()));
     cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
+    cx.start_controller(RestrictionExporter::new(cx.clone()));
+    cx.start_controller(BackupExpiryController::new(cx.clone()));
     cx.start_controller(AuditBackupController::new(cx.clone()));
     cx.start_controller(SignedVoucherSwitch::new(cx.clone()));
     cx.start_controller(crate::rotation::controller::RotationController(cx.clone()));

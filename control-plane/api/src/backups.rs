@@ -131,6 +131,10 @@ pub struct StoredBackups {
     /// Whether the account was purged after its newest backup.
     #[serde(default)]
     pub purged: bool,
+    /// When the backups of a purged account are deleted. If this is absent, they are kept until an operator removes
+    /// them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
     /// The account's cell, if this fleet has the account.
     #[serde(default)]
     pub cell: Option<CellId>,
@@ -149,9 +153,10 @@ pub struct BackupRestoreRequest {
     /// nothing is restored.
     #[serde(default)]
     pub skip_damaged: bool,
-    /// Restores objects with their legal holds and unexpired retention. The destination bucket must have Object Lock.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keep_locks: bool,
+    /// Objects are restored with their legal holds and unexpired retention, unless this is false. If one of them is
+    /// locked and the destination bucket has no Object Lock, the restore fails before it copies anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_locks: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -219,9 +219,12 @@ pub struct Restore {
     /// Write the objects to this bucket of the same account instead of the original bucket.
     #[arg(long, value_name = "BUCKET", requires = "bucket")]
     into: Option<String>,
-    /// Also restore legal holds and unexpired retention. The destination bucket must have Object Lock.
+    /// Restore legal holds and unexpired retention. This is the default.
     #[arg(long, requires = "bucket")]
     keep_locks: bool,
+    /// Restore the objects without their legal holds and retention.
+    #[arg(long, requires = "bucket", conflicts_with = "keep_locks")]
+    drop_locks: bool,
     #[command(flatten)]
     yes: Confirmation,
     #[command(flatten)]
@@ -408,15 +411,17 @@ impl Restore {
             .transpose()
             .map_err(CliError::Failed)?;
 
+        // The default is sent too, because an older control plane would otherwise drop the locks.
+        let keep_locks = self.bucket.is_some().then_some(self.keep_locks || !self.drop_locks);
         let kind = match self.bucket {
             None => RestoreKind::Account { to: self.to },
             Some(bucket) => {
                 let destination_bucket = self.into.unwrap_or_else(|| bucket.clone());
                 let is_single_key = self.key.is_some();
-                let lock_note = if self.keep_locks {
-                    "Nobody can shorten a compliance retention that is restored."
+                let lock_note = if self.drop_locks {
+                    "Their retention and legal holds are not restored."
                 } else {
-                    "Retention and legal holds are restored only with --keep-locks."
+                    "Locks are restored too, and nobody can shorten a compliance retention."
                 };
 
                 self.yes.confirm(&format!(
@@ -433,12 +438,7 @@ impl Restore {
             }
         };
 
-        let request = BackupRestoreRequest {
-            at: backup_time,
-            kind,
-            skip_damaged: self.skip_damaged,
-            keep_locks: self.keep_locks,
-        };
+        let request = BackupRestoreRequest { at: backup_time, kind, skip_damaged: self.skip_damaged, keep_locks };
 
         if let Some(account) = &self.account {
             let restore = api.call_with_body(backups::START_RESTORE.with_ids(account), &request).await?;
@@ -471,7 +471,7 @@ impl Restore {
 async fn start_drill(api: &Connection, account: &AccountRef, to: Option<CellId>) -> Result<BackupRestore, CliError> {
     let accepts_any_cell = to.is_none();
     let request =
-        BackupRestoreRequest { at: None, kind: RestoreKind::Drill { to }, skip_damaged: false, keep_locks: false };
+        BackupRestoreRequest { at: None, kind: RestoreKind::Drill { to }, skip_damaged: false, keep_locks: None };
     let error = match api.call_with_body(backups::START_RESTORE.with_ids(account), &request).await {
         Err(error) if accepts_any_cell => error,
         result => return result,
@@ -591,9 +591,25 @@ fn stored_backups_text(stored_backups: &[StoredBackups]) -> String {
         "No backups found in the target.",
     );
 
-    stored_backups.iter().flat_map(|account_backups| &account_backups.damaged_files).fold(text, |text, damaged_file| {
-        format!("{text}{damaged_file}; later backups in the same chain cannot be restored.\n")
-    })
+    let damage_notes = stored_backups
+        .iter()
+        .flat_map(|account_backups| &account_backups.damaged_files)
+        .map(|damaged_file| format!("{damaged_file}; later backups in the same chain cannot be restored.\n"));
+    [text].into_iter().chain(stored_backups.iter().filter_map(purge_note)).chain(damage_notes).collect()
+}
+
+/// Says how long the backups of a purged account are kept.
+fn purge_note(backups: &StoredBackups) -> Option<String> {
+    if !backups.purged || backups.points.is_empty() {
+        return None;
+    }
+
+    let account = backup_selection::account_label_from_backup(backups);
+    let fate = match backups.expires_at {
+        Some(expires_at) => format!("expire at {}", format_time(expires_at)),
+        None => format!("are kept until you run `bulkhead backup remove {}`", backups.account_id),
+    };
+    Some(format!("Account {account} was purged. Its backups {fate}.\n"))
 }
 
 #[cfg(test)]

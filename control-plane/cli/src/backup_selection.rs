@@ -175,6 +175,7 @@ mod tests {
             damaged_files: Vec::new(),
             display_name: Some(name.into()),
             purged: false,
+            expires_at: None,
             cell: None,
         };
 

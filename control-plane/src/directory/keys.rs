@@ -130,6 +130,8 @@ pub const BACKUP_CONFIG_KEY: &[u8] = b"backups";
 pub const BACKUP_PREFIX: &str = "backup/";
 pub const RUNNING_RESTORE_PREFIX: &str = "restoring/";
 pub const FINISHED_RESTORE_PREFIX: &str = "restored/";
+/// Prefix of the [`account_record_key`] of [`super::record::backups::ExpiringBackups`]. Since directory format 14.
+pub const EXPIRING_BACKUPS_PREFIX: &str = "expiring-backups/";
 /// The key in [`META`] of [`super::record::backups::BackupTargetChangedAt`].
 pub const BACKUP_TARGET_CHANGED_KEY: &[u8] = b"target-changed";
 /// The keys in [`META`] of the times at which scheduled backups were last enabled and disabled

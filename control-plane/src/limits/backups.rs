@@ -50,6 +50,24 @@ pub const TARGET_CHECK_ERROR_CHARS_MAX: usize = 500;
 /// How long a request that sets the target waits for its files to reach this host, and then for the checks.
 pub const NEW_TARGET_WAIT: Duration = Duration::from_secs(5);
 
+/// The pause between two restrictions files of an account doubles from the first value to the second while the account
+/// keeps changing. It must leave time for a revocation to reach the target within a minute.
+pub const RESTRICTION_EXPORT_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub const RESTRICTION_EXPORT_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The number of accounts whose restrictions are written at once, the time limit for that, and the pause after a
+/// failure.
+pub const RESTRICTION_EXPORT_BATCH: usize = 16;
+pub const RESTRICTION_EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RESTRICTION_EXPORT_RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// The interval at which a fleet with restrictions to write checks whether it has become the owner of the target.
+pub const READ_ONLY_TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The backups of a purged account are kept for this long even if `keep_days` is 0, because some procedures purge an
+/// account in order to restore it.
+pub const PURGED_BACKUPS_KEPT_MIN: Duration = Duration::from_hours(24);
+/// The interval at which the expired backups of purged accounts are removed.
+pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
 /// The interval at which new entries of the audit log are written to the backup target.
 pub const AUDIT_BACKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for writing one audit file. It doubles after each timeout.

@@ -19,6 +19,7 @@ pub const KINDS: &[TaskKind] = &[
     TaskKind::for_task::<backups::task::ReadBackChain>(),
     TaskKind::for_task::<backups::task::AuthenticateChain>(),
     TaskKind::for_task::<backups::task::RestoreAccount>(),
+    TaskKind::for_task::<backups::task::FindLockedObject>(),
     TaskKind::for_task::<backups::task::RestoreObjects>(),
     TaskKind::for_task::<backups::task::RestoreLockedObjects>(),
     TaskKind::for_task::<backups::task::RepairChunks>(),

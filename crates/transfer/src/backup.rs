@@ -176,6 +176,9 @@ pub enum ObjectLockCall {
     /// Returns [`RestoreObjectOutcome`]. An existing object counts as intact only if its locks are at least as strict
     /// as those in the backup.
     Restore(Box<RestoreObject>),
+    /// Returns the position of the first [`CatalogueObject::record`] that has a legal hold or unexpired retention, as
+    /// an `Option<u64>`.
+    FindLocked { records: Vec<String> },
 }
 
 /// The response to [`RestoreObject`].

@@ -1,4 +1,4 @@
-"""A restore of objects brings back their retention and legal holds on request."""
+"""A restore of objects brings back their retention and legal holds, unless the operator drops them."""
 
 import os
 from datetime import UTC, datetime, timedelta
@@ -20,7 +20,7 @@ def versions(account, bucket):
 
 
 @one_cell
-def test_locks_are_restored_only_on_request(fleet, account):
+def test_locks_are_restored_unless_they_are_dropped(fleet, account):
     account.bucket("data", lock=True)
     account.bucket("copy", lock=True)
     until = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
@@ -39,11 +39,11 @@ def test_locks_are_restored_only_on_request(fleet, account):
     wait("the end of the short retention", lambda: datetime.now(UTC) > soon)
     restore = ("backup", "restore", account.id, "--bucket", "data", "--into", "copy", "--yes")
 
-    fleet.run(*restore)
+    fleet.run(*restore, "--drop-locks")
 
     assert {locks(account, "copy", key) for key in bodies} == {NO_LOCKS}
 
-    fleet.run(*restore, "--keep-locks")
+    fleet.run(*restore)
 
     account.assert_holds("copy", bodies)
     assert locks(account, "copy", "held") == (None, None, True)
@@ -58,14 +58,28 @@ def test_locks_are_restored_only_on_request(fleet, account):
     assert versions(account, "copy") == len(bodies) + 3
 
 
-@one_cell
-def test_locks_are_not_restored_into_a_bucket_without_object_lock(fleet, account):
+def test_nothing_is_restored_if_the_bucket_cannot_hold_a_selected_lock(server):
+    account = server.root()
     account.bucket("data", lock=True)
     account.bucket("plain", versions=True)
-    account.s3.put_object(Bucket="data", Key="k", Body=b"body", ObjectLockLegalHoldStatus="ON")
-    back_up(fleet, account)
+    account.s3.put_object(Bucket="data", Key="held", Body=b"body", ObjectLockLegalHoldStatus="ON")
+    back_up(server, account)
+    # A restore begins with the newest backup, whose objects are not locked.
+    account.s3.put_object(Bucket="data", Key="free/new", Body=b"body")
+    account.s3.put_object(Bucket="data", Key="free/released", Body=b"body", ObjectLockLegalHoldStatus="ON")
+    back_up(server, account)
+    account.s3.put_object_legal_hold(Bucket="data", Key="free/released", LegalHold={"Status": "OFF"})
+    back_up(server, account)
+    restore = ("backup", "restore", account.id, "--bucket", "data", "--into", "plain", "--yes")
 
-    refusal = fleet.fails("backup", "restore", account.id, "--bucket", "data", "--into", "plain", "--keep-locks", "--yes")
+    for options in ([], ["--keep-locks"]):
+        refusal = server.fails(*restore, *options)
+        for text in ("data/held is locked in the backup", "bucket plain does not have Object Lock", "--drop-locks"):
+            assert text in refusal
+        assert versions(account, "plain") == 0
 
-    assert "bucket plain does not have Object Lock" in refusal
-    assert versions(account, "plain") == 0
+    server.run(*restore, "--prefix", "free/")
+    assert versions(account, "plain") == 2
+
+    server.run(*restore, "--drop-locks")
+    assert versions(account, "plain") == 3

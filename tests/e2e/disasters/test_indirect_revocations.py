@@ -376,9 +376,9 @@ def test_tag_that_only_another_account_tests_keeps_its_user_out_after_a_rewind(f
 def test_revocations_of_a_purged_account_survive_without_the_directory(fleet, account):
     user = create_user(account, "leaver", policy(allow()))
     back_up(fleet, account)
-    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
     saved = set(Path(fleet.backups).rglob("*.restrictions"))
-    fleet.run("account", "delete", account.id, "--purge", "--now", "--yes")
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    fleet.purge(account)
     wait("the restrictions in the target", lambda: set(Path(fleet.backups).rglob("*.restrictions")) - saved)
     recover_directory(fleet, "--from-cells")
 

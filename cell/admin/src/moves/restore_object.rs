@@ -120,6 +120,9 @@ impl TransferService {
                 encode_response(self.check_lock_support(account, &bucket).await)
             }
             ObjectLockCall::Restore(request) => encode_response(self.restore_with_locks(account, *request).await),
+            ObjectLockCall::FindLocked { records } => {
+                encode_response(find_locked(&records, self.node.env.clock.wall_time()))
+            }
         }
     }
 
@@ -165,8 +168,7 @@ impl TransferService {
             sealed_backup_key,
             signature: _,
         } = request;
-        let decode_error = || TransferFailure::Permanent("cannot decode an object's metadata in the backup".into());
-        let object: Object = format::decode(&hex::decode(&catalogue_object.record).map_err(|_| decode_error())?)?;
+        let object = decode_record(&catalogue_object.record)?;
         let source_blob_ids = catalogue_object
             .blobs
             .iter()
@@ -393,6 +395,24 @@ impl TransferService {
 
         Ok(Some((None, bytes)))
     }
+}
+
+fn decode_error() -> TransferFailure {
+    TransferFailure::Permanent("cannot decode an object's metadata in the backup".into())
+}
+
+fn decode_record(record: &str) -> Result<Object, TransferError> {
+    Ok(format::decode(&hex::decode(record).map_err(|_| decode_error())?)?)
+}
+
+/// Returns the position of the first object record that is locked at `now`.
+fn find_locked(records: &[String], now: Timestamp) -> Result<Option<u64>, TransferError> {
+    for (position, record) in (0..).zip(records) {
+        if VersionLocks::from_attributes(&decode_record(record)?.attributes, now).is_locked() {
+            return Ok(Some(position));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the account's blobs that contain the bytes of these segments of a backup, keyed by origin (the id under

@@ -3,7 +3,10 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord, TargetChecks},
+    record::backups::{
+        BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, ExpiringBackups, RestoreRecord, TargetChecks,
+        TargetJobErrors,
+    },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -20,6 +23,18 @@ pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError
 
 pub fn target_checks(view: &dyn StateReader) -> Result<TargetChecks, StoreError> {
     Ok(get(view, keys::META, TargetChecks::KEY)?.unwrap_or_default())
+}
+
+pub fn target_job_errors(view: &dyn StateReader) -> Result<TargetJobErrors, StoreError> {
+    Ok(get(view, keys::META, TargetJobErrors::KEY)?.unwrap_or_default())
+}
+
+pub fn expiring_backups(view: &dyn StateReader, account: AccountId) -> Result<Option<ExpiringBackups>, StoreError> {
+    get(view, keys::META, &keys::account_record_key(keys::EXPIRING_BACKUPS_PREFIX, account))
+}
+
+pub fn all_expiring_backups(view: &dyn StateReader) -> Result<Vec<(AccountId, ExpiringBackups)>, StoreError> {
+    scan_prefix(view, keys::EXPIRING_BACKUPS_PREFIX, |key_suffix| parse_text_id("expiring backups", key_suffix))
 }
 
 /// Returns the account's restore or restore drill that is in progress.

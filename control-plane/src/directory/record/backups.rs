@@ -1,11 +1,11 @@
 //! Records of the backups of accounts, and of restores from them.
 
-use crate::directory::format::{Record, V11, V13};
+use crate::directory::format::{Record, V11, V13, V14};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{AccountId, CellId, Epoch, HostName, NodeId, Timestamp};
 use bulkhead_raft_store::{fields_added_later, records};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// When the backup target or one of its options was last set. Since directory format 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,3 +110,27 @@ impl TargetChecks {
 }
 
 records! { V13; TargetChecks => "checks of the backup target"; }
+
+/// Allows the backups of a purged account to expire. Only the command that finishes the purge writes this record, and a
+/// restore of the account deletes it. Unlike a tombstone, it is never rebuilt by a recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiringBackups {
+    pub purged_at: Timestamp,
+}
+
+/// A job with which the leader maintains the backup target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TargetJob {
+    RestrictionExport,
+    Expiry,
+}
+
+/// The jobs that keep failing, with their errors. They are stored so that every node can report them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetJobErrors(pub BTreeMap<TargetJob, String>);
+
+impl TargetJobErrors {
+    pub const KEY: &'static [u8] = b"target-job-errors";
+}
+
+records! { V14; ExpiringBackups => "expiring backups", TargetJobErrors => "errors of backup jobs"; }

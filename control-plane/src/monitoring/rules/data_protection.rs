@@ -4,7 +4,7 @@ use super::DetectedProblem;
 use crate::{
     directory::{
         record::{
-            backups::{BackupConfig, TargetChecks},
+            backups::{BackupConfig, TargetChecks, TargetJob},
             moves::{CopyRecord, StandbyPhase},
         },
         rules::cell::format_time,
@@ -220,6 +220,31 @@ pub fn audit_backup_problem(job: &JobStatus, checks: &TargetChecks) -> Option<De
         tenant_impact: "none".into(),
         remediation: "let the control plane write to the backup target".into(),
     })
+}
+
+/// Reports a job that keeps failing to maintain the backup target.
+pub fn target_job_problem(job: TargetJob, error: &str) -> DetectedProblem {
+    let (subject, description, tenant_impact) = match job {
+        TargetJob::RestrictionExport => (
+            "revocations",
+            "they do not reach the backup target",
+            "a restore into a new fleet could bring back access that was revoked recently",
+        ),
+        TargetJob::Expiry => (
+            "expired backups",
+            "those of a purged account cannot be removed",
+            "the account's data stays in the backup target",
+        ),
+    };
+
+    DetectedProblem {
+        severity: Severity::Warning,
+        kind: ProblemKind::JobFailing,
+        subject: subject.into(),
+        description: format!("{description}: {error}"),
+        tenant_impact: tenant_impact.into(),
+        remediation: "let the control plane read, write and delete files in the backup target".into(),
+    }
 }
 
 /// Reports that the latest restore drill (a test restore of a backup) failed, or that a successful drill is more than a

@@ -5,6 +5,7 @@ use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
     cells::apply::lifecycle,
     directory::{
+        apply::backup_expiry,
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         format::V13,
@@ -12,7 +13,7 @@ use crate::{
         record::{
             backups::{
                 BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord, TargetCheck,
-                TargetChecker, TargetChecks,
+                TargetChecker, TargetChecks, TargetJob, TargetJobErrors,
             },
             disaster_recovery::ReservedBucketName,
         },
@@ -115,6 +116,13 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
             }
         }
         BackupCommand::DeleteTargetCheck(checker) => replace_target_check(changes, &checker, None)?,
+        BackupCommand::EndBackupExpiry { account, purged_at } => {
+            let record = read::backups::expiring_backups(changes.view, account)?;
+            if record.is_some_and(|record| record.purged_at == purged_at) {
+                backup_expiry::end(changes, account)?;
+            }
+        }
+        BackupCommand::RecordTargetJobError { job, error } => replace_job_error(changes, job, error)?,
     }
 
     if config != old_config {
@@ -142,6 +150,15 @@ fn replace_target_check(
     checks.sort_by(|a, b| a.checker.cmp(&b.checker));
 
     changes.put(keys::META, TargetChecks::KEY.into(), &TargetChecks(checks));
+    Ok(())
+}
+
+fn replace_job_error(changes: &mut ChangeSet<'_>, job: TargetJob, error: Option<String>) -> Result<(), StoreError> {
+    let TargetJobErrors(mut errors) = read::backups::target_job_errors(changes.view)?;
+    errors.remove(&job);
+    errors.extend(error.map(|error| (job, error)));
+
+    changes.put(keys::META, TargetJobErrors::KEY.into(), &TargetJobErrors(errors));
     Ok(())
 }
 

@@ -2,8 +2,8 @@
 
 use crate::directory::{
     command::{DirectoryCommand, placement::RequestCellForPurpose},
-    format::{V11, V12, V13},
-    record::backups::{TargetCheck, TargetChecker},
+    format::{V11, V12, V13, V14},
+    record::backups::{TargetCheck, TargetChecker, TargetJob},
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
@@ -101,6 +101,17 @@ pub enum BackupCommand {
     },
     /// Deletes the check of a process that is no longer running.
     DeleteTargetCheck(TargetChecker),
+    /// Records that the backups of a purged account have been removed, or must be kept. Ignored unless the account was
+    /// last purged at `purged_at`.
+    EndBackupExpiry {
+        account: AccountId,
+        purged_at: Timestamp,
+    },
+    /// Records why a job keeps failing, or that it works again.
+    RecordTargetJobError {
+        job: TargetJob,
+        error: Option<String>,
+    },
 }
 
 impl DirectoryCommand for BackupCommand {
@@ -108,6 +119,7 @@ impl DirectoryCommand for BackupCommand {
 
     fn min_format_version(&self) -> u8 {
         match self {
+            Self::EndBackupExpiry { .. } | Self::RecordTargetJobError { .. } => V14,
             Self::ReserveBucketNames { .. }
             | Self::BeginRestoreWithLocks(_)
             | Self::BeginDrillInTemporaryCell { .. }

@@ -6,6 +6,8 @@ pub mod command;
 pub mod controller;
 pub mod endpoints;
 mod error;
+#[cfg(test)]
+mod expiry_tests;
 pub(crate) mod plan;
 pub mod read;
 pub mod record;

@@ -15,7 +15,7 @@ use crate::{
 };
 use bulkhead_api::{BackupPoint, RestoreOutcome};
 use bulkhead_model::Epoch;
-use bulkhead_transfer::damage::LostChunk;
+use bulkhead_transfer::{chain_scan::ObjectFilter, damage::LostChunk};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -223,6 +223,29 @@ impl Task for RestoreAccount {
                 damaged_blobs: result.clone().ok().flatten(),
             };
 
+            Ok(Report { state, result: result.map(drop), missing_files: repository.missing_files() })
+        })
+    }
+}
+
+/// Reports the key of a locked object among those that a restore selects, if there is one.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FindLockedObject {
+    pub chain: ChainHandle,
+    pub filter: ObjectFilter,
+}
+
+impl Task for FindLockedObject {
+    const KIND: &'static str = "find-locked-object";
+    const RUNS_WITHOUT_LEADER: bool = false;
+    type Report = Report<Option<String>>;
+
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<Option<String>> {
+        Box::pin(async move {
+            let [cell_client] = task_context.cell_clients()?;
+            let (repository, chain) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
+            let result = chain.find_locked_object(&repository, cell_client, self.filter).await;
+            let state = result.clone().ok().flatten();
             Ok(Report { state, result: result.map(drop), missing_files: repository.missing_files() })
         })
     }

@@ -56,6 +56,15 @@ pub const BACKUP_SETTING_DAYS_MAX: u32 = 3_650;
 /// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;
 
+/// The number of restrictions files that a chain keeps in a target without object lock. Only the last one is needed,
+/// unless it is damaged.
+pub const RESTRICTIONS_FILES_KEPT: usize = 8;
+/// Once a chain has this many restrictions files, the next backup is a full backup.
+pub const RESTRICTIONS_FILES_PER_CHAIN_MAX: usize = 100_000;
+const _: () = assert!(RESTRICTIONS_FILES_PER_CHAIN_MAX * 2 <= LISTED_NAMES_MAX);
+/// The number of attempts to write a restrictions file, if other writers keep taking its number.
+pub const RESTRICTIONS_WRITE_ATTEMPTS: u32 = 4;
+
 /// The maximum size of a file in the backup of the audit log.
 pub const AUDIT_FILE_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(AUDIT_FILE_BYTES_MAX <= READ_BYTES_MAX);

@@ -5,6 +5,7 @@ use crate::net::{HostId, Network};
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
     PresenceCommand,
+    backup::ObjectLockCall,
     call::{self, Call},
     chain_scan::ScanCall,
     damage::DamageCall,
@@ -123,7 +124,7 @@ fn carries_data(call: &Call) -> bool {
             | Call::RestoreSigned { .. }
             | Call::RestoreObject(_)
             | Call::Scan(ScanCall::Page(_) | ScanCall::Chunk(..))
-            | Call::ObjectLock(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
+            | Call::ObjectLock(ObjectLockCall::Restore(_) | ObjectLockCall::FindLocked { .. })
             | Call::ReadQueue { .. }
             | Call::StoreReplica { .. }
             | Call::Undo(UndoCall::Export { .. } | UndoCall::Import { .. })

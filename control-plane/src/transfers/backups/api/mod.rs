@@ -5,7 +5,7 @@ pub mod damage;
 use super::{
     command::BackupCommand,
     endpoints,
-    plan::{self, history, open_repository, propose, start_backups, target, target_check},
+    plan::{self, expiry, history, open_repository, propose, start_backups, target, target_check},
     rules,
 };
 use crate::{
@@ -271,9 +271,13 @@ async fn stored_backups(
 
     let cell = account.as_ref().map(|account| account.cell.clone());
     let name = account.map(|account| account.display_name).or(written_off.map(|written_off| written_off.display_name));
+    drop(view);
+
+    let expires_at = if is_purged { Box::pin(expiry::expires_at(cx, repository, id)).await? } else { None };
     Ok(StoredBackups {
         display_name: name.or(backups_in_target.display_name),
         purged: is_purged,
+        expires_at,
         cell,
         ..backups_in_target
     })

@@ -4,8 +4,11 @@
 //! state of the cell.
 
 pub mod damage;
+pub mod expiry;
 mod jobs;
+mod locks;
 mod restores;
+pub mod restriction_export;
 pub mod restriction_import;
 mod schedule;
 pub mod target_checks;

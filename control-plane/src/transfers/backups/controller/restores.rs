@@ -4,7 +4,10 @@
 //! metadata and of each bucket) match those in the backup, the cell starts serving the account and the directory
 //! records it. The restore can be cancelled until the cell serves the account.
 
-use super::jobs::{self, cell_access, to_unavailable_error};
+use super::{
+    jobs::{self, cell_access, to_unavailable_error},
+    locks,
+};
 use crate::{
     accounts::plan::{account_sync::deliver_account_state, key_claims::KeyClaims, restrictions},
     context::Context,
@@ -195,7 +198,11 @@ async fn attempt_restore(
     }
 
     let events = history::history_events(&cx.directory.linearizable_view().await?, account)?;
-    let is_purged = open_repository(cx).await?.purged_at(account, events).boxed().await?.is_some();
+    let repository = open_repository(cx).await?;
+    let is_purged = repository.purged_at(account, events).boxed().await?.is_some();
+    // The fleet that owns the target may have revoked more access since the restore started.
+    let saved_restrictions = repository.load_restrictions(account, true).boxed().await?;
+    restrictions::merge_into_directory(&cx.directory, account, None, &saved_restrictions).await?;
     check_not_cancelled(cx, account)?;
     if is_purged {
         restrictions::lift_deletion_restriction(&cx.directory, account).await?;
@@ -356,7 +363,9 @@ impl RestoreAttempt<'_> {
         };
 
         let bucket = task.selection.destination_bucket.clone();
-        let result = if preserves_object_locks {
+        let restores_locks = preserves_object_locks
+            && locks::check_destination(self.cx, self.repository, cell_client, &task).boxed().await?;
+        let result = if restores_locks {
             let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket }, terms);
             let job =
                 self.cx.transfer_dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));

@@ -147,7 +147,7 @@ impl BackupMaintenance {
             at: None,
             kind: RestoreKind::Drill { to: None },
             skip_damaged: false,
-            keep_locks: false,
+            keep_locks: None,
         };
 
         if let Err(failure) = plan::start_restore(cx, account, request).await {

@@ -117,8 +117,7 @@ impl HistoryRecorder {
         let mut result = Ok(());
         for account in self.pending_accounts.clone() {
             let events = history_events(&cx.directory.local_view(), account)?;
-            let account_result =
-                save_restrictions(cx, &repository, account).await.and(repository.record_events(account, &events).await);
+            let account_result = repository.record_events(account, &events).await;
             if account_result.is_ok() {
                 self.pending_accounts.remove(&account);
             }
@@ -127,23 +126,4 @@ impl HistoryRecorder {
 
         result
     }
-}
-
-/// Saves the restrictions of a written-off or purged account in the backup target. No cell has them, and no further
-/// backup will save them.
-async fn save_restrictions(cx: &Context, repository: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
-    let view = cx.directory.local_view();
-    let directory_restrictions = read::restrictions(&view, Some(account))?;
-    let is_written_off =
-        read::written_off_account(&view, account)?.is_some() && read::account(&view, account)?.is_none();
-    let is_purged = read::tombstones::purged_at(&view, account)?.is_some();
-    drop(view);
-
-    if (is_written_off || is_purged)
-        && let Some((chain, _)) = repository.list_chains(account).await?.pop()
-    {
-        let merged = repository.load_restrictions(account, false).await?.merge(&directory_restrictions);
-        repository.save_restrictions(account, &chain, &merged).await?;
-    }
-    Ok(())
 }

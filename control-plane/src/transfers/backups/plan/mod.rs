@@ -3,8 +3,8 @@
 
 pub mod drill_cell;
 pub mod drill_room;
+pub mod expiry;
 pub mod history;
-mod locks;
 pub mod target;
 pub mod target_check;
 
@@ -15,6 +15,7 @@ use crate::{
     directory::{
         DirectoryError,
         command::Rejection,
+        format::V13,
         read,
         record::{Account, backups::RestoreRecord},
         rules::{
@@ -48,8 +49,9 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     let BackupRestoreRequest { at, mut kind, skip_damaged, keep_locks } = request;
     let mut repository = open_repository(cx).await?;
     let account = check_preconditions(cx, id, &kind).await?;
-    if keep_locks {
-        locks::check_can_restore_locks(cx, id, &kind).await?;
+    let keep_locks = matches!(kind, RestoreKind::Objects { .. }) && keep_locks != Some(false);
+    if keep_locks && !cx.directory.wait_until_format_supported(V13).await {
+        return Err(HttpError::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
     }
 
     // Read the last recorded backup from the directory before listing the backup target. In the opposite order, a

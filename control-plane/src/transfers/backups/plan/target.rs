@@ -6,7 +6,13 @@ use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, format::V12, read},
+    directory::{
+        DirectoryError,
+        format::{V12, V14},
+        read,
+        record::backups::TargetJob,
+    },
+    limits::backups::TARGET_CHECK_ERROR_CHARS_MAX,
     transfers::backups::command::BackupCommand,
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
@@ -73,6 +79,17 @@ pub async fn claim_ownership(cx: &Context, repository: &mut BackupRepository) ->
             .any(|(_, record)| record.backup.last_backup.as_ref().is_some_and(|last| last.at >= target_set_at)))
     };
     repository.acquire_ownership(fleet, target_set_at, has_backups).await
+}
+
+/// Records why a job keeps failing, or that it works, unless the directory already says so.
+pub async fn record_job_error(cx: &Context, job: TargetJob, error: Option<&BackupError>) -> Result<(), DirectoryError> {
+    let error: Option<String> =
+        error.map(|error| error.to_string().chars().take(TARGET_CHECK_ERROR_CHARS_MAX).collect());
+    let recorded_error = read::backups::target_job_errors(&cx.directory.local_view())?.0.remove(&job);
+    if error == recorded_error || cx.directory.raft_replica().format_version() < V14 {
+        return Ok(());
+    }
+    propose(cx, BackupCommand::RecordTargetJobError { job, error }).await
 }
 
 /// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.

@@ -115,6 +115,10 @@ impl BucketStore {
         Ok(bucket)
     }
 
+    pub fn has_object_lock(&self) -> bool {
+        self.lock_mode.is_some()
+    }
+
     /// Fetches the XML document of a bucket setting. Returns `None` if the S3 service reports that the bucket has no
     /// such setting, or does not implement it. R2 and GCS are not asked.
     async fn get_setting(&self, name: &str, expected_root_element: &str) -> Result<Option<String>, BackupError> {

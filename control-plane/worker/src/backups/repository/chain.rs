@@ -189,7 +189,7 @@ pub struct Chain {
     /// `index_file_summaries`.
     pub index_file_error: Option<BackupError>,
     /// The names of the files in the chain's directory when it was loaded.
-    file_names: Vec<String>,
+    pub(super) file_names: Vec<String>,
 }
 
 impl Chain {

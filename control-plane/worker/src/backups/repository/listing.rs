@@ -43,7 +43,15 @@ impl BackupRepository {
         let damaged_files = Vec::new();
         let purged = history.last_purged_at().is_some();
         let mut unreadable_backup_error = None;
-        let mut backups = StoredBackups { account_id, points, damaged_files, display_name: None, purged, cell: None };
+        let mut backups = StoredBackups {
+            account_id,
+            points,
+            damaged_files,
+            display_name: None,
+            purged,
+            expires_at: None,
+            cell: None,
+        };
         let mut epoch = None;
 
         for (name, _) in self.list_chains(account_id).await? {

@@ -21,6 +21,7 @@ mod handle;
 mod history;
 mod listing;
 mod location;
+mod locks;
 mod owner;
 mod prune;
 pub mod reader;
@@ -272,13 +273,26 @@ impl BackupRepository {
         Some(last_backup_at.plus(days(self.target.keep_days))).filter(|until| *until > now)
     }
 
+    /// Returns when object lock stops protecting the backups in a chain that started at `chain_started_at`, or `None`
+    /// if the target has no object lock.
+    pub fn locked_until(&self, chain_started_at: Timestamp) -> Option<Timestamp> {
+        let retention = days(self.target.full_interval_days + self.target.keep_days);
+        self.store.has_object_lock().then(|| chain_started_at.plus(retention))
+    }
+
     /// Removes all backups of an account.
     pub async fn remove_account(&self, account: AccountId) -> Result<(), BackupError> {
-        // Remove the chains before the history files, so that an interrupted removal cannot leave backups without the
-        // record of their purge.
+        // Remove the oldest chain first and the history files last, so that an interrupted removal cannot leave backups
+        // without their latest restrictions or the record of their purge.
         for (chain, _) in self.list_chains(account).await? {
-            self.remove_all(&format!("{account}/{chain}/")).await?;
+            self.remove_chain(account, &chain).await?;
         }
         self.remove_all(&format!("{account}/")).await
+    }
+
+    /// Removes a chain. It becomes impossible to restore before it loses its restrictions.
+    pub async fn remove_chain(&self, account: AccountId, chain: &str) -> Result<(), BackupError> {
+        self.remove_file(&Chain::new(self, account, chain.to_owned()).index_file_path(0)).await?;
+        self.remove_all(&format!("{account}/{chain}/")).await
     }
 }

@@ -80,16 +80,34 @@ impl BackupRepository {
         self.store.remove_all(prefix).await
     }
 
+    /// Removes a file after checking ownership.
+    pub(super) async fn remove_file(&self, name: &str) -> Result<(), BackupError> {
+        self.check_owner().await?;
+        self.store.remove_file(name).await
+    }
+
+    /// Returns since when `fleet` has owned the target without interruption, or `None` if it is not the owner.
+    ///
+    /// # Errors
+    /// Fails if the record of the owner cannot be read.
+    pub async fn owned_since(&self, fleet: FleetId) -> Result<Option<Timestamp>, BackupError> {
+        Ok(self.current_owner().await?.filter(|owner| owner.fleet == fleet).map(|owner| owner.since))
+    }
+
+    async fn current_owner(&self) -> Result<Option<OwnerRecord>, BackupError> {
+        let Some(file) = self.last_owner_number().await?.map(owner_file) else { return Ok(None) };
+        let bytes = self.store.read_range(&file, None).await?.ok_or_else(|| damaged_error(&file))?;
+        serde_json::from_slice(&bytes).map(Some).map_err(|_| damaged_error(&file))
+    }
+
     async fn check_owner(&self) -> Result<(), BackupError> {
         let target_url = &self.target.location;
-        let Some(file) = self.last_owner_number().await?.map(owner_file) else {
+        let Some(OwnerRecord { fleet, .. }) = self.current_owner().await? else {
             return Err(BackupError::NotOwner(format!(
                 "{target_url} contains backups whose owner is not known. {READ_ONLY_ADVICE}"
             )));
         };
 
-        let bytes = self.store.read_range(&file, None).await?.ok_or_else(|| damaged_error(&file))?;
-        let OwnerRecord { fleet, .. } = serde_json::from_slice(&bytes).map_err(|_| damaged_error(&file))?;
         if self.writing_fleet == Some(fleet) {
             return Ok(());
         }

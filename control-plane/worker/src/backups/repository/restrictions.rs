@@ -1,12 +1,42 @@
 //! Stores an account's latest restrictions (revocations of access) next to its backup chains, so that they also apply
 //! when an earlier backup is restored.
 
-use super::{BackupError, BackupRepository, cipher::RecordCipher};
+use super::{BackupError, BackupRepository, Chain, cipher::RecordCipher};
+use crate::limits::backups::{RESTRICTIONS_FILES_KEPT, RESTRICTIONS_FILES_PER_CHAIN_MAX, RESTRICTIONS_WRITE_ATTEMPTS};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
 
 const RESTRICTIONS_FILE_SUFFIX: &str = ".restrictions";
 
+impl Chain {
+    /// Whether a new chain should be started, because this one would become slow to list.
+    pub(super) fn has_too_many_restrictions_files(&self) -> bool {
+        file_numbers(&self.file_names).len() >= RESTRICTIONS_FILES_PER_CHAIN_MAX
+    }
+}
+
 impl BackupRepository {
+    /// Adds `restrictions` to those that apply to the account's backups, if it has any backups. Returns whether the
+    /// target lacked some of them.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be used. Also fails if the latest restrictions file is damaged, unless
+    /// `skips_damaged_files` is set, because a new file would hide the damage from a restore.
+    pub async fn update_restrictions(
+        &self,
+        account: AccountId,
+        restrictions: &Restrictions,
+        skips_damaged_files: bool,
+    ) -> Result<bool, BackupError> {
+        let Some((chain, _)) = self.list_chains(account).await?.pop() else { return Ok(false) };
+        let saved_restrictions = self.load_restrictions(account, skips_damaged_files).await?;
+        let merged_restrictions = saved_restrictions.merge(restrictions);
+        if merged_restrictions == saved_restrictions {
+            return Ok(false);
+        }
+
+        self.save_restrictions(account, &chain, &merged_restrictions).await.map(|()| true)
+    }
+
     /// Adds a restrictions file to the chain, unless the chain's latest such file already includes `restrictions`.
     pub async fn save_restrictions(
         &self,
@@ -20,9 +50,32 @@ impl BackupRepository {
 
         let chain_path = format!("{account}/{chain}");
         self.require_key_of(&chain_path)?;
-        let last_number = self.last_restrictions_number(&chain_path).await?;
-        let saved_restrictions = match last_number {
-            Some(number) => self.read_restrictions(&chain_path, number).await?.unwrap_or_default(),
+        let mut numbers = self.restrictions_numbers(&chain_path).await?;
+        let mut attempts = 1;
+        while let Err(error) = self.append_restrictions(account, chain, &numbers, restrictions).await {
+            // A backup and a revocation can choose the same number at the same time.
+            let current_numbers = self.restrictions_numbers(&chain_path).await?;
+            if current_numbers.last() == numbers.last() || attempts >= RESTRICTIONS_WRITE_ATTEMPTS {
+                return Err(error);
+            }
+            numbers = current_numbers;
+            attempts += 1;
+        }
+
+        Ok(())
+    }
+
+    /// Writes the file that follows the chain's files with these `numbers`.
+    async fn append_restrictions(
+        &self,
+        account: AccountId,
+        chain: &str,
+        numbers: &[u32],
+        restrictions: &Restrictions,
+    ) -> Result<(), BackupError> {
+        let chain_path = format!("{account}/{chain}");
+        let saved_restrictions = match numbers.last() {
+            Some(&number) => self.read_restrictions(&chain_path, number).await?.unwrap_or_default(),
             None => Restrictions::default(),
         };
 
@@ -31,14 +84,25 @@ impl BackupRepository {
             return Ok(());
         }
 
-        let file = file_name(&chain_path, last_number.map_or(0, |last_number| last_number.saturating_add(1)));
+        let file = file_name(&chain_path, numbers.last().map_or(0, |last_number| last_number.saturating_add(1)));
         let plaintext = serde_json::to_vec(&merged_restrictions).expect("plain data");
         let mut ciphertext = Vec::new();
         self.restrictions_cipher(&chain_path).encrypt_into(&self.env.rng, &file, &plaintext, &mut ciphertext);
-        self.write(&file, ciphertext.into(), self.retain_until(chain)).await
+        self.write(&file, ciphertext.into(), self.retain_until(chain)).await?;
+
+        // Each file includes all earlier ones, so the oldest is not needed. Under object lock, it goes with its chain.
+        if numbers.len() >= RESTRICTIONS_FILES_KEPT
+            && !self.store.has_object_lock()
+            && let Some(&oldest) = numbers.first()
+            && let Err(error) = self.remove_file(&file_name(&chain_path, oldest)).await
+        {
+            tracing::warn!(%account, %error, "could not remove an outdated restrictions file");
+        }
+        Ok(())
     }
 
-    /// Returns the restrictions stored in the account's newest chain that has any.
+    /// Returns the restrictions stored in the account's newest chain that has any. With `skips_damaged_files`, a
+    /// damaged file is replaced by the one before it.
     pub async fn load_restrictions(
         &self,
         account: AccountId,
@@ -46,20 +110,12 @@ impl BackupRepository {
     ) -> Result<Restrictions, BackupError> {
         for (chain, _) in self.list_chains(account).await?.into_iter().rev() {
             let chain_path = format!("{account}/{chain}");
-            let Some(number) = self.last_restrictions_number(&chain_path).await? else { continue };
-            match self.read_restrictions(&chain_path, number).await? {
-                Some(restrictions) => return Ok(restrictions),
-                None if skips_damaged_files => {}
-                None => {
-                    if let Err(error) = self.require_key_of(&chain_path) {
-                        return Err(BackupError::Refused(format!(
-                            "{error}. With --skip-damaged, access that was revoked since the rotation could return"
-                        )));
-                    }
-                    return Err(BackupError::Refused(format!(
-                        "{} is damaged, so revoked access could return; take another backup, or use --skip-damaged",
-                        file_name(&chain_path, number)
-                    )));
+            for number in self.restrictions_numbers(&chain_path).await?.into_iter().rev().take(RESTRICTIONS_FILES_KEPT)
+            {
+                match self.read_restrictions(&chain_path, number).await? {
+                    Some(restrictions) => return Ok(restrictions),
+                    None if skips_damaged_files => {}
+                    None => return Err(self.unreadable_restrictions_error(&chain_path, number)),
                 }
             }
         }
@@ -67,9 +123,20 @@ impl BackupRepository {
         Ok(Restrictions::default())
     }
 
-    async fn last_restrictions_number(&self, chain_path: &str) -> Result<Option<u32>, BackupError> {
-        let names = self.store.list(&format!("{chain_path}/")).await?;
-        Ok(names.iter().filter_map(|name| name.strip_suffix(RESTRICTIONS_FILE_SUFFIX)?.parse().ok()).max())
+    fn unreadable_restrictions_error(&self, chain_path: &str, number: u32) -> BackupError {
+        BackupError::Refused(match self.require_key_of(chain_path) {
+            Err(error) => {
+                format!("{error}. With --skip-damaged, access that was revoked since the rotation could return")
+            }
+            Ok(()) => format!(
+                "{} is damaged, so revoked access could return; take another backup, or use --skip-damaged",
+                file_name(chain_path, number)
+            ),
+        })
+    }
+
+    async fn restrictions_numbers(&self, chain_path: &str) -> Result<Vec<u32>, BackupError> {
+        Ok(file_numbers(&self.store.list(&format!("{chain_path}/")).await?))
     }
 
     /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
@@ -86,6 +153,14 @@ impl BackupRepository {
     fn restrictions_cipher(&self, chain_path: &str) -> RecordCipher {
         RecordCipher::new(&self.keys.file_key(&format!("{chain_path}/restrictions")))
     }
+}
+
+/// Returns the numbers of the restrictions files among `names`, in ascending order.
+fn file_numbers(names: &[String]) -> Vec<u32> {
+    let numbers = names.iter().filter_map(|name| name.strip_suffix(RESTRICTIONS_FILE_SUFFIX)?.parse().ok());
+    let mut numbers: Vec<u32> = numbers.collect();
+    numbers.sort_unstable();
+    numbers
 }
 
 fn file_name(chain_path: &str, number: u32) -> String {

@@ -149,6 +149,23 @@ impl TargetStore {
         Ok(names)
     }
 
+    /// Whether files are written with a retention date, before which they cannot be removed.
+    pub fn has_object_lock(&self) -> bool {
+        matches!(self, Self::Bucket(bucket) if bucket.has_object_lock())
+    }
+
+    /// Removes a file if it exists. Its name must not be the beginning of another file's name.
+    pub async fn remove_file(&self, name: &str) -> Result<(), BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.remove_all(name).await,
+            Self::Directory(root, env) => {
+                run_file_operation(env, root.join(name), |path| none_if_not_found(fs::remove_file(path)))
+                    .await
+                    .map(drop)
+            }
+        }
+    }
+
     pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
         match self {
             Self::Bucket(bucket) => bucket.remove_all(prefix).await,

@@ -73,6 +73,30 @@ impl BackupStore {
         }
     }
 
+    /// Revokes a new key, which must reach the store within a minute, although no backup is due.
+    async fn check_revocation_reaches_store(&self, fleet: &Fleet, account: usize) {
+        let id = fleet.account_id(account).to_string();
+        let last_restrictions_file = || {
+            let files = &self.store.lock().files;
+            files.keys().rfind(|name| name.starts_with(&id) && name.ends_with(".restrictions")).cloned()
+        };
+
+        let created = fleet.run_cli(&format!("key create {id} --key-id revoked-after-backup")).await;
+        let file_before = last_restrictions_file();
+        if !created.is_success()
+            || !fleet.run_cli(&format!("key delete {id} revoked-after-backup --yes")).await.is_success()
+        {
+            return;
+        }
+
+        let is_saved = async || (last_restrictions_file() > file_before).then_some(()).ok_or_else(String::new);
+        let result = fleet.retry_for(60_000, is_saved).await;
+        fleet.increment_counter("revocations awaited in the backup store".into());
+        fleet.require(result.is_ok(), Invariant::RevokedStaysRevoked, || {
+            format!("a revocation of account {id} has not reached the backup store")
+        });
+    }
+
     fn backup_files(&self, prefix: &str) -> Vec<String> {
         let is_backup_file =
             |name: &&String| name.starts_with(prefix) && (name.ends_with(".index") || name.ends_with(".pack"));
@@ -149,7 +173,9 @@ impl Feature for BackupStore {
     }
 
     async fn check_invariants(&self, fleet: &Fleet) {
-        for file in self.backup_files("") {
+        let restrictions_files =
+            Vec::from_iter(self.store.lock().files.keys().filter(|name| name.ends_with(".restrictions")).cloned());
+        for file in self.backup_files("").into_iter().chain(restrictions_files) {
             let is_locked = self.store.lock().locked_keys.contains(&file);
             fleet.require(is_locked, Invariant::CommandsReportAccurately, || {
                 format!("{file} was written without object lock")
@@ -168,7 +194,10 @@ impl Feature for BackupStore {
         }
 
         match fleet.seed / 8 % 4 {
-            0 => self.check_transient_errors_are_retried(fleet, account).await,
+            0 => {
+                self.check_transient_errors_are_retried(fleet, account).await;
+                self.check_revocation_reaches_store(fleet, account).await;
+            }
             1 => self.fault_injector.hang_requests(".pack", start_and_cancel_drill(fleet, account)).await,
             2 => {
                 fleet.log("# the store ignores If-None-Match");

@@ -6,6 +6,7 @@ mod chains;
 mod history;
 mod owner;
 mod repair;
+mod restrictions;
 mod s3;
 mod signatures;
 mod workers;
